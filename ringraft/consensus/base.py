@@ -15,6 +15,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from ringraft.state.model import Applied, Command, Entry, Epoch, Outcome
+from ringraft.state.record import record
 from ringraft.state.records import VoterTable
 
 
@@ -91,7 +92,7 @@ class Status:
         return self.leader_id if self.has_quorum else None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Leadership:
     """Who leads from when on."""
 

@@ -96,11 +96,13 @@ class Bully:
     def leads(self) -> bool:
         """This node holds the lease, leads the log, and its epoch has begun here."""
         log, entries = self._footing.log, self._footing.entries
-        return not self._has_ended and self.lease is not None and log.is_leader() and entries.has_begun()
+        return log.is_leader() and self._held_epoch() is not None and entries.has_begun()
 
     def number(self, term: int) -> int | None:
-        lease = None if self._has_ended else self.lease
-        return None if lease is None else lease.epoch
+        return self._held_epoch()
+
+    def _held_epoch(self) -> int | None:
+        return None if self._has_ended else self._core.contender.epoch(self._now_ms())
 
     def may_read(self) -> bool:
         return self.leads()

@@ -56,7 +56,7 @@ class Footing:
 
     def linked(self) -> frozenset[str]:
         """Other voters to which messages can leave now."""
-        return frozenset(voter for voter in self.roll.voters() if voter != self.node_id and self.log.is_linked(voter))
+        return self.log.linked.intersection(self.roll.voters()) - {self.node_id}
 
     def leads_log(self) -> bool:
         """This node leads the log, and a majority answers it."""

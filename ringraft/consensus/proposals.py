@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.state.commands import weight
 from ringraft.state.model import Command, Entry, Outcome
+from ringraft.state.record import record
 
 WEIGHT_MAX = 500
 """What the commands of one entry may weigh together (``commands.weight``); a heavier one travels alone. An entry is
@@ -48,7 +49,7 @@ class Proposal:
             future.set_exception(error)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Made:
     """An entry this node made, until something is applied at its index."""
 

@@ -345,11 +345,11 @@ class RaftConsensus:
             yield leadership
 
     def _note_leadership(self) -> None:
-        leader_id, epoch = self._log.leader_id(), Epoch(self._replicated.generation, self._log.term())
+        leader_id, epoch = self._log.leader_id(), (self._replicated.generation, self._log.term())
         told = self._feed.present
         if leader_id == told.leader_id and epoch == told.epoch:
             return
-        present = Leadership(leader_id, epoch)
+        present = Leadership(leader_id, Epoch(*epoch))
         self._refusals.follow(present.leader_id)
         logger.info(
             "leadership changed action=leadership node=%s leader=%s term=%d role=%s",

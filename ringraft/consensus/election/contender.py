@@ -144,6 +144,8 @@ class Contender:
 
     def next_ms(self) -> int:
         """When ``tick`` has something to do though nothing arrives."""
+        if self.stage is Stage.IDLE:
+            return self._announce_at_ms
         ends = [self._announce_at_ms]
         if self.stage in (Stage.INQUIRING, Stage.ASKING):
             ends.append(self._until_ms)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from ringraft.consensus.election.contender import Contender, Stage, Times
@@ -19,9 +18,10 @@ from ringraft.consensus.election.messages import (
     Victory,
 )
 from ringraft.consensus.election.voter import Answer, Ground, Kept, LogView, Voter
+from ringraft.state.record import record
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Effects:
     """What an input comes to. ``keep`` is durable BEFORE anything of ``send`` leaves, or of later effects."""
 
@@ -70,7 +70,8 @@ class ElectionCore:
 
     def rank_by(self, priority: int) -> None:
         """Stand with another priority from now on."""
-        self.contender.rank = Rank.of(priority, self.node_id)
+        if priority != self.contender.rank.priority:
+            self.contender.rank = Rank.of(priority, self.node_id)
         self.priorities[self.node_id] = priority
 
     def next_ms(self) -> int:
@@ -137,6 +138,6 @@ class ElectionCore:
     def _effects(self, hand_over_to: str | None = None) -> Effects:
         send, self.contender.sent = tuple(self.contender.sent), []
         keep = None
-        if self.voter.kept._replace(number=0) != self._durable._replace(number=0):
+        if not self.voter.kept.is_renewal_of(self._durable):
             keep = self._durable = self.voter.kept
         return Effects(keep, send, hand_over_to)

@@ -10,11 +10,11 @@ it gives such a lease back by itself. DESIGN.md says why neither endangers anyth
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
 from ringraft.consensus.election.messages import Ask, Granted, Rank, Refused
+from ringraft.state.record import record
 
 
 class Kept(NamedTuple):
@@ -27,6 +27,10 @@ class Kept(NamedTuple):
     lease_ms: int = 0
     number: int = 0
     """The holder's ask that was granted last. A renewal's need not be durable."""
+
+    def is_renewal_of(self, other: Kept) -> bool:
+        """Nothing but ``number`` may differ."""
+        return self[:-1] == other[:-1]
 
 
 class Ground(StrEnum):
@@ -50,7 +54,7 @@ class Answer(NamedTuple):
     ground: Ground | None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class LogView:
     """What one node sees of the log at one instant."""
 

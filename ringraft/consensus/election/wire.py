@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import typing
+from collections.abc import Callable
 from typing import Any
 
 import msgpack
@@ -25,11 +26,11 @@ _KINDS: tuple[type[Message], ...] = (Inquiry, Response, Ask, Granted, Refused, R
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 _TYPES = [tuple(typing.get_type_hints(kind).values()) for kind in _KINDS]
 INTEGER_MAX = 1 << 53
+_pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def encode(message: Message) -> bytes:
-    packed: bytes = msgpack.packb((_NUMBERS[type(message)], *message))
-    return packed
+    return _pack((_NUMBERS[type(message)], *message))
 
 
 def decode(data: bytes) -> Message:

@@ -7,7 +7,7 @@ element names the kind. Whatever does not fit exactly (kind, number of fields, t
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 import msgpack
@@ -198,12 +198,12 @@ _FIELD_TYPES: tuple[tuple[type, ...], ...] = (
     (int, int, bool),
     (bytes,),
 )
+_pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def encode(message: Message) -> bytes:
     """One message, ready to travel."""
-    packed: bytes = msgpack.packb((_NUMBERS[type(message)], *message))
-    return packed
+    return _pack((_NUMBERS[type(message)], *message))
 
 
 def may_wait(frame: bytes) -> bool:

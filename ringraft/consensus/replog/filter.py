@@ -240,5 +240,4 @@ def quorum_size(voters: Iterable[str]) -> int:
 def agreed(values: Iterable[Value], quorum: int) -> Value:
     """The largest value that ``quorum`` of those who count have reached; whoever is missing has reached nothing."""
     ranked = sorted(values, reverse=True)
-    ranked += [0] * (quorum - len(ranked))
-    return ranked[quorum - 1]
+    return ranked[quorum - 1] if len(ranked) >= quorum else 0

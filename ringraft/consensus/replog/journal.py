@@ -51,7 +51,6 @@ ever sent from the log or applied. i carries its command, which may have to be s
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
 from pathlib import Path
 from threading import Lock
 from typing import overload
@@ -62,6 +61,7 @@ from ringraft.consensus.replog.segment import Kind
 from ringraft.consensus.replog.snapshot import Base
 from ringraft.consensus.replog.tape import Tape
 from ringraft.consensus.replog.vote import MARK_NAME, Mark, Vote, write_mark, write_vote
+from ringraft.state.record import record
 
 __all__ = ["Base", "DiskFailed", "Journal", "JournalDamaged", "LogEntry"]
 
@@ -72,7 +72,7 @@ STAND_IN = b"\x01"
 """PySyncObj's no-op: what the entry before a snapshot's last one holds after an installation."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Record:
     """To be written: an entry, or where the log ends."""
 
@@ -82,14 +82,14 @@ class Record:
     payload: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Reset:
     """To be written: the log begins anew with these two entries."""
 
     entries: list[LogEntry]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Drop:
     """To be done: segments that hold nothing from ``index`` on are not needed."""
 

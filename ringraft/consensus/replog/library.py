@@ -28,6 +28,7 @@ from ringraft.consensus.replog.snapshot import Base
 
 STUDIED_SOURCE = "3c86047abda78b85a81e976ce6f23fd233d89c24c5372b8c65077eb79b5fc04f"
 """Of all modules of PySyncObj 0.3.17: the one whose private methods ``syncobj.py`` replaces, and those that it uses."""
+LEADS: int = library._RAFT_STATE.LEADER
 
 
 class LogStore(Protocol):
@@ -175,6 +176,8 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
             journalFile=journal,
         )
         self._journal = journal
+        self.linked: frozenset[str] = frozenset()
+        """The names of the nodes that the library is connected to."""
         super().__init__(self_node, list(others), conf, nodeClass=Peer, transport=Outbox(self.promise))
         self._poller = NoPoller()
 
@@ -184,7 +187,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)[self._SyncObj__raftState]
 
     def is_leader(self) -> bool:
-        return bool(self._SyncObj__raftState == library._RAFT_STATE.LEADER)
+        return bool(self._SyncObj__raftState == LEADS)
 
     def term(self) -> int:
         term: int = self._SyncObj__raftCurrentTerm
@@ -273,8 +276,15 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return self._SyncObj__otherNodes != before
 
     def is_linked(self, peer_id: str) -> bool:
-        node = self._nodes.get(peer_id)
-        return node is not None and node in self._SyncObj__connectedNodes
+        return peer_id in self.linked
+
+    def set_link(self, node: Node, *, is_up: bool) -> None:
+        """The link to ``node`` has come or gone."""
+        if is_up:
+            self._SyncObj__onNodeConnected(node)
+        else:
+            self._SyncObj__onNodeDisconnected(node)
+        self.linked = frozenset(one.id for one in self._SyncObj__connectedNodes)
 
     def is_linked_at_all(self) -> bool:
         """Whether the library's election can begin: it needs a link, unless there is nobody else."""

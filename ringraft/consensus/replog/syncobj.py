@@ -126,9 +126,9 @@ class RaftLog(BareSyncObj):
 
     def hears_majority(self) -> bool:
         """The leader got an answer from a majority within an election time-out."""
-        since_s = self._clock.monotonic_s() - self._timing.election_max_s
-        heard_s = self._followers.reached(self._clock.monotonic_s(), lambda progress: progress.last_contact_s or 0.0)
-        return heard_s > since_s
+        now_s = self._clock.monotonic_s()
+        heard_s = self._followers.reached(now_s, lambda progress: progress.last_contact_s or 0.0)
+        return heard_s > now_s - self._timing.election_max_s
 
     def next_deadline_s(self) -> float:
         """When ``tick`` wants to be called again, on the monotonic clock."""
@@ -276,14 +276,14 @@ class RaftLog(BareSyncObj):
         """Messages to ``peer_id`` may leave from now on; what was on the way before may be lost."""
         self._enter()
         # A guest, whom this node's table does not name, may lead or vote by a newer one.
-        self._SyncObj__onNodeConnected(self._nodes.setdefault(peer_id, Peer(peer_id)))
+        self.set_link(self._nodes.setdefault(peer_id, Peer(peer_id)), is_up=True)
         if self.is_leader() and peer_id in self.progress:
             self._followers.link_up(peer_id)
 
     def link_down(self, peer_id: str) -> None:
         if peer_id not in self._nodes:
             return
-        self._SyncObj__onNodeDisconnected(self._nodes[peer_id])
+        self.set_link(self._nodes[peer_id], is_up=False)
         if peer_id not in self._electorate.addresses():
             del self._nodes[peer_id]
         elif self.is_leader():
@@ -423,7 +423,8 @@ class RaftLog(BareSyncObj):
 
     def may_commit(self) -> bool:
         """As the leader: a majority of the voters holds more than is committed."""
-        return self.is_leader() and self._held_by_majority() > self.commit_index()
+        committed = self.commit_index()
+        return committed < self.last_index() and self.is_leader() and self._held_by_majority() > committed
 
     def _held_by_majority(self) -> int:
         return self._followers.reached(self.durable_index(), lambda progress: progress.match_index)
