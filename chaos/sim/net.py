@@ -14,6 +14,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 from zlib import crc32
 
@@ -94,10 +95,9 @@ class Network:
         """For planted faults: another frame, or None to lose it."""
         self._random = rng.random
         self._uniform = rng.uniform
-        self._connections: set[int] = set()
         self._changes: Counter[tuple[str, str]] = Counter()
         self._generation = 0
-        self._read: dict[bytes, list[Message]] = {}
+        self._read = lru_cache(READ_MAX)(decode_all)
 
     # What faults do
 
@@ -226,7 +226,7 @@ class Network:
             target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
 
     def _show(self, source: str, target: str, frame: bytes) -> None:
-        for message in decode_all(frame):
+        for message in self._read(frame):
             if isinstance(message, RequestVote | Vote) and self.on_vote is not None:
                 self.on_vote(source, target, message)
             elif isinstance(message, Say) and self.on_election is not None:
@@ -251,11 +251,7 @@ class Network:
                 connection.held_back.append(frame)
             return
         self.messages += 1
-        messages = self._read.get(frame)
-        if messages is None:
-            if len(self._read) >= READ_MAX:
-                self._read.clear()
-            messages = self._read[frame] = decode_all(frame)
+        messages = self._read(frame)
         if self.on_message is not None:
             for message in messages:
                 self.on_message(source.node_id, target.node_id, message)
