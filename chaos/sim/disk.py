@@ -43,12 +43,14 @@ class Write:
 class Inode:
     """A file: what the page cache holds, and what of it is not on the medium."""
 
-    __slots__ = ("_medium", "data", "synced_s", "unsynced")
+    __slots__ = ("_medium", "data", "is_damaged", "synced_s", "unsynced")
 
     def __init__(self) -> None:
         self.data = bytearray()
         self.unsynced: list[Write] = []
         self.synced_s = 0.0
+        self.is_damaged = False
+        """Bytes of it changed that were durable."""
         self._medium: bytearray | None = None
         """What is on the medium, once a sync has failed: then what the page cache takes for clean need not be there."""
 
@@ -144,6 +146,11 @@ class SimDisk:
         """The chance of an unsynced write to survive a power cut."""
         self.operations = 0
 
+    @property
+    def is_damaged(self) -> bool:
+        """A file that was damaged is still there, or would be after a power cut."""
+        return any(inode.is_damaged for names in (self.names, self._durable) for inode in names.values())
+
     def delay_s(self) -> float:
         """How long the next sync takes."""
         return self.rng.uniform(*self.sync_ms) / 1000
@@ -200,6 +207,8 @@ class DiskHandle:
         self._die = die
         self.deadly: tuple[str, int, str] | None = None
         """(step of ``ringraft.failpoints`` or "" for any, how many of them are left, before|torn|after): its death."""
+        self.has_refused = False
+        """This process was told of a full disk, or of a sync that failed."""
         self._renamed: dict[Path, Path] = {}
 
     # Every operation goes through here.
@@ -245,11 +254,13 @@ class DiskHandle:
 
     def refuse_if_full(self, path: Path) -> None:
         if self._disk.is_full:
+            self.has_refused = True
             raise OSError(errno.ENOSPC, "No space left on device", str(path))
 
     def fail_if_due(self, path: Path) -> None:
         if self._disk.syncs_to_fail > 0:
             self._disk.syncs_to_fail -= 1
+            self.has_refused = True
             raise OSError(errno.EIO, "Input/output error", str(path))
 
     # ``Disk``

@@ -39,8 +39,6 @@ class Faults:
         self._undo: dict[int, Undo] = {}
         self._calm = world.network.weather
         self._healed = False
-        self._harmed: set[str] = set()
-        """Nodes whose disk was damaged: never more than a minority."""
 
     def arm(self) -> None:
         for number, fault in enumerate(self._world.plan.faults):
@@ -386,7 +384,6 @@ class Faults:
     def _fail_sync(self, fault: Fault) -> Undo:
         machine = self._machines(fault)[0]
         machine.disk.syncs_to_fail += 1
-        machine.disk_failed = True
 
         def undo() -> None:
             machine.disk.syncs_to_fail = 0
@@ -396,7 +393,7 @@ class Faults:
     def _full_disk(self, fault: Fault) -> Undo:
         machines = self._machines(fault)
         for machine in machines:
-            machine.disk.is_full = machine.disk_failed = True
+            machine.disk.is_full = True
 
         def undo() -> None:
             for machine in machines:
@@ -414,8 +411,7 @@ class Faults:
     def _bit_flip(self, fault: Fault) -> Undo | None:
         """Bytes that were durable change while the machine is down; of a minority of machines only."""
         machine = self._machines(fault)[0]
-        harmed = self._harmed | {machine.node_id}
-        if len(harmed) > (self._world.plan.voters - 1) // 2:
+        if not self._world.may_harm(machine):
             return None
         undo = self._hold_down([machine], power=False)
         now_s = self._world.queue.now_s
@@ -431,28 +427,24 @@ class Faults:
                 inode.data[place] ^= 1 << self.rng.randrange(8)
             else:
                 del inode.data[place:]
-            self._harmed, machine.disk_damaged = harmed, True
+            inode.is_damaged = True
             self._world.tell(machine.node_id, "damage", f"{name} {fault.args['how']} at {place} of {len(inode.data)}")
         return undo
 
     def _wipe(self, fault: Fault) -> Undo | None:
         """A machine loses its whole disk; of a minority of machines only."""
         machine = self._machines(fault)[0]
-        harmed = self._harmed | {machine.node_id}
-        if len(harmed) > (self._world.plan.voters - 1) // 2:
+        if not self._world.may_harm(machine):
             return None
-        self._harmed = harmed
         undo = self._hold_down([machine], power=False)
         machine.wipe()
         return undo
 
     def _replace_voter(self, fault: Fault) -> None:
-        """One at a time, and of a minority in all: what it acknowledged is gone with its directory."""
+        """One at a time, and of a minority only: what it acknowledged is gone with its directory."""
         machine, world = self._machines(fault)[0], self._world
-        harmed = self._harmed | {machine.node_id}
-        if len(harmed) > (world.plan.voters - 1) // 2 or (world.replacement and not world.replacement.is_over):
+        if world.is_replacing() or not world.may_harm(machine):
             return
-        self._harmed = harmed
         world.replacement = Replacement(world, machine, fault.args["away_s"])
         world.replacement.go_on()
 
@@ -466,16 +458,15 @@ class Faults:
         count = (self._world.plan.voters - 1) // 2
         self.rng.shuffle(others)
         behind, wiped, keepers = others[:count], others[count], others[count + 1 :]
-        if leader is None or len(self._harmed | {wiped.node_id}) > count:
+        if leader is None or not self._world.may_harm(wiped):
             return None
-        self._harmed = self._harmed | {wiped.node_id}
         mend = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in (leader, wiped, *keepers)]))
 
         def turn() -> None:
             let_go = self._hold_down([leader, *keepers], power=False)
-            revive = self._hold_down([wiped], power=False)
-            wiped.wipe()
-            revive()
+            revive = self._wipe(replace(fault, nodes=(wiped.number,)))
+            if revive is not None:
+                revive()
             mend()
             self._world.after(fault.args["away_s"], let_go)
 

@@ -20,8 +20,6 @@ from chaos.sim.clock import NodeClock
 from chaos.sim.died import Died
 from chaos.sim.helper import RUNNING, Helper
 
-TASKS_KEPT = 64
-"""A loop forgets finished tasks when it has seen twice as many as were alive, and this many at least."""
 CALLBACK_S = 2e-7
 """A callback takes this long at least: code that looks at the clock until time has passed comes to an end."""
 CLOSE_TRIES = 6
@@ -191,7 +189,6 @@ class NodeLoop(Loop):
         self._holds = 0
         self._busy_until: dict[int, float] = {}
         self._tasks: list[SimTask] = []
-        self._tasks_room = TASKS_KEPT
 
     # Standing still and vanishing
 
@@ -216,8 +213,21 @@ class NodeLoop(Loop):
         free = Event(WAKER, self.release, (), None, 0.0)
         self.queue.at(self.queue.now_s + blocked_s, free)
 
+    def sweep(self) -> None:
+        """Forget the tasks that have ended, and tell of each error of theirs that nobody has asked for.
+
+        asyncio tells of those when the task is collected, which is after the verdict.
+        """
+        if self.held is not None or self.queue.ready:
+            return  # Whoever waits for a task may not have had its turn.
+        tasks, self._tasks = self._tasks, [task for task in self._tasks if not task.done()]
+        for task in tasks:
+            if task._log_traceback:
+                self.call_exception_handler({"message": "in a task", "exception": task.exception()})
+
     def vanish(self) -> None:
         """Nothing of this process ever runs again."""
+        self.sweep()
         self.is_gone = True
         self.held = deque()
 
@@ -270,11 +280,7 @@ class NodeLoop(Loop):
 
     def create_task(self, coro: Any, *, name: Any = None, context: Any = None) -> SimTask:
         task = SimTask(coro, loop=self, name=name, context=context)
-        tasks = self._tasks
-        tasks.append(task)
-        if len(tasks) > self._tasks_room:
-            self._tasks = [each for each in tasks if not each.done()]
-            self._tasks_room = max(TASKS_KEPT, 2 * len(self._tasks))
+        self._tasks.append(task)
         return task
 
     def run_in_executor(  # type: ignore[override]

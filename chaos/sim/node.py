@@ -224,10 +224,6 @@ class Machine:
         self.process: Process | None = None
         self.down = 0
         """Faults that keep it down now."""
-        self.disk_failed = False
-        """The disk refused something: a process may stop because of it."""
-        self.disk_damaged = False
-        """Bytes on it changed: a process may refuse to start because of it."""
         self.refusal: str | None = None
         """Why its disk is good for nothing any more."""
         self.deadly: tuple[str, int, str] | None = None
@@ -280,7 +276,6 @@ class Machine:
         self.incarnation = 0
         self.is_replaced = True
         self.refusal = None
-        self.disk_damaged = False
         self.world.monitors.forget(self.node_id)
         self.world.tell(self.node_id, "wipe", "an empty disk")
 
@@ -372,10 +367,11 @@ class Process:
     async def run(self) -> None:
         """Start, serve until the process ends."""
         world = self.machine.world
+        is_damaged = self.machine.disk.is_damaged
         try:
             await self.consensus.start()
         except (JournalDamaged, SnapshotDamaged) as fault:
-            world.refused(self.machine, fault)
+            world.refused(self.machine, fault, is_explained=is_damaged)
             return
         except DiskFailed as fault:
             self._failed(fault)
@@ -408,6 +404,15 @@ class Process:
             return True
         return index <= log.durable_index() and log.entries(index, 1)[0][2] == term
 
+    def counts_all(self) -> bool:
+        """This node votes, and by its log and their own words so do the present directories of all the others."""
+        if not self.is_ready:
+            return False
+        roll, machines = self.consensus.log.footing.roll, self.machine.world.machines
+        known = {name: record.data_id for name, record in roll.table.voters.items() if record.is_voter}
+        is_known = known == {name: machine.data_id for name, machine in machines.items()}
+        return is_known and roll.may_stand() and all(map(roll.counts, machines.keys() - {self.node_id}))
+
     async def stop(self) -> None:
         """End in order, handing nothing over."""
         self.replica.release_parked()
@@ -428,7 +433,7 @@ class Process:
             self.replica.sweep_parked()
 
     def _failed(self, error: BaseException) -> None:
-        self.machine.world.process_failed(self.machine, error)
+        self.machine.world.process_failed(self, error)
 
 
 def times(plan: Plan) -> Times:

@@ -23,6 +23,7 @@ from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replacing import Replacement
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.bully import Bully
+from ringraft.consensus.replog.files import DiskFailed
 from ringraft.consensus.replog.filter import quorum_size
 from ringraft.node.replica import Replica
 from ringraft.state.commands import LiftQuarantine
@@ -40,7 +41,7 @@ STEP_S = 0.5
 RESTART_S = (0.3, 2.0)
 """How long a supervisor waits before it starts a process again that ended by itself."""
 REPLACED = 0.5
-"""The chance that a node which refuses its disk gets an empty one …"""
+"""The chance that a node which refuses its disk gets an empty one before all is healed."""
 REPLACED_AFTER_S = (0.5, 5.0)
 NOTES_MAX = 200_000
 
@@ -185,10 +186,15 @@ class World:
         """False when a violation ended it."""
         while self.queue.now_s < until_s:
             self.queue.run_until(min(until_s, self.queue.now_s + STEP_S))
+            for process in self._standing():
+                process.loop.sweep()
+            for client in self._clients:
+                client.loop.sweep()
             if self.monitors.violation is not None:
                 return False
             self._bury()
             self._lift_quarantines()
+            self._note_repairs()
         return True
 
     def _lift_quarantines(self) -> None:
@@ -202,6 +208,24 @@ class World:
                 quarantine = LiftQuarantine(fault.work_type, fault.class_key)
                 leader.process.loop.create_task(_lift(replica, quarantine), name="lift")
 
+    def may_harm(self, machine: Machine) -> bool:
+        """Whether those who have lost something of their disks, or are about to, stay a minority with this one."""
+        harmed = {one for one in self.machines.values() if one.is_replaced or one.refusal or one.disk.is_damaged}
+        if self.replacement is not None and not self.replacement.is_over:
+            harmed.add(self.replacement.machine)
+        return len(harmed | {machine}) <= (self.plan.voters - 1) // 2
+
+    def _note_repairs(self) -> None:
+        """Once every voter counts every other again, a new disk is one like any other, and another may be lost."""
+        replaced = [machine for machine in self.machines.values() if machine.is_replaced]
+        if replaced and not self._not_counting():
+            for machine in replaced:
+                machine.is_replaced = False
+                self.count("repaired")
+
+    def _not_counting(self) -> list[str]:
+        return [name for name, one in self.machines.items() if one.process is None or not one.process.counts_all()]
+
     def _come_to_rest(self, elected: int) -> None:
         # What more clients have left behind takes longer to work off.
         rest_s = REST_S * max(1.0, self.plan.ops_per_s / OPS_PER_S)
@@ -209,9 +233,11 @@ class World:
         while (unrest := self._unrest()) is not None:
             if self.queue.now_s >= end_s:
                 self.monitors.broken("no_rest", f"{rest_s:g} s after healing: {unrest}")
+            for machine in self.machines.values():
+                self._replace_disk(machine)
             if not self._run_until(self.queue.now_s + STEP_S):
                 return
-            if self._is_replacing():
+            if self.is_replacing():
                 # A leader that is to go hands over as often as it takes: those elections were asked for.
                 elected = self.monitors.ledger.elected
         self.is_over = True
@@ -284,23 +310,24 @@ class World:
         missing = [
             machine.node_id
             for machine in self.machines.values()
-            if machine.refusal is None and (machine.process is None or not machine.process.is_ready)
+            if machine.process is None or not machine.process.is_ready
         ]
         if missing:
             return f"{', '.join(missing)} did not start"
         if self._disagreement() is not None:
             return self._disagreement()
-        if self._is_replacing():
+        if self.is_replacing():
             return "a voter is being replaced"
+        if doubters := self._not_counting():
+            return f"not every voter counts for {', '.join(doubters)}"
         state: StateMachine = self._standing()[0].replica.machine
-        counts = state.work_status()["by_state"] if "by_state" in state.work_status() else state.work_status()
         live = [item for item in state.tables.items.values() if not item.is_final]
         if live:
             told = ", ".join(f"{item.spec.work_id} is {item.state}" for item in live[:3])
-            return f"{len(live)} items are not final: {told}; {counts}"
+            return f"{len(live)} items are not final: {told}; {state.work_status()['by_status']}"
         return None
 
-    def _is_replacing(self) -> bool:
+    def is_replacing(self) -> bool:
         return self.replacement is not None and not self.replacement.is_over
 
     def _disagreement(self) -> str | None:
@@ -344,19 +371,21 @@ class World:
             if machine.process is not None and machine.process.membership is not None:
                 machine.process.membership.changed()
 
-    def process_failed(self, machine: Machine, error: BaseException) -> None:
+    def process_failed(self, process: Process, error: BaseException) -> None:
         """A process found that it must not go on; it ends, and its supervisor starts it again."""
+        machine = process.machine
+        is_explained = isinstance(error, DiskFailed) and process.disk.has_refused
         self.tell(machine.node_id, "failed", str(error))
         self.count("process_failed")
-        self.monitors.failed(machine.node_id, error, is_explained=machine.disk_failed)
+        self.monitors.failed(machine.node_id, error, is_explained=is_explained)
         self.after(0.0, machine.kill)
         self.after(self.faults.rng.uniform(*RESTART_S), machine.start)
 
-    def refused(self, machine: Machine, error: Exception) -> None:
+    def refused(self, machine: Machine, error: Exception, *, is_explained: bool) -> None:
         """A process does not start on its disk."""
         self.tell(machine.node_id, "refused", str(error))
         self.count("refused_start")
-        self.monitors.refused(machine.node_id, error, is_explained=machine.disk_damaged)
+        self.monitors.refused(machine.node_id, error, is_explained=is_explained)
         machine.refusal = str(error)
         self.after(0.0, machine.kill)
         if self.faults.rng.random() < REPLACED:
@@ -375,7 +404,7 @@ class World:
 
     def _replace_disk(self, machine: Machine) -> None:
         """Somebody gives a node that refuses its disk an empty one."""
-        if machine.process is None:
+        if machine.process is None and machine.refusal is not None:
             machine.wipe()
             machine.start()
 

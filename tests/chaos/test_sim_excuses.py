@@ -1,0 +1,99 @@
+"""The simulator's judge overlooks no error, and a fault excuses only what it can cause."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from chaos.sim.batch import quiet
+from chaos.sim.node import Process
+from chaos.sim.plan import Fault, Plan
+from chaos.sim.world import Result, World
+from ringraft.consensus.enrolment import CatchUp
+from ringraft.consensus.replog.files import DiskFailed
+from ringraft.consensus.replog.filter import SafetyViolation
+
+FULL_DISK = Fault("full_disk", 2.0, 0.5, nodes=(0,))
+LATE_S = 7.1
+"""By then n1 has got over the faults of these tests."""
+
+
+def played(*faults: Fault, then: Callable[[Process], object] = lambda process: None) -> Result:
+    """Three voters; ``then`` happens to the process of n1 at ``LATE_S``."""
+    world = World(Plan(seed=1, voters=3, fault_s=8.0, faults=faults), keep_notes=True)
+
+    def befall() -> None:
+        process = world.machines["n1"].process
+        assert process is not None
+        process.loop.call_soon(then, process)
+
+    world.after(LATE_S, befall)
+    with quiet():
+        return world.run()
+
+
+def rule(result: Result) -> str | None:
+    return None if result.violation is None else result.violation.rule
+
+
+def wipe(at_s: float, node: int) -> Fault:
+    return Fault("wipe", at_s, 0.1, nodes=(node,))
+
+
+def wiped(result: Result) -> list[str]:
+    assert result.violation is None, str(result.violation)
+    return [note.who for note in result.notes if note.kind == "wipe"]
+
+
+async def bug() -> None:
+    raise KeyError("a bug")
+
+
+def test_a_full_disk_explains_the_end_of_the_process_that_met_it() -> None:
+    result = played(FULL_DISK)
+    assert result.counts["process_failed"] > 0
+    assert rule(result) is None
+
+
+def test_a_full_disk_explains_nothing_in_a_later_life() -> None:
+    error = DiskFailed(Path("journal"), "sync", "out of the blue")
+    assert (
+        rule(played(FULL_DISK, then=lambda process: process.consensus.log.footing.fail(error))) == "unexplained_failure"
+    )
+
+
+def test_no_disk_explains_a_broken_rule_of_the_log() -> None:
+    def fail(process: Process) -> None:
+        process.disk.has_refused = True
+        process.consensus.log.footing.fail(SafetyViolation("a commit is undone"))
+
+    assert rule(played(FULL_DISK, then=fail)) == "unexplained_failure"
+
+
+def test_an_error_in_a_task_that_nobody_waits_for_is_found() -> None:
+    assert rule(played(then=lambda process: process.loop.create_task(bug()))) == "uncaught"
+
+
+def test_an_error_in_a_task_is_found_though_its_process_is_killed_right_after() -> None:
+    kill = Fault("kill", LATE_S + 0.05, 0.1, nodes=(0,))
+    assert rule(played(kill, then=lambda process: process.loop.create_task(bug()))) == "uncaught"
+
+
+def test_an_error_that_somebody_waits_for_is_theirs() -> None:
+    assert rule(played(then=lambda process: asyncio.gather(bug(), return_exceptions=True))) is None
+
+
+def test_a_voter_that_is_never_admitted_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CatchUp, "has_caught_up", lambda *_: False)
+    assert "not every voter counts" in str(played(wipe(2.0, 0)).violation)
+
+
+def test_every_voter_may_lose_its_disk_once_the_one_before_is_repaired() -> None:
+    assert wiped(played(wipe(2.0, 0), wipe(4.0, 1), wipe(6.0, 2))) == ["n1", "n2", "n3"]
+
+
+def test_no_majority_is_without_its_disks_at_once() -> None:
+    assert wiped(played(wipe(2.0, 0), wipe(2.05, 1))) == ["n1"]
