@@ -6,7 +6,9 @@ import json
 import os
 import shlex
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Generator
+from contextlib import closing
 from dataclasses import replace
 from functools import wraps
 from pathlib import Path
@@ -16,9 +18,10 @@ from rich.console import Console
 from rich.progress import Progress
 from rich.table import Table
 
-from chaos.sim.batch import Asked, Total, play, quiet, record, run_many
+from chaos.sim.batch import Asked, Outcome, Total, play, quiet, run_many
 from chaos.sim.picture import html
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
+from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
 from chaos.sim.shrink import Shrunk
 from chaos.sim.shrink import shrink as find_shortest
 from chaos.sim.table import render
@@ -29,7 +32,8 @@ console = Console(stderr=True)
 
 EXPLAINED_MAX = 3
 """Of so many seeds that break a promise ``run`` looks for the shortest schedule; a bug breaks many alike."""
-RESULTS = Path(__file__).parent.parent / "results" / "sim.jsonl"
+PART_SEEDS = 100
+"""``more`` records after so many seeds: no more is lost when it is killed."""
 
 
 def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> frozenset[str]:
@@ -42,12 +46,14 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
 
 OPTIONS = (
     click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Voters; otherwise each seed says."),
-    click.option("--seconds", type=float, default=120.0, show_default=True, help="Simulated, with faults."),
+    click.option("--seconds", type=float, default=FULL_S, show_default=True, help="Simulated, with faults."),
     click.option("--ops", type=click.FloatRange(0, min_open=True), default=OPS_PER_S, show_default=True,
                  help="What all clients ask for in a second."),
     click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says."),
     click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
 )  # fmt: skip
+JOBS = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True)
+JSON = click.option("--json", "as_json", is_flag=True, help="Say what it came to as JSON.")
 
 
 def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
@@ -55,9 +61,9 @@ def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
 
     @wraps(command)
     def called(
-        *, nodes: str | None, seconds: float, ops: float, mode: str | None, without: frozenset[str], **more: object
+        *, nodes: str | None, seconds: float, ops: float, mode: str | None, without: frozenset[str], **rest: object
     ) -> None:
-        command(like=Asked(0, seconds, int(nodes) if nodes else None, without, mode, ops), **more)
+        command(like=Asked(0, seconds, int(nodes) if nodes else None, without, mode, ops), **rest)
 
     for option in reversed(OPTIONS):
         called = option(called)
@@ -72,10 +78,10 @@ def main() -> None:
 @main.command()
 @click.option("--seeds", type=int, default=300, show_default=True)
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
-@click.option("--jobs", type=int, default=os.cpu_count() or 1, show_default=True)
+@JOBS
 @of_a_run
 @click.option("--record", "path", type=click.Path(path_type=Path), help="Append what it came to as a line of JSON.")
-@click.option("--json", "as_json", is_flag=True, help="Say what it came to as JSON.")
+@JSON
 @click.option(
     "--shrink", "shrink_runs", type=int, default=60, show_default=True,
     help=f"Runs it may take to shorten the schedule of a seed that fails, of the first {EXPLAINED_MAX}; 0: none.",
@@ -85,26 +91,72 @@ def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_js
 
     Of a seed that breaks one it shows the shortest schedule of faults that still does, and what happens in it.
     """
-    asked = [replace(like, seed=seed) for seed in range(first, first + seeds)]
-    total = Total()
-    with Progress(console=console, transient=True) as progress:
-        bar = progress.add_task("seeds", total=seeds)
-        for outcome in run_many(asked, jobs=jobs):
-            total.add(outcome)
-            progress.advance(bar)
-            if outcome.violation is not None:
-                again = _again(replace(like, seed=outcome.seed))
-                console.print(f"seed {outcome.seed}: {outcome.violation}\n  {again} --timeline", highlight=False)
-    if as_json:
-        click.echo(json.dumps(total.as_dict(), indent=1))
-    else:
-        Console().print(_sums(total))
-    if path is not None:
-        record(path, shlex.join(["python", "-m", "chaos.sim", *sys.argv[1:]]), total)
+    recorder, total = None if path is None else _recorder(path, like.seconds), Total()
+    for outcome in _outcomes(like, range(first, first + seeds), jobs):
+        total.add(outcome)
+    _tell_total(total, as_json)
+    if recorder is not None:
+        recorder.record(first, total)
     for seed, _ in total.violations[: EXPLAINED_MAX if shrink_runs > 0 else 0]:
         with quiet():
             _explain(replace(like, seed=seed).plan(), shrink_runs)
     sys.exit(1 if total.violations else 0)
+
+
+@main.command()
+@click.option("--minutes", type=click.FloatRange(0), default=60.0, show_default=True, help="Stop after so long.")
+@click.option("--goal", type=click.IntRange(1), default=SEEDS_GOAL, show_default=True, help="Clean seeds in all.")
+@click.option("--record", "path", type=click.Path(path_type=Path), default=RESULTS, help="Another results file.")
+@JOBS
+@JSON
+def more(minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
+    """Go on with the long run where its results file ends; exit 1 when a promise was broken.
+
+    What is done is recorded as it goes, and at Ctrl-C.
+    """
+    seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, FULL_S)
+    until_s = time.monotonic() + minutes * 60
+    total, part, first = Total(), Total(), seeds.start
+    with closing(_outcomes(Asked(0, FULL_S, None), seeds, jobs)) as outcomes:
+        try:
+            for outcome in outcomes:
+                total.add(outcome)
+                part.add(outcome)
+                if part.seeds == PART_SEEDS:
+                    recorder.record(first, part)
+                    part, first = Total(), outcome.seed + 1
+                if time.monotonic() >= until_s:
+                    break
+        finally:
+            if part.seeds:
+                recorder.record(first, part)
+    _tell_total(total, as_json)
+    console.print(f"{len(clean_seeds(recorded(path))):,} of {goal:,} seeds are recorded as clean", highlight=False)
+    sys.exit(1 if total.violations else 0)
+
+
+def _recorder(path: Path, seconds: float) -> Recorder:
+    return Recorder(path, shlex.join(["python", "-m", "chaos.sim", *sys.argv[1:]]), seconds)
+
+
+def _outcomes(like: Asked, seeds: range, jobs: int) -> Generator[Outcome, None, None]:
+    """Of these seeds, under a bar; one that breaks a promise is told with the command that repeats it."""
+    asked = [replace(like, seed=seed) for seed in seeds]
+    with Progress(console=console, transient=True) as progress, closing(run_many(asked, jobs=jobs)) as outcomes:
+        bar = progress.add_task("seeds", total=len(seeds))
+        for outcome in outcomes:
+            progress.advance(bar)
+            if outcome.violation is not None:
+                again = _again(replace(like, seed=outcome.seed))
+                console.out(f"seed {outcome.seed}: {outcome.violation}\n  {again} --timeline", highlight=False)
+            yield outcome
+
+
+def _tell_total(total: Total, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(total.as_dict(), indent=1))
+    else:
+        Console().print(_sums(total))
 
 
 def _explain(plan: Plan, runs_max: int) -> None:
@@ -211,7 +263,7 @@ def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
 @click.argument("paths", nargs=-1, type=click.Path(exists=True, path_type=Path))
 def table(paths: tuple[Path, ...]) -> None:
     """Add up the runs in results files, those of this repository if none is named, as a table for a page."""
-    found = [json.loads(line) for path in paths or (RESULTS,) for line in path.read_text("utf-8").splitlines()]
+    found = [row for path in paths or (RESULTS,) for row in recorded(path)]
     click.echo(render(found))
 
 

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import gc
-import json
 import logging
 import multiprocessing
+import signal
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
-from bench.machine import commit
 from chaos.sim.plan import OPS_PER_S, Plan, draw
 from chaos.sim.world import Result, World
 
@@ -133,14 +132,17 @@ def _play(asked: Asked, *, keep_notes: bool) -> Result:
     return World(asked.plan(), keep_notes=keep_notes).run()
 
 
-def run_many(asked: Iterable[Asked], *, jobs: int) -> Iterator[Outcome]:
-    """Run seeds, ``jobs`` at a time; in the order in which they end."""
+def run_many(asked: Iterable[Asked], *, jobs: int) -> Generator[Outcome, None, None]:
+    """Run seeds, ``jobs`` at a time; in the order asked. Closing it waits for the few that are under way.
+
+    Raises BrokenProcessPool when one of the processes is killed.
+    """
     if jobs == 1:
         with quiet():
             yield from map(run_one, asked)
         return
-    with multiprocessing.get_context("spawn").Pool(jobs, initializer=_quiet_for_ever, maxtasksperchild=20) as pool:
-        yield from pool.imap_unordered(run_one, asked)
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), _settle) as pool:
+        yield from pool.map(run_one, asked)
 
 
 class quiet:
@@ -154,13 +156,8 @@ class quiet:
         logging.disable(self._before)
 
 
-def _quiet_for_ever() -> None:
+def _settle() -> None:
+    """Begin a process of the pool. Ctrl-C is its parent's to hear, which ends it."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.disable(logging.CRITICAL)
-
-
-def record(path: Path, command: str, total: Total) -> None:
-    """Append one line with what was run and what it came to."""
-    line = {"commit": commit(), "command": command, **total.as_dict()}
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.open("a", encoding="utf-8") as file:
-        file.write(json.dumps(line, sort_keys=True) + "\n")
+    gc.freeze()

@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
-
-Row = Mapping[str, Any]
+from chaos.sim.results import Row, clean_seeds
 
 ALL = "all"
 HEAD = """\
-| commit | seeds | simulated hours | hours per CPU minute | histories judged | undecided | violations: their seeds |
-|---|--:|--:|--:|--:|--:|---|"""
+| commit | seeds | clean ones of 120 s | simulated hours | hours per CPU minute \
+| histories judged | undecided | violations: their seeds |
+|---|--:|--:|--:|--:|--:|--:|---|"""
 
 
-def render(rows: Iterable[Row]) -> str:
+def render(rows: list[Row]) -> str:
     """A line for each commit, its runs added up, and one for all of them."""
     commits: dict[str, list[Row]] = {}
     for row in rows:
         commits.setdefault(row["commit"], []).append(row)
     lines = [_line(commit, found) for commit, found in commits.items()]
-    everything = [row for found in commits.values() for row in found]
-    return "\n".join([HEAD, *lines, _line(ALL, everything)])
+    return "\n".join([HEAD, *lines, _line(ALL, rows)])
 
 
 def _line(name: str, rows: list[Row]) -> str:
@@ -30,6 +27,7 @@ def _line(name: str, rows: list[Row]) -> str:
     cells = [
         name,
         f"{sum(row['seeds'] for row in rows):,}",
+        f"{len(clean_seeds(rows)):,}",
         f"{hours:.1f}",
         f"{hours / cpu_minutes:.2f}" if cpu_minutes else "",
         f"{sum(row['faults'].get('histories', 0) for row in rows):,}",

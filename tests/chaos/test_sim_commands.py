@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from click.testing import CliRunner
 
 from chaos.mutants.catalogue import MUTANTS
-from chaos.sim.__main__ import RESULTS, main
+from chaos.sim import __main__ as commands
+from chaos.sim import batch
+from chaos.sim.__main__ import main
+from chaos.sim.batch import Asked, Outcome, run_many, run_one
+from chaos.sim.results import RESULTS, clean_seeds, recorded, seeds_left
 from chaos.sim.table import render
 
 
@@ -28,19 +33,52 @@ def test_a_seed_that_fails_is_told_with_its_shortest_schedule_and_timeline() -> 
 def row(commit: str, **other: Any) -> dict[str, Any]:
     faults = {"histories": 1000, "undecided": 2}
     return {"commit": commit, "seeds": 10, "simulated_hours": 0.5, "cpu_s": 60.0, "faults": faults, "violations": [],
-            **other}  # fmt: skip
+            "from": 0, "seconds": 120.0, **other}  # fmt: skip
 
 
 def test_parts_of_a_run_are_added_up_by_commit() -> None:
     lines = render([row("aaa"), row("bbb", violations=[{"seed": 7, "told": "lost"}]), row("aaa", cpu_s=180.0)])
     assert lines.splitlines()[2:] == [
-        "| aaa | 20 | 1.0 | 0.25 | 2,000 | 4 | 0 |",
-        "| bbb | 10 | 0.5 | 0.50 | 1,000 | 2 | 1: 7 |",
-        "| all | 30 | 1.5 | 0.30 | 3,000 | 6 | 1 |",
+        "| aaa | 20 | 10 | 1.0 | 0.25 | 2,000 | 4 | 0 |",
+        "| bbb | 10 | 9 | 0.5 | 0.50 | 1,000 | 2 | 1: 7 |",
+        "| all | 30 | 10 | 1.5 | 0.30 | 3,000 | 6 | 1 |",
     ]
 
 
 def test_the_readme_shows_what_was_recorded() -> None:
-    recorded = [json.loads(line) for line in RESULTS.read_text("utf-8").splitlines()]
     page = (Path(RESULTS).parent.parent / "README.md").read_text("utf-8")
-    assert render(recorded) in page, "put the table of `python -m chaos.sim table` into chaos/README.md"
+    assert render(recorded(RESULTS)) in page, "put the table of `python -m chaos.sim table` into chaos/README.md"
+
+
+def test_short_seeds_and_those_that_broke_a_promise_last_do_not_count() -> None:
+    rows = [row("aaa"), row("bbb", violations=[{"seed": 7}]), row("bbb", seconds=60.0, **{"from": 50})]
+    assert clean_seeds(rows) == set(range(10)) - {7}
+    assert seeds_left(rows, goal=12) == range(60, 63)
+    assert not seeds_left(rows, goal=5)
+
+
+def test_the_long_run_goes_on_where_time_or_ctrl_c_ended_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path, interrupted = tmp_path / "sim.jsonl", {4}
+
+    def briefly(asked: Asked) -> Outcome:
+        if asked.seed in interrupted:
+            interrupted.clear()
+            raise KeyboardInterrupt
+        return run_one(replace(asked, seconds=1.0, nodes=1))
+
+    def parts_after(*words: str) -> list[tuple[int, int]]:
+        CliRunner().invoke(
+            main, ["more", "--goal", "6", "--jobs", "1", "--record", str(path), *words], catch_exceptions=False
+        )
+        return [(part["from"], part["seeds"]) for part in recorded(path)]
+
+    monkeypatch.setattr(batch, "run_one", briefly)
+    monkeypatch.setattr(commands, "PART_SEEDS", 2)
+    assert parts_after("--minutes", "0") == [(0, 1)]
+    assert parts_after() == [(0, 1), (1, 2), (3, 1)]
+    assert parts_after() == parts_after() == [(0, 1), (1, 2), (3, 1), (4, 2)]
+
+
+def test_seeds_in_other_processes_come_in_order_and_with_the_same_traces() -> None:
+    asked = [Asked(0, 8.0, 5), Asked(1, 1.0, 1), Asked(2, 1.0, 1)]
+    assert [one.trace for one in run_many(asked, jobs=2)] == [one.trace for one in run_many(asked, jobs=1)]
