@@ -51,6 +51,7 @@ OPTIONS = (
                  help="What all clients ask for in a second."),
     click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says."),
     click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
+    click.option("--dense", is_flag=True, help="Short faults, two or three a second, most within a recovery."),
 )  # fmt: skip
 JOBS = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True)
 JSON = click.option("--json", "as_json", is_flag=True, help="Say what it came to as JSON.")
@@ -61,9 +62,16 @@ def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
 
     @wraps(command)
     def called(
-        *, nodes: str | None, seconds: float, ops: float, mode: str | None, without: frozenset[str], **rest: object
+        *,
+        nodes: str | None,
+        seconds: float,
+        ops: float,
+        mode: str | None,
+        without: frozenset[str],
+        dense: bool,
+        **rest: object,
     ) -> None:
-        command(like=Asked(0, seconds, int(nodes) if nodes else None, without, mode, ops), **rest)
+        command(like=Asked(0, seconds, int(nodes) if nodes else None, without, mode, ops, dense), **rest)
 
     for option in reversed(OPTIONS):
         called = option(called)
@@ -184,6 +192,8 @@ def _again(asked: Asked) -> str:
         parts.append(f"--ops {asked.ops_per_s:g}")
     if asked.mode:
         parts.append(f"--mode {asked.mode}")
+    if asked.is_dense:
+        parts.append("--dense")
     if asked.without:
         parts.append(f"--without {','.join(sorted(asked.without))}")
     return " ".join(parts)

@@ -13,6 +13,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from typing import Any
 
+from chaos.sim.dense import densely
 from chaos.sim.plan import OPS_PER_S, Plan, draw
 from chaos.sim.world import Result, World
 
@@ -27,10 +28,11 @@ class Asked:
     without: frozenset[str] = frozenset()
     mode: str | None = None
     ops_per_s: float = OPS_PER_S
+    is_dense: bool = False
 
     def plan(self) -> Plan:
         """What it draws."""
-        return draw(
+        plan = draw(
             self.seed,
             voters=self.nodes,
             seconds=self.seconds,
@@ -38,6 +40,7 @@ class Asked:
             mode=self.mode,
             ops_per_s=self.ops_per_s,
         )
+        return densely(plan, self.without) if self.is_dense else plan
 
 
 @dataclass(frozen=True, slots=True)

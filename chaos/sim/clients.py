@@ -26,6 +26,8 @@ TRIES_MAX = 4
 KNOWN_MAX = 400
 """Ids that a client remembers having seen."""
 CLAIM_WAIT_S = 2.0
+IDLE_MAX_S = 30.0
+"""A submitter that idles for longer would keep the world from coming to rest in time."""
 LOCK_NAMES = ("ladder", "merge")
 LOCK_EVERY_S = 1.0
 """The mean pause between one lock and the next."""
@@ -126,7 +128,7 @@ class Submitter(Client):
     async def run(self) -> None:
         verbs, weights = [verb for verb, _ in self._verbs], [weight for _, weight in self._verbs]
         while self.world.is_submitting:
-            await asyncio.sleep(self.rng.expovariate(self._rate))
+            await asyncio.sleep(min(self.rng.expovariate(self._rate), IDLE_MAX_S))
             await self.rng.choices(verbs, weights)[0]()
 
     def _item(self) -> dict[str, Any]:

@@ -418,11 +418,12 @@ class Faults:
         files: list[tuple[str, Inode]] = sorted(
             (path.name, inode)
             for path, inode in machine.disk.names.items()
-            if path.name.startswith(fault.args["file"]) and now_s - inode.synced_s > OLD_ENOUGH_S and not inode.unsynced
+            if path.name.startswith(fault.args["file"]) and inode.data
+            if now_s - inode.synced_s > OLD_ENOUGH_S and not inode.unsynced
         )
         if files:
             name, inode = self.rng.choice(files)
-            place = self.rng.randrange(max(1, len(inode.data)))
+            place = self.rng.randrange(len(inode.data))
             if fault.args["how"] == "flip":
                 inode.data[place] ^= 1 << self.rng.randrange(8)
             else:

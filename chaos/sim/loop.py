@@ -402,6 +402,10 @@ def _close(coro: Any) -> None:
 class _Waker(NodeLoop):
     """Whose events always run: faults, and processes that wake up."""
 
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """An error here is the simulator's own, and no verdict."""
+        raise context["exception"]
+
 
 WAKER: NodeLoop = _Waker.__new__(_Waker)
 WAKER.held = None

@@ -219,6 +219,8 @@ class Machine:
         """Of the directory on the disk; another one once it is wiped."""
         self.is_replaced = False
         """Its disk was lost: what it acknowledged before may be counted still, by who has not met it since."""
+        self.has_sat = False
+        """It has had a vote. A founder that comes late has none until it is admitted, like one that lost its disk."""
         self.joins = False
         """Its directory was made to be let in, not to found the cluster."""
         self.process: Process | None = None
@@ -229,6 +231,11 @@ class Machine:
         self.deadly: tuple[str, int, str] | None = None
         """Where its next process will die, as in ``DiskHandle``; and for how long it then stays away."""
         self.dead_for_s = 0.0
+
+    @property
+    def is_harmed(self) -> bool:
+        """The cluster has to do without its vote, or will when it starts next."""
+        return self.is_replaced or not self.has_sat or self.refusal is not None or self.disk.is_damaged
 
     def start(self) -> None:
         """Begin a process, unless one runs or a fault keeps the machine down."""

@@ -210,13 +210,16 @@ class World:
 
     def may_harm(self, machine: Machine) -> bool:
         """Whether those who have lost something of their disks, or are about to, stay a minority with this one."""
-        harmed = {one for one in self.machines.values() if one.is_replaced or one.refusal or one.disk.is_damaged}
+        harmed = {one for one in self.machines.values() if one.is_harmed}
         if self.replacement is not None and not self.replacement.is_over:
             harmed.add(self.replacement.machine)
         return len(harmed | {machine}) <= (self.plan.voters - 1) // 2
 
     def _note_repairs(self) -> None:
         """Once every voter counts every other again, a new disk is one like any other, and another may be lost."""
+        for process in self._standing():
+            if process.is_ready and process.consensus.log.footing.roll.seat.formation_id:
+                process.machine.has_sat |= process.consensus.log.footing.roll.may_vote()
         replaced = [machine for machine in self.machines.values() if machine.is_replaced]
         if replaced and not self._not_counting():
             for machine in replaced:

@@ -32,3 +32,10 @@ def test_no_seed_breaks_a_promise(seed: int) -> None:
     result = play(Asked(seed, 30.0, None))
     assert result.violation is None, f"{result.violation}\npython -m chaos.sim replay {seed} --seconds 30 --timeline"
     assert result.endings["done"] > 20
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_faults_within_the_recovery_from_others_break_no_promise(seed: int) -> None:
+    result = play(Asked(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
+    assert len(result.plan.faults) > 15
+    assert result.violation is None, f"python -m chaos.sim replay {seed} --seconds 20 --ops 4 --dense --timeline"

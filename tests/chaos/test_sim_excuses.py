@@ -97,3 +97,7 @@ def test_every_voter_may_lose_its_disk_once_the_one_before_is_repaired() -> None
 
 def test_no_majority_is_without_its_disks_at_once() -> None:
     assert wiped(played(wipe(2.0, 0), wipe(2.05, 1))) == ["n1"]
+
+
+def test_no_disk_is_lost_while_a_founder_has_never_had_its_vote() -> None:
+    assert wiped(played(Fault("kill", 0.0, 7.5, nodes=(2,)), wipe(6.0, 1))) == []

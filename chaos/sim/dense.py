@@ -1,0 +1,35 @@
+"""Plans in which faults are short and come so fast that most of them meet the recovery from another.
+
+Between the faults of a usual plan a cluster mostly gets well again. Here a disk is lost while a snapshot is on its
+way, or the power goes while a voter is being admitted, or while the cluster is being formed.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, WARM_UP_S, Fault, Plan
+
+EVERY_S = (0.3, 0.7)
+"""The mean time between faults is one of these."""
+SHORTENED = (0.1, 0.3)
+"""A fault lasts one of these shares of its usual time."""
+LOSSES = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
+DEATHS = ("die_in_disk", "power_cut", "restart", "fail_sync")
+OTHERS = tuple(kind for kind in KINDS if kind != "clock_rate")
+"""Rates that overlap multiply, far beyond what any clock does."""
+
+
+def densely(plan: Plan, without: frozenset[str]) -> Plan:
+    """The same cluster with more snapshots and other faults: two kinds of losses, one of deaths, and any four."""
+    rng = random.Random(f"dense {plan.seed}")
+    drawn = [*rng.sample(LOSSES, 2), rng.choice(DEATHS), *rng.sample(OTHERS, 4)]
+    kinds = [kind for kind in drawn if kind not in without and (plan.voters > 1 or kind not in NEEDS_PEERS)]
+    plan = replace(plan, snapshot_entries=rng.choice((5, 20, 200)))
+    faults, at_s, every_s = [], rng.choice((0.0, WARM_UP_S)), rng.choice(EVERY_S)
+    while kinds and (at_s := at_s + rng.expovariate(1 / every_s)) < plan.fault_s:
+        kind = rng.choice(kinds)
+        fault = Fault(kind, round(at_s, 4), **KINDS[kind](rng, plan.voters))
+        faults.append(replace(fault, for_s=round(fault.for_s * rng.choice(SHORTENED), 4)))
+    return plan.with_faults(tuple(faults))
