@@ -131,27 +131,11 @@ async def remove(call: Call) -> Reply:
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"{node_id} leads and could not hand over: {error}") from None
         log.info("handed over before leaving action=member_hand_over node=%s to=%s", node_id, following)
-    _refuse_standstill(call, node_id)
     outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), passed)
     if isinstance(outcome, Reply):
         return outcome
     log.info("a node was removed action=member_remove node=%s by=%s", node_id, call.principal.name)
     return Reply({"status": "removed", "node_id": node_id, "index": outcome.value["index"]})
-
-
-def _refuse_standstill(call: Call, node_id: str) -> None:
-    """Those who are left must be able to decide, or nothing could ever be changed again. Asked at the leader."""
-    voters = {one.node_id.lower(): one.node_id for one in call.node.replica.voter_table.voters.values() if one.is_voter}
-    if call.service.status().role is not LogRole.LEADER or voters.pop(node_id.lower(), None) is None or not voters:
-        return
-    silent = sorted(left for left in voters.values() if not progress_of(call, left)[2])
-    needed = len(voters) // 2 + 1
-    if len(voters) - len(silent) < needed:
-        raise Problem(
-            "conflict",
-            f"without {node_id} the voters are {', '.join(sorted(voters.values()))}: {needed} must answer, and "
-            f"{', '.join(silent)} cannot be reached now; start or remove those first",
-        )
 
 
 def routes() -> list[Route]:

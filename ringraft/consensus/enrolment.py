@@ -14,10 +14,11 @@ from collections.abc import Callable
 from ringraft.clock import Clock
 from ringraft.consensus.base import ProposalError
 from ringraft.consensus.replog.codec import Introduce, encode
+from ringraft.consensus.replog.filter import quorum_size
 from ringraft.consensus.replog.seat import Standing
 from ringraft.consensus.replog.syncobj import RaftLog
 from ringraft.consensus.roll import Roll
-from ringraft.state.commands import VOTER_CHANGES, AdmitVoter, AnnounceVoter, FormVoters
+from ringraft.state.commands import AdmitVoter, AnnounceVoter, FormVoters, RemoveVoter
 from ringraft.state.decide.voter import try_again
 from ringraft.state.model import Command, Outcome, Rejected
 from ringraft.state.records import VoterRecord
@@ -175,10 +176,29 @@ class Enrolment:
 
     # What the leader enters
 
-    def refusal(self, command: Command) -> Rejected | None:
-        """Why the leader does not propose this kind now, or None."""
-        if type(command.op) in VOTER_CHANGES and (self._log.has_change_under_way() or not self._has_begun()):
+    def refusal(self, change: Command) -> Rejected | None:
+        """Why the leader does not put this change of the voters into its log now, or None."""
+        if self._log.has_change_under_way() or not self._has_begun():
             return try_again("the leader has begun only now, or a change of the voters is under way")
+        return self._standstill_without(change.op.node_id) if isinstance(change.op, RemoveVoter) else None
+
+    def _standstill_without(self, node_id: str) -> Rejected | None:
+        """Those who are left must be able to decide, or nothing could ever be changed again."""
+        roll = self._roll
+        left = [voter for voter in roll.voters() if voter.lower() != node_id.lower()]
+        if not left or left == roll.voters():
+            return None
+        others = [voter for voter in left if voter != roll.own.node_id]
+        silent = [voter for voter in others if not self._log.is_linked(voter)]
+        # An emptied directory answers, and its admission needs a majority without it.
+        seatless = [voter for voter in others if voter not in silent and not roll.counts(voter)]
+        needed = quorum_size(left)
+        told = f"without {node_id} the voters are {', '.join(left)}: {needed} must answer"
+        if len(left) - len(silent) < needed:
+            away = f"{', '.join(silent)} cannot be reached now"
+            return Rejected("conflict", f"{told}, and {away}; start or remove those first")
+        if len(left) - len(silent) - len(seatless) < needed:
+            return try_again(f"{told}, and {', '.join(seatless)} must catch up and be admitted first")
         return None
 
     def _next_change(self, now_s: float) -> FormVoters | AnnounceVoter | AdmitVoter | None:

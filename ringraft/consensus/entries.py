@@ -51,7 +51,7 @@ class EntryMaker:
         meter: Meter,
         number: Callable[[int], int | None],
     ) -> None:
-        """``refusal`` says why a command of this kind may not be proposed now, ``number`` which epoch this node may
+        """``refusal`` says why a change of the voters may not be proposed now, ``number`` which epoch this node may
         make entries under in a term, if any."""
         self._log = log
         self._proposals = proposals
@@ -123,16 +123,13 @@ class EntryMaker:
     def _proposable(self, taken: list[Proposal]) -> list[Proposal]:
         """Those that may be proposed now, at most one change of the voters among them; the others end here."""
         allowed, has_change = [], False
-        # Asked once for each kind of command, which is what it goes by.
-        refusals: dict[type, Rejected | None] = {}
         for proposal in taken:
-            kind = type(proposal.command.op)
-            if kind not in refusals:
-                refusals[kind] = self._refusal(proposal.command)
-            refused = refusals[kind]
+            refused = None
             if isinstance(proposal.command.op, VOTER_CHANGES):
                 if has_change:
                     refused = try_again("another change of the voters goes first")
+                else:
+                    refused = self._refusal(proposal.command)
                 has_change = has_change or refused is None
             if refused is None:
                 allowed.append(proposal)

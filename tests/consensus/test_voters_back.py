@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from ringraft.consensus.raft_config import RaftConfig
+from ringraft.consensus.replog.codec import Append
 from ringraft.state.commands import AddLearner, RemoveVoter
-from ringraft.state.model import Done
+from ringraft.state.model import Command, Done, Rejected
 from tests.consensus.memory_disk import MemoryDisk
-from tests.consensus.raft_kit import cluster, run
+from tests.consensus.raft_kit import Cluster, cluster, run
 from tests.consensus.test_voters import add, admitted, change, standing, virtual
 
 
@@ -89,4 +92,49 @@ async def last_of_two(cut: bool) -> None:
             c.kill(leader)
         c.kill(other)
         await c.start(leader)
+        await c.write("b")
+
+
+async def leader_and_others(c: Cluster) -> list[str]:
+    await c.write("a")
+    await c.converged()
+    leader = await c.leader()
+    return [leader, *(name for name in c.names if name != leader)]
+
+
+@virtual
+async def test_a_voter_stays_until_one_that_lost_its_disk_votes_again() -> None:
+    """The emptied one is linked and answers. Of two it could be admitted only with its own vote: never."""
+    async with cluster(3) as c:
+        leader, sound, emptied = await leader_and_others(c)
+        c.network.tamper = lambda _, to, message: (
+            not (to == emptied and isinstance(message, Append) and message.entries)
+        )
+        c.kill(emptied)
+        c.wipe(emptied)
+        await c.start(emptied)
+        await asyncio.sleep(1.0)
+        assert all(voter.connected for voter in c.nodes[leader].status().voters)
+        removal = Command(RemoveVoter(sound, c.states[leader].voter_table.changed_index))
+        outcome = await c.nodes[leader].propose(removal, deadline_s=2.0)
+        c.network.tamper = None
+        await admitted(c, emptied)
+        assert isinstance(outcome, Rejected) and f"{emptied} must catch up and be admitted first" in outcome.detail
+        assert isinstance(await change(c, lambda basis: RemoveVoter(sound, basis)), Done)
+        await c.write("b")
+
+
+@virtual
+async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
+    async with cluster(3) as c:
+        leader, sound, dead = await leader_and_others(c)
+        c.kill(dead)
+        await asyncio.sleep(1.0)
+        outcome = await change(c, lambda basis: RemoveVoter(sound.upper(), basis))
+        assert isinstance(outcome, Rejected) and outcome.code == "conflict"
+        assert outcome.detail == (
+            f"without {sound.upper()} the voters are {', '.join(sorted((leader, dead)))}: 2 must answer, and "
+            f"{dead} cannot be reached now; start or remove those first"
+        )
+        assert isinstance(await change(c, lambda basis: RemoveVoter(dead, basis)), Done)
         await c.write("b")

@@ -206,3 +206,29 @@ async def test_voters_that_have_all_moved_find_each_other(tmp_path: Path) -> Non
         assert await eventually_some(lambda: add(cluster, "n1", "b"))
         await agree(cluster)
         assert await held(cluster, "n3") == {"a", "b"}
+
+
+async def test_of_two_removals_at_once_the_one_that_would_leave_no_majority_is_refused(tmp_path: Path) -> None:
+    """Of four voters one is dead: either of two others may go, and not both."""
+    async with Cluster(tmp_path, voters=4) as cluster:
+
+        async def all_vote() -> bool:
+            return {(await cluster.get(name, "/status"))["standing"] for name in cluster.voters} == {"member"}
+
+        async def is_missed() -> bool:
+            return {(await cluster.get(name, "/status"))["voters_alive"] for name in (leader, *leaving)} == {3}
+
+        async def remove(name: str) -> int:
+            async with cluster.session.delete(f"{cluster.voters[leader].url}/raft/members/{name}") as answer:
+                return answer.status
+
+        await eventually_some(all_vote)
+        assert await eventually_some(lambda: add(cluster, "n1", "a"))
+        leader = await cluster.leader()
+        dead, *leaving = (name for name in cluster.voters if name != leader)
+        cluster.voters[dead].kill()
+        await eventually_some(is_missed)
+        # Two connections are open then, so that neither request is ahead of the other.
+        await asyncio.gather(*(cluster.get(leader, "/health") for _ in leaving))
+        assert sorted(await asyncio.gather(*map(remove, leaving))) == [200, 409]
+        assert await eventually_some(lambda: add(cluster, leader, "b"))
