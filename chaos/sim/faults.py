@@ -7,16 +7,18 @@ are over, and healing ends all that are left at once.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from chaos.sim.disk import KEPT_MS, Inode
 from chaos.sim.net import Weather
 from chaos.sim.oldwords import refuse, speak
+from chaos.sim.orders import DEADLINE_S, give_order
 from chaos.sim.plan import LEADER, Fault
 from chaos.sim.replacing import Replacement
-from ringraft.consensus.base import ProposalError
+from ringraft.state.commands import SetMode
+from ringraft.state.model import Command
 
 if TYPE_CHECKING:
     from chaos.sim.node import Machine, Process
@@ -205,8 +207,8 @@ class Faults:
         for machine in machines:
             machine.disk.sync_ms = (args["sync_ms"][0], args["sync_ms"][1])
             machine.splits = 1.0
-            if args["snapshot"] and machine.process is not None and machine.process.is_ready:
-                self._ask_for_snapshot(machine.process)
+            if args["snapshot"]:
+                give_order(machine, lambda process: process.consensus.snapshot())
 
         def cut() -> None:
             leader = self._world.leader()
@@ -219,15 +221,6 @@ class Faults:
                 self._world.after(args["off_s"] * (3.0 if is_late else 1.0), let_go)
 
         return cut
-
-    def _ask_for_snapshot(self, process: Process) -> None:
-        async def snapshot() -> None:
-            try:
-                await process.consensus.snapshot()
-            except ProposalError:
-                return
-
-        process.loop.create_task(snapshot())
 
     def _slow_node(self, fault: Fault) -> Undo:
         """The process runs for a share of each period only."""
@@ -251,18 +244,14 @@ class Faults:
         return undo
 
     def _transfer(self, fault: Fault) -> None:
-        machine = self._world.leader()
-        if machine is None or machine.process is None:
-            return
-        process = machine.process
+        give_order(self._world.leader(), lambda process: process.consensus.transfer(None, deadline_s=DEADLINE_S))
 
-        async def transfer() -> None:
-            try:
-                await process.consensus.transfer(None, deadline_s=2.0)
-            except ProposalError:
-                return
+    def _switch_mode(self, fault: Fault) -> None:
+        def switch(process: Process) -> Awaitable[object]:
+            command = Command(SetMode(fault.args["mode"], process.consensus.mode))
+            return process.consensus.propose(command, deadline_s=DEADLINE_S)
 
-        process.loop.create_task(transfer())
+        give_order(self._world.leader(), switch)
 
     # The network
 

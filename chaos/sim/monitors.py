@@ -220,12 +220,14 @@ class Monitors:
         """Terms that somebody led."""
         self._entries: dict[int, tuple[int, bytes]] = {}
         self._digests: dict[int, str] = {}
-        self._leaders: dict[int, str] = {}
+        self._leaders: dict[Epoch, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
         self._kept_votes: dict[str, tuple[int, str | None]] = {}
         self.quorum = 0
-        self.leads_by_term = True
-        """The leaders that are told of are those of the log's terms."""
+        self.modes: dict[int, str] = {}
+        """Of each generation: a change of mode begins another one, in which epochs are numbered anew."""
+        self._generations: dict[str, int] = {}
+        """The one that each node has come to."""
         self.holders: Callable[[int, int], list[str]] = lambda index, term: []
         """Who may hold this entry of this term durably: who does, or cannot be asked."""
         self.log_of: Callable[[str], tuple[int, int]] = lambda node_id: (0, 0)
@@ -237,7 +239,7 @@ class Monitors:
         self.replaced: Callable[[str], None] = lambda by: None
         """Called when something of a newer term is applied first: whoever led before leads no more."""
         self._newest_term = 0
-        self._holders: dict[int, str] = {}
+        self._holders: dict[Epoch, str] = {}
         self._kept_grants: dict[str, tuple[int, str]] = {}
         """(epoch, holder) on each voter's disk."""
         self._granted_to: dict[str, str] = {}
@@ -260,14 +262,15 @@ class Monitors:
 
     # The log
 
-    def leads(self, node_id: str, leader_id: str | None, term: int) -> None:
-        """A node says who leads ``term``."""
+    def leads(self, node_id: str, leader_id: str | None, epoch: Epoch) -> None:
+        """A node says who leads ``epoch``."""
         if leader_id is None:
             return
-        known = self._leaders.get(term)
+        known, term = self._leaders.get(epoch), epoch.number
         if known is None:
-            self._leaders[term] = leader_id
-            self._elected(leader_id, term)
+            self._leaders[epoch] = leader_id
+            if self.modes[epoch.generation] != "bully":
+                self._elected(leader_id, term)
             self.terms += 1
             self._told("leader", f"{leader_id} leads term {term}")
         elif known != leader_id:
@@ -275,8 +278,6 @@ class Monitors:
 
     def _elected(self, leader_id: str, term: int) -> None:
         """Whoever leads the log has heard a majority's votes."""
-        if not self.leads_by_term:
-            return
         voted = {voter for (voter, of), candidate in self._votes.items() if of == term and candidate == leader_id}
         if len(voted | {leader_id}) < self.quorum:
             self.broken("no_majority", f"{leader_id} leads term {term} with votes of {sorted(voted)} only")
@@ -329,7 +330,7 @@ class Monitors:
             )
 
     def _holds(self, holder: str, epoch: int) -> None:
-        known = self._holders.setdefault(epoch, holder)
+        known = self._holders.setdefault(Epoch(self._generations.get(holder, 0), epoch), holder)
         if known != holder:
             self.broken("two_holders", f"{holder} says that it holds epoch {epoch}; {known} holds it")
         for name, held in self.leases().items():
@@ -375,6 +376,7 @@ class Monitors:
         """This node's disk is wiped; it must never vote as who it was."""
         self._kept_votes.pop(node_id, None)
         self._kept_grants.pop(node_id, None)
+        self._generations.pop(node_id, None)
 
     def committed(self, node_id: str, index: int, term: int, command: bytes) -> None:
         """A node is about to apply an entry."""
@@ -400,7 +402,9 @@ class Monitors:
 
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
         """A node has applied an entry."""
+        self._generations[node_id] = machine.epoch.generation
         if index > self.accounted:
+            self.modes.setdefault(machine.epoch.generation, machine.tables.mode)
             self.accounted = index
             self.ledger.account(entry, applied, machine.log_ms)
         # States that differ once differ for good, so a digest now and then tells as much.
@@ -418,6 +422,7 @@ class Monitors:
 
     def restored(self, node_id: str, machine: StateMachine) -> None:
         """A node stands at a snapshot."""
+        self._generations[node_id] = machine.epoch.generation
         digest = machine.digest()
         if self._digests.setdefault(machine.index, digest) != digest:
             self.broken("other_state", f"{node_id} restored another state than others had after entry {machine.index}")

@@ -428,7 +428,7 @@ class Process:
     async def _follow_leadership(self) -> None:
         world = self.machine.world
         async for leadership in self.consensus.watch():
-            world.monitors.leads(self.node_id, leadership.leader_id, leadership.epoch.number)
+            world.monitors.leads(self.node_id, leadership.leader_id, leadership.epoch)
             world.role_changed(self)
             self.door.leadership_changed()
             if leadership.leader_id != self.node_id:

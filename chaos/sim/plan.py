@@ -314,6 +314,12 @@ def _reject(rng: random.Random, _voters: int) -> dict[str, Any]:
     return {"nodes": (LEADER,), "for_s": _short(rng, 0.2, 3.0)}
 
 
+def _switch_mode(rng: random.Random, _voters: int) -> dict[str, Any]:
+    return {"args": {"mode": rng.choice(MODES)}}
+
+
+SWITCH_MODE = "switch_mode"
+"""In dense plans only."""
 OLD_WORDS, REJECT = "old_words", "reject"
 OLD_EVERY_S = 5.0
 """The mean time between what has to do with a leader that is over."""
@@ -351,9 +357,10 @@ KINDS: dict[str, Draw] = {
     REPLACE_VOTER: _replace_voter,
     OLD_WORDS: _old_words,
     REJECT: _reject,
+    SWITCH_MODE: _switch_mode,
 }
 """Every kind of fault, with how one is drawn."""
-APART_DRAWN = frozenset({REPLACE_VOTER, OLD_WORDS, REJECT})
+APART_DRAWN = frozenset({REPLACE_VOTER, OLD_WORDS, REJECT, SWITCH_MODE})
 """Of a chance of their own, so that the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(

@@ -113,7 +113,7 @@ class World:
         self.network.on_election = self.monitors.elects
         self.monitors.clocks_agree = plan.clocks_agree
         self.monitors.leases = self._leases
-        self.monitors.leads_by_term = plan.mode != "bully"
+        self.monitors.modes[0] = plan.mode
         self.monitors.holders = self._holders
         self.monitors.log_of = self._log_of
         self.monitors.replaced = lambda by: ask_the_replaced(self, by)

@@ -13,7 +13,8 @@ import pytest
 from chaos.sim.batch import Asked, play, quiet
 from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
-from chaos.sim.plan import MODES, draw
+from chaos.sim.plan import MODES, Fault, Plan, draw
+from chaos.sim.world import World
 from ringraft.consensus.election.messages import Granted, Victory
 from ringraft.consensus.election.voter import Ground
 from ringraft.consensus.election.wire import encode
@@ -122,3 +123,15 @@ def test_another_order_of_sets_gives_the_same_trace() -> None:
         for order in ("1", "2")
     }
     assert len(told) == 1, told
+
+
+def test_the_mode_changes_back_and_forth_while_every_disk_is_lost_in_turn() -> None:
+    """No voter remembers a grant then, so the lease has the same number again: in another generation."""
+    wipes = (Fault("wipe", 3.0 + 1.5 * node, 0.1, nodes=(node,)) for node in range(3))
+    switches = (Fault("switch_mode", at_s, args={"mode": mode}) for at_s, mode in ((2.0, "hybrid"), (8.0, "bully")))
+    away = Fault("kill", 7.2, 2.5, nodes=(2,))
+    world = World(Plan(seed=1, voters=3, fault_s=10.0, mode="bully", faults=(*wipes, *switches, away)))
+    with quiet():
+        result = world.run()
+    assert result.violation is None, str(result.violation)
+    assert (world.monitors.modes, result.counts["repaired"]) == ({0: "bully", 1: "hybrid", 2: "bully"}, 3)
