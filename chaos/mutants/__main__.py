@@ -9,10 +9,11 @@ from pathlib import Path
 
 import click
 from rich.console import Console
+from rich.markdown import Markdown
 from rich.table import Table
 
 from chaos.mutants.catalogue import MUTANTS
-from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt_many, record, recorded, row
+from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt_many, record, recorded, render
 from chaos.sim.plan import MODES
 
 console = Console()
@@ -35,7 +36,9 @@ def list_all() -> None:
 @main.command()
 @click.argument("names", nargs=-1, type=click.Choice(list(MUTANTS)), metavar="[NAME]…")
 @click.option("--jobs", type=int, default=os.cpu_count() or 1, show_default=True)
-@click.option("--starts", type=int, default=3, show_default=True, help="First seeds to begin from, for the median.")
+@click.option(
+    "--starts", type=click.IntRange(1), default=3, show_default=True, help="First seeds to begin from, for the median."
+)
 @click.option("--seeds-max", type=int, default=3000, show_default=True, help="Give up after so many.")
 @click.option("--seconds", type=float, default=60.0, show_default=True, help="Simulated seconds with faults a seed.")
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed of the first start.")
@@ -68,23 +71,15 @@ def run(
             record(path, f"python -m chaos.mutants {shlex.join(sys.argv[1:])}", catch)
         found = "not caught" if catch.rule is None else f"{catch.rule} at seed {catch.seed}: {catch.told[:160]}"
         click.echo(f"{catch.mutant}: {catch.seeds} seeds: {found}", err=True)
-    _show(catches)
+    console.print(Markdown(render(catches)))
     sys.exit(any(catch.rule is None for of_one in catches.values() for catch in of_one))
 
 
 @main.command()
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
 def table(path: Path) -> None:
-    """Show what was recorded, the newest hunt from each start."""
-    _show(recorded(path))
-
-
-def _show(catches: dict[str, list[Catch]]) -> None:
-    shown = Table("mutant", "caught", "seeds, median", "worst", "by")
-    for one in (row(name, of_one) for name, of_one in catches.items() if of_one):
-        median = f"{one.seeds_median:g}"
-        shown.add_row(one.mutant, f"{one.caught} of {one.starts}", median, str(one.seeds_worst), ", ".join(one.rules))
-    console.print(shown)
+    """Show what was recorded, the newest hunt from each start, as a table for a page."""
+    click.echo(render(recorded(path)))
 
 
 if __name__ == "__main__":

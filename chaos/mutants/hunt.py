@@ -135,3 +135,12 @@ def recorded(path: Path) -> dict[str, list[Catch]]:
     for (mutant, _), catch in newest.items():
         catches.setdefault(mutant, []).append(catch)
     return catches
+
+
+def render(catches: dict[str, list[Catch]]) -> str:
+    """The table of ``chaos/README.md``."""
+    lines = ["| planted bug | caught | seeds, median | worst | by |", "|---|--:|--:|--:|---|"]
+    for one in (row(name, of_one) for name, of_one in catches.items()):
+        seeds = f"{one.seeds_median:g} | {one.seeds_worst}"
+        lines.append(f"| {one.mutant} | {one.caught} of {one.starts} | {seeds} | {', '.join(one.rules)} |")
+    return "\n".join(lines)
