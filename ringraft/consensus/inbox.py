@@ -111,6 +111,7 @@ class Inbox:
         if is_up:
             self._enrolment.introduce(peer_id)
             self._log.link_up(peer_id)
+            self._images.link_up(peer_id)
         else:
             self._images.stop_sending(peer_id)
             self._log.link_down(peer_id)

@@ -66,7 +66,7 @@ class Appended(NamedTuple):
     prev_index: int
     matched: bool
     log_index: int
-    """Matched: the log agrees with the leader's up to here. Otherwise: where to look next."""
+    """Matched: the log agrees with the leader's up to here. Otherwise: where to look next; 0: the term was over."""
     log_term: int
     """Not matched: the term of the entry at ``log_index``; else 0."""
     round: int = 0

@@ -166,6 +166,8 @@ class Progress:
             return
         if self.mode is Mode.SNAPSHOT:
             return
+        if answer.log_index == 0:
+            return  # refuses what this leader sent in an older term, without a look at the log
         if self.mode is Mode.PROBE and answer.prev_index != self.next_index - 1:
             return  # answers an earlier question
         if answer.prev_index <= self.match_index:

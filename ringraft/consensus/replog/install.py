@@ -201,6 +201,10 @@ class Images:
         """Take a chunk from the leader."""
         self._taking.take(peer_id, chunk)
 
+    def link_up(self, peer_id: str) -> None:
+        """Answers reach ``peer_id`` from now on; earlier ones may be lost."""
+        self._taking.link_up(peer_id)
+
     def _kept(self, snapshot: Snapshot) -> None:
         if snapshot.index > self.index:
             self._newest = snapshot

@@ -51,10 +51,10 @@ class Sending:
     def answered(self, number: int, now_s: float, prompt_s: float) -> None:
         """The follower has taken chunks up to ``number``; answers within ``prompt_s`` let more be on the way."""
         self.moved_s = now_s
-        self.taken = max(self.taken, number)
+        # Only what has left counts: an answer may be of an earlier try that got further.
         while self.sent_s and self.sent_s[0][0] <= number:
-            took_s = now_s - self.sent_s.popleft()[1]
-            if took_s <= prompt_s:
+            self.taken, sent_s = self.sent_s.popleft()
+            if now_s - sent_s <= prompt_s:
                 self.window = min(self.window + 1, CHUNKS_IN_FLIGHT_MAX)
             else:
                 self.window = max(self.window // 2, 1)

@@ -10,7 +10,7 @@ is built in slices. When it is whole, log and state change over to it in one ste
   any snapshot of committed entries, not about the log as it was when the snapshot came;
 - a log that has meanwhile applied as far as the snapshot (a new leader still had the entries) has
   nothing to change over to: the snapshot is one of the two newest then, and that is all;
-- no other snapshot is taken until this one is done. Whoever sends one stalls, and begins it again.
+- no other snapshot is taken until this one is done. The first chunk of the newest waits, and so does its sender.
   The sender of this one is told that it is still being worked on, so that it waits;
 - the leader's messages are heard all the while, so this node stands for no election.
 """
@@ -78,6 +78,10 @@ class Taking:
         """(sender, index, number) of the chunk that may come next, a first one aside."""
         self._is_whole = False
         """The last chunk came: nothing else is taken until it is installed."""
+        self._put_off: tuple[str, Chunk] | None = None
+        """The beginning of another snapshot that came meanwhile."""
+        self._answers: dict[str, ChunkTaken] = {}
+        """The newest to each sender."""
         self._writer: SnapshotWriter | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -88,8 +92,14 @@ class Taking:
 
     def take(self, peer_id: str, chunk: Chunk) -> None:
         """Take a chunk from the leader; it is written, or installed, soon after."""
-        if not self._log.hear_leader(peer_id, chunk.term) or self._is_whole:
+        if not self._log.hear_leader(peer_id, chunk.term):
             return
+        if not self._is_whole:
+            self._take(peer_id, chunk)
+        elif chunk.number == 0:
+            self._put_off = (peer_id, chunk)
+
+    def _take(self, peer_id: str, chunk: Chunk) -> None:
         if chunk.end_index <= self._log.applied_index():
             self._answer(peer_id, chunk, installed=True)
             return
@@ -103,6 +113,12 @@ class Taking:
         self._waiting.append((peer_id, chunk))
         if not self.is_busy:
             self._task = asyncio.get_running_loop().create_task(self._run())
+
+    def link_up(self, peer_id: str) -> None:
+        """Answer again. The sender does not see this direction break, and would wait until its patience ends."""
+        answer = self._answers.get(peer_id)
+        if answer is not None and answer.term == self._log.term():
+            self._log.promise(peer_id, answer)
 
     def stop(self) -> None:
         """Take nothing more. An unfinished file is removed at the next start."""
@@ -158,6 +174,9 @@ class Taking:
         self._on_kept(snapshot)
         self._is_whole = False
         self._answer(peer_id, chunk, installed=True)
+        put_off, self._put_off = self._put_off, None
+        if put_off is not None and put_off[1].term == self._log.term():
+            self._take(*put_off)
         await in_slices(rubble, self._clock, SLICE_MS)
 
     async def _build(self, building: Rebuilding, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> bool:
@@ -174,4 +193,5 @@ class Taking:
         return True
 
     def _answer(self, peer_id: str, chunk: Chunk, *, installed: bool) -> None:
-        self._log.promise(peer_id, ChunkTaken(chunk.term, chunk.end_index, chunk.number, installed))
+        answer = self._answers[peer_id] = ChunkTaken(chunk.term, chunk.end_index, chunk.number, installed)
+        self._log.promise(peer_id, answer)
