@@ -400,6 +400,11 @@ class Monitors:
             if len(holders) < self.quorum:
                 self.broken("not_held", f"{node_id} applies entry {index} of term {term}, which only {holders} hold")
 
+    def counted(self, leader_id: str, index: int, term: int, led_term: int) -> None:
+        """A leader commits up to this entry. Of an older term, a majority's copies do not make it safe."""
+        if term != led_term:
+            self.broken("older_term", f"{leader_id} leads term {led_term} and commits by entry {index} of term {term}")
+
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
         """A node has applied an entry."""
         self._generations[node_id] = machine.epoch.generation

@@ -345,7 +345,7 @@ class Process:
             links=self.links,
             disk=self.disk,
         )
-        log.watcher = lambda index, term, command: world.monitors.committed(self.node_id, index, term, command)
+        log.watcher = self._applies
         priority = plan.priorities[machine.number] if plan.priorities else 0
         found = modes(priority=priority, times=times(plan))
         watched = {**found, "bully": lambda footing: self._watched(found["bully"](footing))}
@@ -355,6 +355,12 @@ class Process:
         self.door = Door(self.node_id, loop, self.replica, world.calls, rng)
         self.membership: Membership | None = None
         self.is_ready = False
+
+    def _applies(self, index: int, term: int, command: bytes) -> None:
+        monitors, log = self.machine.world.monitors, self.consensus.log.footing.log
+        monitors.committed(self.node_id, index, term, command)
+        if log.is_leader() and index == log.commit_index():
+            monitors.counted(self.node_id, index, term, log.term())
 
     def _watched(self, mandate: Mandate) -> Mandate:
         """Its voter tells the monitors what it decides, when it does: a message of it may leave much later."""

@@ -21,6 +21,7 @@ from chaos.sim.node import Machine, Process, limits
 from chaos.sim.oldwords import ask_the_replaced
 from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replacing import Replacement
+from chaos.sim.stalls import Stalls
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.bully import Bully
 from ringraft.consensus.replog.files import DiskFailed
@@ -140,6 +141,7 @@ class World:
         self.faults = Faults(self)
         self.replacement: Replacement | None = None
         """The newest of a voter."""
+        self._stalls = Stalls(self)
         self._clients = self._make_clients()
 
     def _rng(self, name: str) -> random.Random:
@@ -195,6 +197,7 @@ class World:
             self._bury()
             self._lift_quarantines()
             self._note_repairs()
+            self._stalls.look(self._standing())
         return True
 
     def _lift_quarantines(self) -> None:

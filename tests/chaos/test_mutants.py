@@ -62,6 +62,7 @@ SAMPLE = (
     "epoch_not_checked",
     "stale_answers_counted",
     "lease_justifies_reads",
+    "commit_by_an_older_term",
 )
 """Those that show within seven seeds of 20 simulated seconds from each of three starts (0, 1000, 2000).
 

@@ -13,8 +13,10 @@ from chaos.sim.node import Process
 from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import Result, World
 from ringraft.consensus.enrolment import CatchUp
+from ringraft.consensus.replog.codec import Append
 from ringraft.consensus.replog.files import DiskFailed
 from ringraft.consensus.replog.filter import SafetyViolation
+from ringraft.consensus.replog.intake import Intake
 
 FULL_DISK = Fault("full_disk", 2.0, 0.5, nodes=(0,))
 LATE_S = 7.1
@@ -101,3 +103,15 @@ def test_no_majority_is_without_its_disks_at_once() -> None:
 
 def test_no_disk_is_lost_while_a_founder_has_never_had_its_vote() -> None:
     assert wiped(played(Fault("kill", 0.0, 7.5, nodes=(2,)), wipe(6.0, 1))) == []
+
+
+def test_a_follower_that_is_stuck_is_found_before_a_restart_frees_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    take = Intake.take
+
+    def deaf_for_a_life(self: Intake, leader_id: str, message: Append) -> None:
+        own = self._log._electorate.own
+        if (own.node_id, own.incarnation) != ("n3", 2):
+            take(self, leader_id, message)
+
+    monkeypatch.setattr(Intake, "take", deaf_for_a_life)
+    assert rule(played(Fault("kill", 1.0, 0.1, nodes=(2,)), Fault("kill", 7.0, 0.1, nodes=(2,)))) == "stalled"
