@@ -1,4 +1,4 @@
-"""The seeds that every change has to pass: 300 worlds with 120 simulated seconds of faults each."""
+"""What ``bin/test --long`` adds: 300 worlds with 120 simulated seconds of faults each."""
 
 from __future__ import annotations
 
