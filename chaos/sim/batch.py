@@ -5,7 +5,9 @@ from __future__ import annotations
 import gc
 import logging
 import multiprocessing
+import os
 import signal
+import threading
 import time
 from collections import Counter
 from collections.abc import Generator, Iterable
@@ -164,3 +166,12 @@ def _settle() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.disable(logging.CRITICAL)
     gc.freeze()
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+
+
+def _end_with_parent() -> None:
+    """The processes of a pool would wait for ever for a parent that was killed."""
+    parent = multiprocessing.parent_process()
+    assert parent is not None, "a pool has started this process"
+    parent.join()
+    os._exit(1)
