@@ -33,8 +33,8 @@ def speak(machine: Machine) -> None:
 
 
 def _speak(process: Process) -> None:
-    """Nothing, unless this node leads the log and its epoch has begun."""
-    if not process.is_ready:
+    """Nothing, unless this node leads the log, its epoch has begun, and its journal takes entries still."""
+    if not process.is_ready or process.disk.has_refused:
         return
     log, replicated = process.consensus.log, process.replica
     footing = log.footing
