@@ -141,7 +141,7 @@ class Faults:
 
     def _stop(self, machine: Machine, for_s: float) -> None:
         process = machine.process
-        if process is None or not process.is_ready:
+        if self._healed or process is None or not process.is_ready:
             return
         machine.hold_down()
         world = self._world
