@@ -161,10 +161,15 @@ class Enrolment:
             self._told_to = set(peer_ids)
 
     def _stand_first(self) -> None:
-        """Nobody leads a new cluster: its first voter need not wait for a time-out to find that out."""
+        """Nobody leads a new cluster: its first voter need not wait for a time-out to find that out.
+
+        It does wait, that long at most, for founders that are linked and about to take their seats. A term would make
+        learners of them, and until they are admitted the cluster could not do without its leader.
+        """
         voters, own = self._roll.voters(), self._roll.own.node_id
         ready = sum(1 for peer_id in voters if peer_id == own or self._roll.counts(peer_id))
-        if ready * 2 > len(voters):
+        is_one_late = any(self._log.is_linked(peer_id) and not self._roll.counts(peer_id) for peer_id in voters)
+        if ready * 2 > len(voters) and not is_one_late:
             self._has_stood = True
             self._log.campaign_within(voters.index(own) * FIRST_STAND_STAGGER_S)
 

@@ -138,3 +138,21 @@ async def test_a_voter_stays_without_whom_too_few_would_answer() -> None:
         )
         assert isinstance(await change(c, lambda basis: RemoveVoter(dead, basis)), Done)
         await c.write("b")
+
+
+@virtual
+async def test_a_founder_that_is_a_moment_late_has_its_vote_when_the_first_leader_dies() -> None:
+    """A term that began before it took its seat would make it a learner, whom only a leader can admit."""
+    c = Cluster(3)
+    c.network.cut = {("n3", "n2")}
+    await c.start()
+    await c.until(lambda: standing(c, "n1") == "member")
+    c.network.cut = {("n3", "n1")}
+    c.network.refresh()
+    await c.until(lambda: standing(c, "n2") == "member")
+    await asyncio.sleep(0.1)
+    assert standing(c, "n3") == "fresh"
+    c.network.heal()
+    c.kill(await c.leader())
+    await c.write("a")
+    await c.stop()

@@ -234,6 +234,8 @@ class Cluster:
         for node in self.nodes.values():
             node.wait_ready()
         self.leader()
+        # A founder that came late follows the leader before it has a vote.
+        eventually(lambda: all(self.get(name, "/readyz").status == 200 for name in self.nodes))
         return self
 
     def worker(
