@@ -51,7 +51,7 @@ OPTIONS = (
                  help="What all clients ask for in a second."),
     click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says."),
     click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
-    click.option("--dense", is_flag=True, help="Short faults, two or three a second, most within a recovery."),
+    click.option("--dense", is_flag=True, help="Short faults, one to three a second, most within a recovery."),
 )  # fmt: skip
 JOBS = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True)
 JSON = click.option("--json", "as_json", is_flag=True, help="Say what it came to as JSON.")

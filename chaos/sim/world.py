@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
 from collections import Counter
+from collections.abc import Awaitable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
@@ -19,14 +20,14 @@ from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
 from chaos.sim.net import Calls, Network, Weather
 from chaos.sim.node import Machine, Process, limits
 from chaos.sim.oldwords import ask_the_replaced
+from chaos.sim.orders import give_order
 from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replacing import Replacement
 from chaos.sim.stalls import Stalls
-from ringraft.consensus.base import ProposalError, Role
+from ringraft.consensus.base import Role
 from ringraft.consensus.bully import Bully
 from ringraft.consensus.replog.files import DiskFailed
 from ringraft.consensus.replog.filter import quorum_size
-from ringraft.node.replica import Replica
 from ringraft.state.commands import LiftQuarantine
 from ringraft.state.model import Command
 
@@ -78,10 +79,9 @@ class Result:
     notes: list[Note] = field(default_factory=list)
 
 
-async def _lift(replica: Replica, quarantine: LiftQuarantine) -> None:
+def _lift(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
     """What does not come to pass is tried again at the next look."""
-    with contextlib.suppress(ProposalError):
-        await replica.submit(Command(quarantine), deadline_s=STEP_S)
+    return process.replica.submit(Command(quarantine), deadline_s=STEP_S)
 
 
 def weather_of(plan: Plan) -> Weather:
@@ -205,11 +205,9 @@ class World:
         leader = self.leader()
         if leader is None or leader.process is None:
             return
-        replica = leader.process.replica
-        for fault in replica.machine.tables.faults.values():
+        for fault in leader.process.replica.machine.tables.faults.values():
             if fault.since_wall_ms is not None:
-                quarantine = LiftQuarantine(fault.work_type, fault.class_key)
-                leader.process.loop.create_task(_lift(replica, quarantine), name="lift")
+                give_order(leader, partial(_lift, LiftQuarantine(fault.work_type, fault.class_key)))
 
     def may_harm(self, machine: Machine) -> bool:
         """Whether those who have lost something of their disks, or are about to, stay a minority with this one."""
