@@ -24,7 +24,7 @@ from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
 from chaos.sim.shrink import Shrunk
 from chaos.sim.shrink import shrink as find_shortest
-from chaos.sim.table import render
+from chaos.sim.table import render, render_kinds
 from chaos.sim.timeline import lines
 from chaos.sim.world import World
 
@@ -48,7 +48,7 @@ OPTIONS = (
     click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Voters; otherwise each seed says."),
     click.option("--seconds", type=float, default=FULL_S, show_default=True, help="Simulated, with faults."),
     click.option("--ops", type=click.FloatRange(0, min_open=True), default=OPS_PER_S, show_default=True,
-                 help="What all clients ask for in a second."),
+                 help="The pace that clients aim at, a second; they wait for answers, and idle workers ask besides."),
     click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says."),
     click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
     click.option("--dense", is_flag=True, help="Short faults, one to three a second, most within a recovery."),
@@ -116,16 +116,19 @@ def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_js
 @click.option("--goal", type=click.IntRange(1), default=SEEDS_GOAL, show_default=True, help="Clean seeds in all.")
 @click.option("--record", "path", type=click.Path(path_type=Path), default=RESULTS, help="Another results file.")
 @JOBS
+@of_a_run
 @JSON
-def more(minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
+def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
     """Go on with the long run where its results file ends; exit 1 when a promise was broken.
 
     What is done is recorded as it goes, and at Ctrl-C.
     """
-    seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, FULL_S)
+    if like.seconds < FULL_S:
+        raise click.UsageError(f"--seconds is {like.seconds:g}; a seed counts from {FULL_S:g} on: use run --record")
+    seeds, recorder = seeds_left(recorded(path), goal), _recorder(path, like.seconds)
     until_s = time.monotonic() + minutes * 60
     total, part, first = Total(), Total(), seeds.start
-    with closing(_outcomes(Asked(0, FULL_S, None), seeds, jobs)) as outcomes:
+    with closing(_outcomes(like, seeds, jobs)) as outcomes:
         try:
             for outcome in outcomes:
                 total.add(outcome)
@@ -144,7 +147,9 @@ def more(minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> Non
 
 
 def _recorder(path: Path, seconds: float) -> Recorder:
-    return Recorder(path, shlex.join(["python", "-m", "chaos.sim", *sys.argv[1:]]), seconds)
+    # Where the file lies says something of the machine and nothing of the run.
+    words = [word.replace(str(path), path.name) if path.is_absolute() else word for word in sys.argv[1:]]
+    return Recorder(path, shlex.join(["python", "-m", "chaos.sim", *words]), seconds)
 
 
 def _outcomes(like: Asked, seeds: range, jobs: int) -> Generator[Outcome, None, None]:
@@ -272,9 +277,9 @@ def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
 @main.command()
 @click.argument("paths", nargs=-1, type=click.Path(exists=True, path_type=Path))
 def table(paths: tuple[Path, ...]) -> None:
-    """Add up the runs in results files, those of this repository if none is named, as a table for a page."""
+    """Add up the runs in results files, those of this repository if none is named, as tables for a page."""
     found = [row for path in paths or (RESULTS,) for row in recorded(path)]
-    click.echo(render(found))
+    click.echo(f"{render(found)}\n\n{render_kinds(found)}")
 
 
 if __name__ == "__main__":

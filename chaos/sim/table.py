@@ -1,6 +1,9 @@
-"""The table of ``chaos/README.md`` from a results file, to which runs are added in parts."""
+"""The tables of ``chaos/README.md`` from a results file, to which runs are added in parts."""
 
 from __future__ import annotations
+
+import re
+from collections import Counter
 
 from chaos.sim.results import Row, clean_seeds
 
@@ -9,6 +12,11 @@ HEAD = """\
 | commit | seeds | clean ones of 120 s | simulated hours | hours per CPU minute \
 | histories judged | undecided | violations: their seeds |
 |---|--:|--:|--:|--:|--:|--:|---|"""
+KINDS_HEAD = """\
+| run with | clean seeds of 120 s | operations a seed | terms with a leader a seed |
+|---|--:|--:|--:|"""
+SHAPING = re.compile(r"--dense|--(?:ops|nodes|mode|without)[ =]\S+")
+"""The options of a command that change what a seed of full length does."""
 
 
 def render(rows: list[Row]) -> str:
@@ -18,6 +26,27 @@ def render(rows: list[Row]) -> str:
         commits.setdefault(row["commit"], []).append(row)
     lines = [_line(commit, found) for commit, found in commits.items()]
     return "\n".join([HEAD, *lines, _line(ALL, rows)])
+
+
+def render_kinds(rows: list[Row]) -> str:
+    """What the clean seeds are made of: a light one shows less than a heavy one. Each counts as it ran last."""
+    kinds: dict[str, list[Row]] = {}
+    newest: dict[int, str] = {}
+    for row in rows:
+        if seeds := clean_seeds([row]):
+            kind = " ".join(sorted(SHAPING.findall(row["command"])))
+            kinds.setdefault(kind, []).append(row)
+            newest.update(dict.fromkeys(seeds, kind))
+    clean = Counter(newest[seed] for seed in clean_seeds(rows))
+    return "\n".join([KINDS_HEAD, *(_kind_line(kind, clean[kind], kinds[kind]) for kind in sorted(clean))])
+
+
+def _kind_line(kind: str, clean: int, rows: list[Row]) -> str:
+    seeds = sum(row["seeds"] for row in rows)
+    ops = sum(sum(row["ops"].values()) for row in rows)
+    terms = sum(row["elections"] for row in rows)
+    name = f"`{kind}`" if kind else "no option"
+    return f"| {name} | {clean:,} | {ops / seeds:,.0f} | {terms / seeds:.0f} |"
 
 
 def _line(name: str, rows: list[Row]) -> str:

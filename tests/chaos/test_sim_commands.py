@@ -15,7 +15,7 @@ from chaos.sim import batch
 from chaos.sim.__main__ import main
 from chaos.sim.batch import Asked, Outcome, run_many, run_one
 from chaos.sim.results import RESULTS, clean_seeds, recorded, seeds_left
-from chaos.sim.table import render
+from chaos.sim.table import render, render_kinds
 
 
 def test_a_seed_that_fails_is_told_with_its_shortest_schedule_and_timeline() -> None:
@@ -47,7 +47,30 @@ def test_parts_of_a_run_are_added_up_by_commit() -> None:
 
 def test_the_readme_shows_what_was_recorded() -> None:
     page = (Path(RESULTS).parent.parent / "README.md").read_text("utf-8")
-    assert render(recorded(RESULTS)) in page, "put the table of `python -m chaos.sim table` into chaos/README.md"
+    tables = CliRunner().invoke(main, ["table"], catch_exceptions=False).output
+    assert tables in page, "put the tables of `python -m chaos.sim table` into chaos/README.md"
+
+
+def test_a_clean_seed_counts_once_under_the_options_of_its_newest_run() -> None:
+    usual = row("aaa", command="more --minutes 5", ops={"ok": 19_000, "fail": 1000}, elections=100)
+    dense = row("aaa", command="run --ops 4 --dense", ops={"ok": 4000}, elections=300, **{"from": 6})
+    assert render_kinds([usual, {**dense, "violations": [{"seed": 7}]}]).splitlines()[2:] == [
+        "| no option | 6 | 2,000 | 10 |",
+        "| `--dense --ops 4` | 9 | 400 | 30 |",
+    ]
+
+
+def test_the_long_run_takes_the_options_of_a_run_but_no_short_seeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, ran = tmp_path / "sim.jsonl", []
+    words = ["more", "--goal", "1", "--jobs", "1", "--record", str(path), "--dense", "--nodes", "1"]
+    monkeypatch.setattr("sys.argv", ["sim", *words])
+    monkeypatch.setattr(batch, "run_one", lambda asked: ran.append(asked) or run_one(replace(asked, seconds=1.0)))
+    assert "a seed counts from 120 on" in CliRunner().invoke(main, [*words, "--seconds", "5"]).output
+    CliRunner().invoke(main, words, catch_exceptions=False)
+    assert ran == [Asked(0, 120.0, 1, is_dense=True)]
+    assert recorded(path)[0]["command"].endswith("--record sim.jsonl --dense --nodes 1")
 
 
 def test_short_seeds_and_those_that_broke_a_promise_last_do_not_count() -> None:
