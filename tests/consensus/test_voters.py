@@ -14,8 +14,8 @@ from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.enrolment import CatchUp
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft_config import RaftConfig
+from ringraft.consensus.replog.changes import Changes
 from ringraft.consensus.replog.codec import Append, Chunk, ChunkTaken, Introduce, Message, Vote
-from ringraft.consensus.replog.filter import Changes
 from ringraft.consensus.replog.recovery import JournalDamaged
 from ringraft.consensus.replog.sending import PATIENCE_S
 from ringraft.state.commands import AddLearner, RemoveVoter

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -156,3 +157,38 @@ async def test_a_founder_that_is_a_moment_late_has_its_vote_when_the_first_leade
     c.kill(await c.leader())
     await c.write("a")
     await c.stop()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_last_voter_leads_after_a_power_cut_as_the_other_ones_removal_is_answered(seed: int) -> None:
+    """Only the one that has left could tell it again that the removal is committed."""
+    run(last_voter(seed))
+
+
+async def last_voter(seed: int) -> None:
+    async with cluster(2, seed=seed) as c:
+        await c.write("a")
+        last = await c.leader()
+        (other,) = set(c.names) - {last}
+        c.disk_ms[last] = (20.0, 30.0)
+        assert isinstance(await change(c, lambda basis: RemoveVoter(other, basis)), Done)
+        c.cut_power()
+        await c.start(last)
+        await c.write("b")
+        assert await c.converged() == ["a", "b"]
+
+
+@virtual
+async def test_a_bully_keeps_its_lease_while_voters_join() -> None:
+    """They refuse it for as long as a lease, since they may have forgotten a grant."""
+    async with cluster(1, mode="bully", priorities={"n1": 9}) as c:
+        await c.write("a")
+        epoch = c.led["n1"].status().epoch
+        for name in ("n2", "n3"):
+            add(c, name)
+            await c.start(name)
+            assert isinstance(await change(c, partial(AddLearner, name, f"{name}:1")), Done)
+            await admitted(c, name)
+        await asyncio.sleep(2 * c.times.lease_ms / 1000)
+        assert (await c.leader(), c.led["n1"].status().epoch) == ("n1", epoch)
+        assert c.led["n1"].mandate._core.contender._grants.voters == ("n1", "n2", "n3"), "its own grant does no longer"

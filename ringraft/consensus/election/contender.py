@@ -9,6 +9,8 @@
   voters has agreed to one and the same epoch: the highest that a majority has granted. Those who
   granted an older one are asked again with that epoch, so that none of them can give it to another.
 - The holder counts each grant from before it asked, shortened by how far clocks may drift apart.
+- When the voters change, a majority of those before renews it until a majority of the new ones has: a voter
+  that was just admitted grants nothing for a whole lease. No epoch is ever won so.
 - A holder that does not lead the log for as long as an election may take gives the lease back.
 """
 
@@ -83,12 +85,18 @@ class Grants:
     """Voter to (epoch, when the ask was sent that it granted last)."""
     refused: set[str] = field(default_factory=set)
     """Voters that refused the newest ask."""
+    voters: tuple[str, ...] = ()
+    """Those of whom a majority has granted the lease as it runs now."""
 
     def since_ms(self, voters: tuple[str, ...]) -> int | None:
         """When the ask was sent since which a majority agrees to ``epoch``; None: none does."""
         quorum = quorum_size(voters)
         agreeing = [ms + 1 for voter, (epoch, ms) in self.granted.items() if voter in voters and epoch == self.epoch]
         return agreed(agreeing, quorum) - 1 if self.epoch and len(agreeing) >= quorum else None
+
+    def is_refused_by(self, voters: tuple[str, ...]) -> bool:
+        """So many of these have refused the newest ask that the rest is no majority."""
+        return len(set(voters) - self.refused) < quorum_size(voters)
 
 
 class Contender:
@@ -288,7 +296,7 @@ class Contender:
         grants.granted[peer_id] = max(before, (answer.epoch, asked_ms))
         grants.refused.discard(peer_id)
         if self.stage is Stage.HOLDING:
-            self._end_ms = self._ends_ms(view)
+            self._renewed(view)
         elif sum(voter in view.voters for voter in grants.granted) >= quorum_size(view.voters):
             self._agree(now_ms, view)
 
@@ -304,14 +312,19 @@ class Contender:
         if grants.since_ms(view.voters) is None:
             return
         self.stage, self.why = Stage.HOLDING, ""
-        self._end_ms = self._ends_ms(view)
+        self._end_ms, grants.voters = self._ends_ms(view.voters), view.voters
         self._not_leading_since_ms = None if view.leader_id == self.node_id else now_ms
         self._renew_at_ms = now_ms + self._times.renew_ms
         self.rival = None
         self._announce(now_ms, view)
 
-    def _ends_ms(self, view: LogView) -> int:
-        since_ms = self._grants.since_ms(view.voters)
+    def _renewed(self, view: LogView) -> None:
+        self._end_ms = self._ends_ms(self._grants.voters)
+        if (end_ms := self._ends_ms(view.voters)) >= self._end_ms:
+            self._end_ms, self._grants.voters = end_ms, view.voters
+
+    def _ends_ms(self, voters: tuple[str, ...]) -> int:
+        since_ms = self._grants.since_ms(voters)
         return 0 if since_ms is None else since_ms + self._times.shortened(self._times.lease_ms)
 
     def refused(self, now_ms: int, view: LogView, peer_id: str, answer: Refused) -> None:
@@ -321,7 +334,7 @@ class Contender:
         if self.stage is not Stage.HOLDING or answer.number != self._number:
             return
         grants.refused.add(peer_id)
-        if sum(voter in view.voters for voter in grants.refused) > len(view.voters) - quorum_size(view.voters):
+        if grants.is_refused_by(view.voters) and grants.is_refused_by(grants.voters):
             self._give_back(now_ms, view, f"{', '.join(sorted(grants.refused))} refused it")
 
     # Ends

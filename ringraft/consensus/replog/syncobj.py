@@ -32,6 +32,7 @@ from pysyncobj.node import Node
 
 from ringraft.clock import Clock
 from ringraft.consensus.base import Role
+from ringraft.consensus.replog.changes import Changes, CommitGate
 from ringraft.consensus.replog.codec import (
     Append,
     Appended,
@@ -44,7 +45,7 @@ from ringraft.consensus.replog.codec import (
     encode,
 )
 from ringraft.consensus.replog.election import Election
-from ringraft.consensus.replog.filter import Changes, LogRecord, Progress, SafetyViolation
+from ringraft.consensus.replog.filter import LogRecord, Progress, SafetyViolation
 from ringraft.consensus.replog.followers import Followers
 from ringraft.consensus.replog.intake import Intake
 from ringraft.consensus.replog.library import Ambient, BareSyncObj, Electorate, LogHost, LogStore, Peer, Timing
@@ -102,6 +103,7 @@ class RaftLog(BareSyncObj):
         if self.is_alone():
             self._SyncObj__raftElectionDeadline = 0.0
         self._changes = Changes()
+        self._gate = CommitGate(self._changes, journal, self._promises)
         self.note_changes(self._journal[:])
 
     def _enter(self) -> None:
@@ -437,7 +439,7 @@ class RaftLog(BareSyncObj):
         is shown no entry beyond (``_SyncObj__getEntries``). A leader with a slow disk so commits what
         its followers hold. That an entry of this term must be among them stays the library's rule.
         """
-        self._agreed_index = self._held_by_majority()
+        self._agreed_index = self._gate.passable(self._held_by_majority(), self.commit_index(), self.term())
         for node in self._SyncObj__otherNodes:
             self._SyncObj__raftMatchIndex[node] = self._agreed_index
 
