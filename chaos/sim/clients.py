@@ -221,7 +221,7 @@ class Worker(Client):
         if rng.random() < self.world.plan.zombies and not is_draining:
             await asyncio.sleep(lease_s * rng.uniform(1.0, 2.5))
         elif work_s > lease_s / 2:
-            while work_s > 0:
+            while work_s > 0 and self.world.is_submitting:
                 await asyncio.sleep(min(work_s, lease_s / 3))
                 work_s -= lease_s / 3
                 answer = await self.call("renew", {"node_id": self._name, "leases": [lease]})

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, WARM_UP_S, Fault, Plan
+from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, RESIZE, WARM_UP_S, Fault, Plan
 
 EVERY_S = (0.3, 0.7)
 """The mean time between faults is one of these."""
@@ -17,8 +17,8 @@ SHORTENED = (0.1, 0.3)
 """A fault lasts one of these shares of its usual time."""
 LOSSES = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
 DEATHS = ("die_in_disk", "power_cut", "restart", "fail_sync")
-OTHERS = tuple(kind for kind in KINDS if kind != "clock_rate")
-"""Rates that overlap multiply, far beyond what any clock does."""
+OTHERS = tuple(kind for kind in KINDS if kind not in ("clock_rate", RESIZE))
+"""Rates that overlap multiply, far beyond what any clock does. Resizes stay as the usual plan has them."""
 
 
 def densely(plan: Plan, without: frozenset[str]) -> Plan:
@@ -32,4 +32,5 @@ def densely(plan: Plan, without: frozenset[str]) -> Plan:
         kind = rng.choice(kinds)
         fault = Fault(kind, round(at_s, 4), **KINDS[kind](rng, plan.voters))
         faults.append(replace(fault, for_s=round(fault.for_s * rng.choice(SHORTENED), 4)))
-    return plan.with_faults(tuple(faults))
+    faults += [fault for fault in plan.faults if fault.kind == RESIZE]
+    return plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))

@@ -6,6 +6,7 @@ are over, and healing ends all that are left at once.
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
@@ -16,7 +17,6 @@ from chaos.sim.net import Weather
 from chaos.sim.oldwords import refuse, speak
 from chaos.sim.orders import DEADLINE_S, give_order
 from chaos.sim.plan import LEADER, Fault
-from chaos.sim.replacing import Replacement
 from ringraft.state.commands import SetMode
 from ringraft.state.model import Command
 
@@ -38,16 +38,17 @@ class Faults:
     def __init__(self, world: World) -> None:
         self._world = world
         self.rng = random.Random(f"{world.plan.seed} faults")
-        self._undo: dict[int, Undo] = {}
+        self._undo: dict[int, tuple[Fault, Undo]] = {}
+        self._numbers = itertools.count()
         self._calm = world.network.weather
         self._healed = False
 
     def arm(self) -> None:
-        for number, fault in enumerate(self._world.plan.faults):
+        for fault in self._world.plan.faults:
             if fault.at_s <= 0:
-                self._begin(number, fault)
+                self.begin(fault)
             else:
-                self._world.after(fault.at_s, self._begin, number, fault)
+                self._world.after(fault.at_s, self.begin, fault)
 
     def heal(self) -> None:
         """Everything is over, at once."""
@@ -64,7 +65,8 @@ class Faults:
                 machine.process.disk.deadly = None
             machine.start()
 
-    def _begin(self, number: int, fault: Fault) -> None:
+    def begin(self, fault: Fault) -> None:
+        """Now, and for as long as it says."""
         if self._healed:
             return
         act: Callable[[Fault], Undo | None] = getattr(self, f"_{fault.kind}")
@@ -72,13 +74,14 @@ class Faults:
         self._world.count(fault.kind)
         undo = act(fault)
         if undo is not None:
-            self._undo[number] = undo
+            number = next(self._numbers)
+            self._undo[number] = fault, undo
             self._world.after(fault.for_s, self._end, number)
 
     def _end(self, number: int) -> None:
-        undo = self._undo.pop(number, None)
-        if undo is not None:
-            self._world.tell("*", "fault over", self._world.plan.faults[number].told())
+        if number in self._undo:
+            fault, undo = self._undo.pop(number)
+            self._world.tell("*", "fault over", fault.told())
             undo()
 
     # Whom it hits
@@ -431,12 +434,10 @@ class Faults:
         return undo
 
     def _replace_voter(self, fault: Fault) -> None:
-        """One at a time, and of a minority only: what it acknowledged is gone with its directory."""
-        machine, world = self._machines(fault)[0], self._world
-        if world.is_replacing() or not world.may_harm(machine):
-            return
-        world.replacement = Replacement(world, machine, fault.args["away_s"])
-        world.replacement.go_on()
+        self._world.replacements.replace(self._machines(fault)[0], fault)
+
+    def _resize(self, fault: Fault) -> None:
+        self._world.replacements.resize(self._machines(fault), fault)
 
     def _lagging_majority(self, fault: Fault) -> Undo | None:
         """One node misses what the others agree on; then one of those is wiped, and who else has it goes away.

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from chaos.checkers.history import Violation
 from chaos.sim.disk import Inode, SimDisk
-from chaos.sim.lockbook import LockBook
+from chaos.sim.ledger import Ledger
+from chaos.sim.voterbook import VoterBook
 from ringraft.consensus.election.messages import Granted, Victory
 from ringraft.consensus.election.voter import Ground
 from ringraft.consensus.election.wire import decode as decode_election
@@ -22,9 +22,8 @@ from ringraft.consensus.replog.codec import Message, RequestVote, Vote
 from ringraft.consensus.replog.grant import GRANT, GRANT_NAME
 from ringraft.consensus.replog.vote import VOTE_NAME, decode_vote
 from ringraft.state import invariants
-from ringraft.state.commands import Add, AddBatch, Begin, Claim, Configure, Renew
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
+from ringraft.state.model import Applied, Entry, Epoch
 
 DIGEST_EVERY = 16
 """Digests are compared at every index that this divides."""
@@ -50,160 +49,6 @@ class Broken(Exception):
         self.violation = violation
 
 
-@dataclass(slots=True)
-class Track:
-    """One item, as its events tell it."""
-
-    token: int = 0
-    lease_ms: int = 0
-    until_ms: int | None = None
-    """The log time at which its lease ends; None while it has none."""
-    is_completed: bool = False
-
-
-class Ledger:
-    """The queue's promises, from the entries in their order."""
-
-    def __init__(self, break_promise: Callable[[str, str], None]) -> None:
-        self._break = break_promise
-        self._tracks: dict[str, Track] = {}
-        self._epoch: Epoch | None = None
-        self._begun: dict[Epoch, str] = {}
-        self._log_ms = 0
-        self._keys: dict[tuple[str, str], dict[str, Track]] = {}
-        """The items that each key made, in order: themselves, not others of their names."""
-        self._limits = Limits()
-        self._locks = LockBook(break_promise)
-        self.completed = 0
-        self.added = 0
-        self.elected = 0
-
-    def account(self, entry: Entry, applied: Applied, log_ms: int) -> None:
-        """One entry was applied for the first time, anywhere."""
-        self._epoch_of(entry, applied, log_ms)
-        lease_ms: dict[str, int] = {}
-        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
-            if not isinstance(outcome, Done):
-                continue
-            op = command.op
-            if isinstance(op, Claim):
-                wanted_ms = op.lease_ms if op.lease_ms is not None else self._limits.lease_default_ms
-                lease_ms.update((work_id.lower(), wanted_ms) for work_id in outcome.value["claimed"])
-            elif isinstance(op, Renew):
-                self._renewed(outcome, log_ms)
-            elif isinstance(op, Configure):
-                self._limits = op.limits
-        for event in applied.events:
-            self._happened(event, lease_ms, log_ms)
-        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
-            if isinstance(outcome, Done):
-                self._locks.answered(command, outcome, log_ms)
-        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
-            if command.key is not None and isinstance(outcome, Done) and isinstance(command.op, Add | AddBatch):
-                answers = outcome.value["items"] if isinstance(command.op, AddBatch) else [outcome.value]
-                made = tuple(one["work_id"].lower() for one in answers if one["status"] == "added")
-                # What was there already leaves no key behind.
-                if made:
-                    self._keyed((command.key.principal, command.key.key), made)
-
-    def _epoch_of(self, entry: Entry, applied: Applied, log_ms: int) -> None:
-        """Nothing of an epoch that is over changes anything, time included; each epoch has one leader."""
-        if self._epoch is not None and entry.epoch < self._epoch:
-            if log_ms != self._log_ms or any(isinstance(outcome, Done) for outcome in applied.outcomes):
-                self._break("old_epoch", f"an entry of epoch {entry.epoch} was accepted after {self._epoch} had begun")
-        else:
-            self._epoch = entry.epoch
-            for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
-                if isinstance(command.op, Begin) and isinstance(outcome, Done):
-                    leader_id = command.op.leader_id
-                    known = self._begun.setdefault(entry.epoch, leader_id)
-                    if known != leader_id:
-                        self._break("two_begin", f"{leader_id} begins epoch {entry.epoch}, which {known} had begun")
-        self._log_ms = log_ms
-
-    def _keyed(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
-        """A key lives as long as one item that it made is held; after that its repeat is a new add."""
-        known = self._keys.get(key, {})
-        if any(self._tracks.get(work_id) is track for work_id, track in known.items()):
-            if tuple(known) != work_ids:
-                self._break("key_twice", f"the key {key[1]} of {key[0]} made {tuple(known)} and later {work_ids}")
-            return
-        gone = [work_id for work_id in work_ids if work_id not in self._tracks]
-        if gone:
-            self._break("key_outlived", f"the key {key[1]} of {key[0]} still answers {gone[0]}, and nothing is held")
-        self._keys[key] = {work_id: self._tracks[work_id] for work_id in work_ids}
-
-    def _renewed(self, outcome: Done, log_ms: int) -> None:
-        for lease in outcome.value["leases"]:
-            track = self._tracks.get(lease["work_id"].lower())
-            if lease["ok"] and not lease["cancel"]:
-                if track is None or track.until_ms is None:
-                    self._break("renewed_without_lease", f"{lease['work_id']} was renewed, and nobody holds it")
-                    return
-                track.until_ms = log_ms + track.lease_ms
-
-    def _happened(self, event: Event, lease_ms: dict[str, int], log_ms: int) -> None:
-        kind = event.type
-        if kind == "LEADER_ELECTED":
-            self.elected += 1
-            return
-        if kind == "LOCK_EXPIRED":
-            self._locks.expired(event, log_ms)
-        name = event.data.get("work_id")
-        if name is None:
-            return
-        work_id = str(name).lower()
-        if kind == "WORK_ADDED":
-            self.added += 1
-            if work_id in self._tracks:
-                self._break("added_twice", f"{name} was added in entry {event.index} while it was there")
-            self._tracks[work_id] = Track()
-            return
-        track = self._tracks.get(work_id)
-        if track is None:
-            self._break("ghost", f"{kind} for {name} in entry {event.index}, which is not there")
-            return
-        if kind == "WORK_CLAIMED":
-            self._claimed(track, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
-        elif kind == "WORK_COMPLETED":
-            self._completed(track, event)
-        elif kind == "WORK_EXPIRED":
-            if track.until_ms is not None and log_ms < track.until_ms:
-                self._break("expired_early", f"{name}: its lease ended at {log_ms} and was granted to {track.until_ms}")
-            track.until_ms = None
-        elif kind in ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED"):
-            track.until_ms = None
-        elif kind == "WORK_RETRIED":
-            if track.is_completed:
-                self._break("completed_undone", f"{name} was completed and then taken back in entry {event.index}")
-        elif kind == "WORK_RETIRED":
-            del self._tracks[work_id]
-
-    def _claimed(self, track: Track, event: Event, lease_ms: int, log_ms: int) -> None:
-        name, token = event.data["work_id"], event.data["token"]
-        if token <= track.token:
-            self._break("token_fell", f"{name} was granted with token {token} after {track.token}")
-        if track.until_ms is not None and track.until_ms > log_ms:
-            self._break(
-                "lease_overlap",
-                f"{name} was granted with token {token} at log time {log_ms}, and token {track.token} holds it "
-                f"until {track.until_ms}",
-            )
-        if track.is_completed:
-            self._break("claimed_after_end", f"{name} was granted with token {token} after it was completed")
-        track.token, track.lease_ms, track.until_ms = token, lease_ms, log_ms + lease_ms
-
-    def _completed(self, track: Track, event: Event) -> None:
-        # What was recorded as done elsewhere was never granted.
-        name, token = event.data["work_id"], event.data.get("token", 0)
-        self.completed += 1
-        if track.is_completed:
-            self._break("completed_twice", f"{name} was completed again in entry {event.index} with token {token}")
-        if token != track.token:
-            self._break("stale_completion", f"{name} was completed with token {token}; {track.token} was granted since")
-        track.is_completed, track.until_ms = True, None
-
-
 class Monitors:
     """All that is watched in one world."""
 
@@ -223,7 +68,15 @@ class Monitors:
         self._leaders: dict[Epoch, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
         self._kept_votes: dict[str, tuple[int, str | None]] = {}
-        self.quorum = 0
+        self.voters = VoterBook(())
+        self.voters_changed: Callable[[str], None] = lambda by: None
+        """Called when a change of the voters is applied first: nobody else knows yet that it is committed."""
+        self._applied: dict[str, int] = {}
+        """The entry that each node has come to."""
+        self._stood: dict[tuple[str, int], int] = {}
+        """The one that it had come to when it stood in a term."""
+        self._held_since: dict[tuple[str, Epoch], int] = {}
+        """And when it was first seen with the lease of an epoch."""
         self.modes: dict[int, str] = {}
         """Of each generation: a change of mode begins another one, in which epochs are numbered anew."""
         self._generations: dict[str, int] = {}
@@ -279,7 +132,8 @@ class Monitors:
     def _elected(self, leader_id: str, term: int) -> None:
         """Whoever leads the log has heard a majority's votes."""
         voted = {voter for (voter, of), candidate in self._votes.items() if of == term and candidate == leader_id}
-        if len(voted | {leader_id}) < self.quorum:
+        index = self._stood.get((leader_id, term), self._applied.get(leader_id, 0))
+        if not self.voters.is_majority(voted | {leader_id}, index):
             self.broken("no_majority", f"{leader_id} leads term {term} with votes of {sorted(voted)} only")
 
     def said(self, source: str, target: str, message: Message) -> None:
@@ -292,6 +146,7 @@ class Monitors:
     def promised(self, source: str, target: str, message: RequestVote | Vote) -> None:
         """A vote, or a request for one, leaves ``source``: its disk must hold it by now."""
         candidate = target if type(message) is Vote else source
+        self._stood.setdefault((candidate, message.term), self._applied.get(candidate, 0))
         term, voted_for = self._kept_votes.get(source, (0, None))
         if message.term > term or (message.term == term and voted_for != candidate):
             self.broken(
@@ -334,7 +189,10 @@ class Monitors:
         if known != holder:
             self.broken("two_holders", f"{holder} says that it holds epoch {epoch}; {known} holds it")
         for name, held in self.leases().items():
-            if len(held.voters) < self.quorum:
+            # The voters of before renew a lease until the new ones do.
+            index = self._applied.get(name, 0)
+            since = self._held_since.setdefault((name, Epoch(self._generations.get(name, 0), held.epoch)), index)
+            if not self.voters.is_majority(held.voters, index, since=since):
                 self.broken(
                     "lease_outlived",
                     f"{name} holds epoch {held.epoch}; by its own clock only the grants of {sorted(held.voters)} run",
@@ -397,7 +255,7 @@ class Monitors:
                 self._newest_term = term
                 self.replaced(node_id)
             holders = self.holders(index, term)
-            if len(holders) < self.quorum:
+            if not self.voters.is_majority(holders, index):
                 self.broken("not_held", f"{node_id} applies entry {index} of term {term}, which only {holders} hold")
 
     def counted(self, leader_id: str, index: int, term: int, led_term: int) -> None:
@@ -408,10 +266,14 @@ class Monitors:
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
         """A node has applied an entry."""
         self._generations[node_id] = machine.epoch.generation
+        self._applied[node_id] = index
         if index > self.accounted:
             self.modes.setdefault(machine.epoch.generation, machine.tables.mode)
             self.accounted = index
             self.ledger.account(entry, applied, machine.log_ms)
+            for event in applied.events:
+                if self.voters.happened(event):
+                    self.voters_changed(node_id)
         # States that differ once differ for good, so a digest now and then tells as much.
         if index % DIGEST_EVERY == 0:
             digest = machine.digest()
@@ -427,6 +289,7 @@ class Monitors:
 
     def restored(self, node_id: str, machine: StateMachine) -> None:
         """A node stands at a snapshot."""
+        self._applied[node_id] = machine.index
         self._generations[node_id] = machine.epoch.generation
         digest = machine.digest()
         if self._digests.setdefault(machine.index, digest) != digest:

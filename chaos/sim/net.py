@@ -177,6 +177,8 @@ class Network:
         """Try to connect; on the source's own time, until it succeeds, a newer attempt begins or the process ends."""
         if source.is_closed or peer in source.connections or source.attempts.get(peer) != attempt:
             return
+        if not source.wants(peer):
+            return
         now_s = self.queue.now_s
         target = self.links.get(peer)
         is_open = self.is_open(source.node_id, peer) and self.is_open(peer, source.node_id)
@@ -317,9 +319,14 @@ class SimLinks:
             if peer not in before:
                 self.dial(peer)
 
+    def wants(self, peer: str) -> bool:
+        """It keeps the log as far as this process knows, or is a guest whose own connection stands."""
+        guest = self.incoming.get(peer)
+        return peer in self.peers or (guest is not None and guest.broken_s is None and not guest.source.is_closed)
+
     def dial(self, peer: str) -> None:
         """Begin to connect, unless a connection is just being made."""
-        if (peer in self.peers or peer in self.incoming) and self.attempts.get(peer) != 0:
+        if self.wants(peer) and self.attempts.get(peer) != 0:
             self._attempt += 1
             self.attempts[peer] = self._attempt
             self.loop.call_soon(self.network.dial, self, peer, REDIAL_FIRST_S, self._attempt)

@@ -297,6 +297,11 @@ def _unsynced_power_cut(rng: random.Random, voters: int) -> dict[str, Any]:
     return {"nodes": tuple(range(voters)), "for_s": _short(rng, 0.1, 1.5), "args": args}
 
 
+def _resize(rng: random.Random, voters: int) -> dict[str, Any]:
+    args = {"away_s": _short(rng, 0.05, 3.0), "lingers_s": rng.choice((0.0, 1.0, 5.0)), "struck": rng.choice((0, 0.3))}
+    return {"nodes": tuple(rng.sample(range(voters), rng.randint(2, voters - 1))), "args": args}
+
+
 def _replace_voter(rng: random.Random, voters: int) -> dict[str, Any]:
     nodes = (LEADER,) if rng.random() < 0.4 else _one(rng, voters)
     return {"nodes": nodes, "args": {"away_s": _short(rng, 0.05, 3.0)}}
@@ -326,6 +331,10 @@ OLD_EVERY_S = 5.0
 REPLACE_VOTER = "replace_voter"
 REPLACING = 0.4
 """The share of seeds in which voters are replaced."""
+RESIZE = "resize"
+RESIZING = 0.3
+"""The share of seeds in which the voters become fewer, down to one, and more again."""
+RESIZE_EVERY_S = 4.0
 KINDS: dict[str, Draw] = {
     "kill": _kill,
     "power_cut": _power,
@@ -355,17 +364,18 @@ KINDS: dict[str, Draw] = {
     "unsynced_power_cut": _unsynced_power_cut,
     "lagging_majority": _lagging_majority,
     REPLACE_VOTER: _replace_voter,
+    RESIZE: _resize,
     OLD_WORDS: _old_words,
     REJECT: _reject,
     SWITCH_MODE: _switch_mode,
 }
 """Every kind of fault, with how one is drawn."""
-APART_DRAWN = frozenset({REPLACE_VOTER, OLD_WORDS, REJECT, SWITCH_MODE})
+APART_DRAWN = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE})
 """Of a chance of their own, so that the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(
     {"isolate", "halves", "ring", "bridge", "one_link", "flap", "resets", "transfer", "bit_flip", "wipe", "hunt",
-     "lagging_majority", REPLACE_VOTER}
+     "lagging_majority", REPLACE_VOTER, RESIZE}
 )  # fmt: skip
 POWER = frozenset({"power_cut", "power_cut_all"})
 
@@ -421,6 +431,7 @@ def draw(
         zombies=rng.choice((0.0, 0.06, 0.2)),
     )
     faults = _faults(rng, plan, without) + _replacements(seed, plan, without) + _old(seed, plan, without)
+    faults += _resizes(seed, plan, without)
     plan = plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))
     return replace(plan, **_led(seed, count, mode))
 
@@ -432,6 +443,16 @@ def _replacements(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault
     end_s = max(WARM_UP_S, plan.fault_s)
     at_s = sorted(rng.uniform(WARM_UP_S, end_s) for _ in range(rng.randint(1, 2)))
     return tuple(Fault(REPLACE_VOTER, round(one, 4), **_replace_voter(rng, plan.voters)) for one in at_s)
+
+
+def _resizes(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
+    rng = random.Random(f"resizes {seed}")
+    if plan.voters == 1 or RESIZE in without or rng.random() >= RESIZING:
+        return ()
+    faults, at_s = [], WARM_UP_S
+    while (at_s := at_s + rng.expovariate(1 / RESIZE_EVERY_S)) < plan.fault_s:
+        faults.append(Fault(RESIZE, round(at_s, 4), **_resize(rng, plan.voters)))
+    return tuple(faults)
 
 
 def _old(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:

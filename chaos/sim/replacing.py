@@ -7,8 +7,10 @@ first. It goes on after healing until the voters are as many as before.
 from __future__ import annotations
 
 import asyncio
+import random
 from typing import TYPE_CHECKING
 
+from chaos.sim.plan import Fault
 from ringraft.consensus.base import ProposalError
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command
@@ -19,21 +21,68 @@ if TYPE_CHECKING:
 
 ASK_EVERY_S = 0.25
 DEADLINE_S = 2.0
+BLOWS = ("kill", "power_cut", "power_cut_all", "pause", "isolate")
+BLOW_AFTER_S = (0.0, 0.001, 0.01)
+BLOW_S = (0.1, 2.0)
+
+
+class Replacements:
+    """All of one world."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._rng = random.Random(f"{world.plan.seed} replacements")
+        self._struck = 0.0
+        """The chance that a change of the voters is followed by a blow."""
+        self.under_way: dict[Machine, Replacement] = {}
+
+    def replace(self, machine: Machine, fault: Fault) -> None:
+        """One voter, and of a minority only: what it acknowledged is gone with its directory."""
+        if not self.under_way and self._world.may_harm(machine):
+            self._struck = 0.0
+            self._begin(machine, fault.args["away_s"], lingers_s=0.0)
+
+    def resize(self, machines: list[Machine], fault: Fault) -> None:
+        """Several are asked to go at once, so that a majority is fewer and then more again. Of sound disks only."""
+        everybody = self._world.machines.values()
+        if self.under_way or any(one.is_harmed for one in everybody):
+            return
+        self._struck = fault.args["struck"]
+        for machine in machines[: len(everybody) - 1]:
+            self._begin(machine, fault.args["away_s"], fault.args["lingers_s"])
+
+    def _begin(self, machine: Machine, away_s: float, lingers_s: float) -> None:
+        self.under_way[machine] = Replacement(self._world, machine, away_s, lingers_s)
+        self.under_way[machine].go_on()
+
+    def is_to_go(self, machine: Machine) -> bool:
+        """Somebody has asked for its removal, and has not emptied it yet."""
+        return machine in self.under_way and not self.under_way[machine].is_out
+
+    def voters_changed(self, by: str) -> None:
+        """Strike in the milliseconds in which the nodes disagree on who votes: chance alone hardly meets them."""
+        world, rng = self._world, self._rng
+        if rng.random() < self._struck:
+            kind = rng.choice(BLOWS)
+            everybody = tuple(range(world.plan.voters))
+            nodes = everybody if kind == "power_cut_all" else (world.machines[by].number,)
+            blow = Fault(kind, world.queue.now_s, round(rng.uniform(*BLOW_S), 4), nodes, {"way": "both"})
+            world.after(rng.choice(BLOW_AFTER_S), world.faults.begin, blow)
 
 
 class Replacement:
     """One machine's way out of the cluster and back."""
 
-    def __init__(self, world: World, machine: Machine, away_s: float) -> None:
-        """``away_s``: between its removal and its return."""
+    def __init__(self, world: World, machine: Machine, away_s: float, lingers_s: float) -> None:
+        """After its removal it is left alone for ``lingers_s``, then emptied, and started ``away_s`` later."""
         self._world = world
         self.machine = machine
         self._away_s = away_s
-        self._is_out = False
-        self._since_index = 0
+        self._lingers_s = lingers_s
+        self.is_out = False
+        self._since_index = world.monitors.frontier
         """A leader that has applied less does not know yet how it stands."""
         self._asking: asyncio.Task[None] | None = None
-        self.is_over = False
 
     def go_on(self) -> None:
         """Look how it stands, and ask the leader for what is missing."""
@@ -42,15 +91,15 @@ class Replacement:
         process = leader.process if leader is not None else None
         if process is not None and process.consensus.applied_index >= self._since_index:
             record = process.replica.machine.tables.voters.get(machine.node_id)
-            if not self._is_out and record is None:
+            if not self.is_out and record is None:
                 if process.replica.machine.tables.voters:
-                    self._leave()
+                    world.after(self._lingers_s, self._leave)
                     return
-            elif self._is_out and record is not None and record.is_voter:
+            elif self.is_out and record is not None and record.is_voter:
                 world.tell(machine.node_id, "replaced", "votes again")
-                self.is_over = True
+                del world.replacements.under_way[machine]
                 return
-            elif record is None or not self._is_out:
+            elif record is None or not self.is_out:
                 self._ask(process)
         world.after(ASK_EVERY_S, self.go_on)
 
@@ -59,7 +108,7 @@ class Replacement:
         world, machine = self._world, self.machine
         world.tell(machine.node_id, "removed", "is a voter no longer")
         world.count("voters_removed")
-        self._is_out, self._since_index = True, world.monitors.frontier
+        self.is_out, self._since_index = True, world.monitors.frontier
         machine.hold_down()
         machine.kill()
         machine.wipe()
@@ -74,7 +123,7 @@ class Replacement:
     async def _change(self, process: Process) -> None:
         node_id, basis = self.machine.node_id, process.replica.machine.tables.voters_index
         try:
-            if self._is_out:
+            if self.is_out:
                 command = Command(AddLearner(node_id, f"{node_id}:1", basis))
             elif process.node_id == node_id:
                 await process.consensus.transfer(None, deadline_s=DEADLINE_S)

@@ -22,12 +22,12 @@ from chaos.sim.node import Machine, Process, limits
 from chaos.sim.oldwords import ask_the_replaced
 from chaos.sim.orders import give_order
 from chaos.sim.plan import OPS_PER_S, Plan
-from chaos.sim.replacing import Replacement
+from chaos.sim.replacing import Replacements
 from chaos.sim.stalls import Stalls
+from chaos.sim.voterbook import VoterBook
 from ringraft.consensus.base import Role
 from ringraft.consensus.bully import Bully
 from ringraft.consensus.replog.files import DiskFailed
-from ringraft.consensus.replog.filter import quorum_size
 from ringraft.state.commands import LiftQuarantine
 from ringraft.state.model import Command
 
@@ -121,7 +121,7 @@ class World:
         self.calls = Calls(self.network, self._rng("calls"))
         self.calls.answers_lost = plan.answers_lost
         self.node_ids = [f"n{number + 1}" for number in range(plan.voters)]
-        self.monitors.quorum = quorum_size(self.node_ids)
+        self.monitors.voters = VoterBook(self.node_ids)
         disks: dict[str, SimDisk] = {}
         self.watch = VoteWatch(self.monitors, disks)
         self.machines: dict[str, Machine] = {}
@@ -139,8 +139,8 @@ class World:
         self.is_over = False
         self.ops: list[Op] = []
         self.faults = Faults(self)
-        self.replacement: Replacement | None = None
-        """The newest of a voter."""
+        self.replacements = Replacements(self)
+        self.monitors.voters_changed = self.replacements.voters_changed
         self._stalls = Stalls(self)
         self._clients = self._make_clients()
 
@@ -212,9 +212,7 @@ class World:
     def may_harm(self, machine: Machine) -> bool:
         """Whether those who have lost something of their disks, or are about to, stay a minority with this one."""
         harmed = {one for one in self.machines.values() if one.is_harmed}
-        if self.replacement is not None and not self.replacement.is_over:
-            harmed.add(self.replacement.machine)
-        return len(harmed | {machine}) <= (self.plan.voters - 1) // 2
+        return len({*harmed, *self.replacements.under_way, machine}) <= (self.plan.voters - 1) // 2
 
     def _note_repairs(self) -> None:
         """Once every voter counts every other again, a new disk is one like any other, and another may be lost."""
@@ -241,7 +239,7 @@ class World:
                 self._replace_disk(machine)
             if not self._run_until(self.queue.now_s + STEP_S):
                 return
-            if self.is_replacing():
+            if self.replacements.under_way:
                 # A leader that is to go hands over as often as it takes: those elections were asked for.
                 elected = self.monitors.ledger.elected
         self.is_over = True
@@ -320,7 +318,7 @@ class World:
             return f"{', '.join(missing)} did not start"
         if self._disagreement() is not None:
             return self._disagreement()
-        if self.is_replacing():
+        if self.replacements.under_way:
             return "a voter is being replaced"
         if doubters := self._not_counting():
             return f"not every voter counts for {', '.join(doubters)}"
@@ -330,9 +328,6 @@ class World:
             told = ", ".join(f"{item.spec.work_id} is {item.state}" for item in live[:3])
             return f"{len(live)} items are not final: {told}; {state.work_status()['by_status']}"
         return None
-
-    def is_replacing(self) -> bool:
-        return self.replacement is not None and not self.replacement.is_over
 
     def _disagreement(self) -> str | None:
         """Why the nodes that stand do not agree."""
@@ -398,7 +393,7 @@ class World:
     def removed(self, machine: Machine) -> None:
         """A process learns that its node is a voter no longer, and ends."""
         self.tell(machine.node_id, "expelled", "the cluster has removed it")
-        if self.replacement is None or self.replacement.machine is not machine:
+        if not self.replacements.is_to_go(machine):
             self.monitors.broken("removed", f"{machine.node_id} was removed, and nobody asked for it")
         self.after(0.0, self._end_life, machine, machine.process)
 

@@ -14,6 +14,7 @@ from chaos.sim.batch import Asked, play, quiet
 from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
 from chaos.sim.plan import MODES, Fault, Plan, draw
+from chaos.sim.voterbook import VoterBook
 from chaos.sim.world import World
 from ringraft.consensus.election.messages import Granted, Victory
 from ringraft.consensus.election.voter import Ground
@@ -62,7 +63,7 @@ def test_two_holders_of_one_epoch_are_found() -> None:
 def holding(voters: set[str]) -> Monitors:
     """n1 holds epoch 3 and counts the grants of these."""
     watch = monitors()
-    watch.quorum = 2
+    watch.voters = VoterBook(["n1", "n2", "n3"])
     watch.leases = lambda: {"n1": Lease(3, frozenset(voters))}
     return watch
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from chaos.sim.batch import quiet
 from chaos.sim.monitors import Broken
-from chaos.sim.plan import LEADER, REPLACE_VOTER, Fault, Plan, draw
+from chaos.sim.plan import LEADER, MODES, REPLACE_VOTER, RESIZE, Fault, Plan, draw
+from chaos.sim.replacing import BLOWS
+from chaos.sim.voterbook import VoterBook
 from chaos.sim.world import World
 
 
@@ -35,3 +39,23 @@ def test_other_faults_of_a_seed_do_not_depend_on_replacements() -> None:
     for one in drawn:
         without = draw(one.seed, voters=3, without=frozenset({REPLACE_VOTER}))
         assert without.faults == tuple(fault for fault in one.faults if fault.kind != REPLACE_VOTER)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: str) -> None:
+    resize = Fault(RESIZE, 2.5, nodes=(0, 1, 2, 4), args={"away_s": 9.0, "lingers_s": 1.0, "struck": 1.0})
+    world = World(Plan(seed=3, voters=5, fault_s=18.0, mode=mode, ops_per_s=4.0, faults=(resize,)))
+    with quiet():
+        result = world.run()
+    assert result.violation is None, str(result.violation)
+    assert [len(voters) for voters in world.monitors.voters._voters] == [5, 4, 3, 2, 1, 2, 3, 4, 5]
+    assert sum(result.counts[kind] for kind in BLOWS) >= 4
+
+
+def test_a_majority_is_one_of_the_voters_then_or_one_change_before() -> None:
+    book = VoterBook(["n1"])
+    for index, node_id in ((10, "n2"), (15, "n2"), (20, "n3")):
+        book.happened(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
+    assert [book.is_majority(["n1"], index) for index in (9, 19, 20)] == [True, True, False]
+    assert [book.is_majority(["n2", "n3"], index) for index in (19, 20)] == [False, True]
+    assert book.is_majority(["n1"], 20, since=9)

@@ -1,0 +1,164 @@
+"""The queue's promises, judged from the entries of the log and what came of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from chaos.sim.lockbook import LockBook
+from ringraft.state.commands import Add, AddBatch, Begin, Claim, Configure, Renew
+from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
+
+
+@dataclass(slots=True)
+class Track:
+    """One item, as its events tell it."""
+
+    token: int = 0
+    lease_ms: int = 0
+    until_ms: int | None = None
+    """The log time at which its lease ends; None while it has none."""
+    is_completed: bool = False
+
+
+class Ledger:
+    """The queue's promises, from the entries in their order."""
+
+    def __init__(self, break_promise: Callable[[str, str], None]) -> None:
+        self._break = break_promise
+        self._tracks: dict[str, Track] = {}
+        self._epoch: Epoch | None = None
+        self._begun: dict[Epoch, str] = {}
+        self._log_ms = 0
+        self._keys: dict[tuple[str, str], dict[str, Track]] = {}
+        """The items that each key made, in order: themselves, not others of their names."""
+        self._limits = Limits()
+        self._locks = LockBook(break_promise)
+        self.completed = 0
+        self.added = 0
+        self.elected = 0
+
+    def account(self, entry: Entry, applied: Applied, log_ms: int) -> None:
+        """One entry was applied for the first time, anywhere."""
+        self._epoch_of(entry, applied, log_ms)
+        lease_ms: dict[str, int] = {}
+        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
+            if not isinstance(outcome, Done):
+                continue
+            op = command.op
+            if isinstance(op, Claim):
+                wanted_ms = op.lease_ms if op.lease_ms is not None else self._limits.lease_default_ms
+                lease_ms.update((work_id.lower(), wanted_ms) for work_id in outcome.value["claimed"])
+            elif isinstance(op, Renew):
+                self._renewed(outcome, log_ms)
+            elif isinstance(op, Configure):
+                self._limits = op.limits
+        for event in applied.events:
+            self._happened(event, lease_ms, log_ms)
+        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
+            if isinstance(outcome, Done):
+                self._locks.answered(command, outcome, log_ms)
+        for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
+            if command.key is not None and isinstance(outcome, Done) and isinstance(command.op, Add | AddBatch):
+                answers = outcome.value["items"] if isinstance(command.op, AddBatch) else [outcome.value]
+                made = tuple(one["work_id"].lower() for one in answers if one["status"] == "added")
+                # What was there already leaves no key behind.
+                if made:
+                    self._keyed((command.key.principal, command.key.key), made)
+
+    def _epoch_of(self, entry: Entry, applied: Applied, log_ms: int) -> None:
+        """Nothing of an epoch that is over changes anything, time included; each epoch has one leader."""
+        if self._epoch is not None and entry.epoch < self._epoch:
+            if log_ms != self._log_ms or any(isinstance(outcome, Done) for outcome in applied.outcomes):
+                self._break("old_epoch", f"an entry of epoch {entry.epoch} was accepted after {self._epoch} had begun")
+        else:
+            self._epoch = entry.epoch
+            for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
+                if isinstance(command.op, Begin) and isinstance(outcome, Done):
+                    leader_id = command.op.leader_id
+                    known = self._begun.setdefault(entry.epoch, leader_id)
+                    if known != leader_id:
+                        self._break("two_begin", f"{leader_id} begins epoch {entry.epoch}, which {known} had begun")
+        self._log_ms = log_ms
+
+    def _keyed(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
+        """A key lives as long as one item that it made is held; after that its repeat is a new add."""
+        known = self._keys.get(key, {})
+        if any(self._tracks.get(work_id) is track for work_id, track in known.items()):
+            if tuple(known) != work_ids:
+                self._break("key_twice", f"the key {key[1]} of {key[0]} made {tuple(known)} and later {work_ids}")
+            return
+        gone = [work_id for work_id in work_ids if work_id not in self._tracks]
+        if gone:
+            self._break("key_outlived", f"the key {key[1]} of {key[0]} still answers {gone[0]}, and nothing is held")
+        self._keys[key] = {work_id: self._tracks[work_id] for work_id in work_ids}
+
+    def _renewed(self, outcome: Done, log_ms: int) -> None:
+        for lease in outcome.value["leases"]:
+            track = self._tracks.get(lease["work_id"].lower())
+            if lease["ok"] and not lease["cancel"]:
+                if track is None or track.until_ms is None:
+                    self._break("renewed_without_lease", f"{lease['work_id']} was renewed, and nobody holds it")
+                    return
+                track.until_ms = log_ms + track.lease_ms
+
+    def _happened(self, event: Event, lease_ms: dict[str, int], log_ms: int) -> None:
+        kind = event.type
+        if kind == "LEADER_ELECTED":
+            self.elected += 1
+            return
+        if kind == "LOCK_EXPIRED":
+            self._locks.expired(event, log_ms)
+        name = event.data.get("work_id")
+        if name is None:
+            return
+        work_id = str(name).lower()
+        if kind == "WORK_ADDED":
+            self.added += 1
+            if work_id in self._tracks:
+                self._break("added_twice", f"{name} was added in entry {event.index} while it was there")
+            self._tracks[work_id] = Track()
+            return
+        track = self._tracks.get(work_id)
+        if track is None:
+            self._break("ghost", f"{kind} for {name} in entry {event.index}, which is not there")
+            return
+        if kind == "WORK_CLAIMED":
+            self._claimed(track, event, lease_ms.get(work_id, self._limits.lease_default_ms), log_ms)
+        elif kind == "WORK_COMPLETED":
+            self._completed(track, event)
+        elif kind == "WORK_EXPIRED":
+            if track.until_ms is not None and log_ms < track.until_ms:
+                self._break("expired_early", f"{name}: its lease ended at {log_ms} and was granted to {track.until_ms}")
+            track.until_ms = None
+        elif kind in ("WORK_RELEASED", "WORK_RETRY", "WORK_FAILED", "WORK_TIMEOUT", "WORK_CANCELLED"):
+            track.until_ms = None
+        elif kind == "WORK_RETRIED":
+            if track.is_completed:
+                self._break("completed_undone", f"{name} was completed and then taken back in entry {event.index}")
+        elif kind == "WORK_RETIRED":
+            del self._tracks[work_id]
+
+    def _claimed(self, track: Track, event: Event, lease_ms: int, log_ms: int) -> None:
+        name, token = event.data["work_id"], event.data["token"]
+        if token <= track.token:
+            self._break("token_fell", f"{name} was granted with token {token} after {track.token}")
+        if track.until_ms is not None and track.until_ms > log_ms:
+            self._break(
+                "lease_overlap",
+                f"{name} was granted with token {token} at log time {log_ms}, and token {track.token} holds it "
+                f"until {track.until_ms}",
+            )
+        if track.is_completed:
+            self._break("claimed_after_end", f"{name} was granted with token {token} after it was completed")
+        track.token, track.lease_ms, track.until_ms = token, lease_ms, log_ms + lease_ms
+
+    def _completed(self, track: Track, event: Event) -> None:
+        # What was recorded as done elsewhere was never granted.
+        name, token = event.data["work_id"], event.data.get("token", 0)
+        self.completed += 1
+        if track.is_completed:
+            self._break("completed_twice", f"{name} was completed again in entry {event.index} with token {token}")
+        if token != track.token:
+            self._break("stale_completion", f"{name} was completed with token {token}; {track.token} was granted since")
+        track.is_completed, track.until_ms = True, None
