@@ -4,7 +4,9 @@
   somebody may lead: then it stands once it has been able for a while, so that a node that comes and
   goes does not take the lease each time.
 - It asks every voter it reaches whether somebody higher is able, and waits a moment for those who do
-  not answer. A higher one that is able stands itself.
+  not answer. A higher one that is able stands itself. Unless it leads the log it goes on only when a
+  majority has answered, and who has no grant to give does not: an ask that cannot win still takes grants
+  from the holder.
 - Then it asks all voters for their grant. It holds the lease once a majority of the configured
   voters has agreed to one and the same epoch: the highest that a majority has granted. Those who
   granted an older one are asked again with that epoch, so that none of them can give it to another.
@@ -16,6 +18,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Set
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -134,6 +137,8 @@ class Contender:
         self._ask_again_at_ms = 0
         self._announce_at_ms = 0
         self._unanswered: set[str] = set()
+        self._answered: set[str] = set()
+        self._inquired_ms = 0
 
     # What is so
 
@@ -170,7 +175,13 @@ class Contender:
         return self._times.shortened(self._times.election_ms)
 
     def _is_ready(self, now_ms: int, view: LogView) -> bool:
-        return view.is_able and (now_ms >= self._rests_until_ms or not self._is_given_back)
+        is_rested = now_ms >= self._rests_until_ms or not self._is_given_back
+        return view.is_able and is_rested and self._may_win(now_ms, view, view.linked)
+
+    def _may_win(self, now_ms: int, view: LogView, others: Set[str]) -> bool:
+        """With the grants of these and its own. Who leads the log may always try: nobody else leads meanwhile."""
+        count = len(others & set(view.voters)) + self._voter.may_grant(now_ms, view, self.node_id)
+        return view.leader_id == self.node_id or count >= quorum_size(view.voters)
 
     # What time and the log bring
 
@@ -183,8 +194,8 @@ class Contender:
         match self.stage:
             case Stage.IDLE if self._should_stand(now_ms, view):
                 self._inquire(now_ms, view)
-            case Stage.INQUIRING if now_ms >= self._until_ms:
-                self._ask(now_ms, view)
+            case Stage.INQUIRING:
+                self._go_on_inquiring(now_ms, view)
             case Stage.ASKING if now_ms >= self._until_ms:
                 self._give_back(now_ms, view, "no majority has granted it in time")
             case Stage.ASKING if now_ms >= self._ask_again_at_ms:
@@ -241,16 +252,25 @@ class Contender:
         self._number += 1
         self.stage, self.why = Stage.INQUIRING, ""
         self._unanswered = {voter for voter in view.voters if voter in view.linked and voter != self.node_id}
-        self._until_ms = now_ms + self._times.answer_ms
+        self._answered, self._inquired_ms = set(), now_ms
         for voter in sorted(self._unanswered):
             self._send(voter, Inquiry(self._number, self.rank.priority))
-        if not self._unanswered:
+        self._go_on_inquiring(now_ms, view)
+
+    def _go_on_inquiring(self, now_ms: int, view: LogView) -> None:
+        """All get a moment to answer, a majority as long as an election may take."""
+        may_win = self._may_win(now_ms, view, self._answered)
+        self._until_ms = self._inquired_ms + (self._times.answer_ms if may_win else self._times.election_ms)
+        if may_win and (not self._unanswered or now_ms >= self._until_ms):
             self._ask(now_ms, view)
+        elif now_ms >= self._until_ms:
+            self._give_back(now_ms, view, "no majority that could grant it has answered")
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
         """A candidate asks whether somebody higher is able."""
         stands = self.rank > Rank.of(inquiry.priority, peer_id) and self._is_ready(now_ms, view)
-        self._send(peer_id, Response(inquiry.number, stands))
+        if stands or peer_id == view.leader_id or self._voter.may_grant(now_ms, view, peer_id):
+            self._send(peer_id, Response(inquiry.number, stands))
         if stands and self.stage is Stage.IDLE and not self._leading_rival(view):
             self._inquire(now_ms, view)
 
@@ -259,11 +279,12 @@ class Contender:
         if self.stage is not Stage.INQUIRING or response.number != self._number:
             return
         self._unanswered.discard(peer_id)
+        self._answered.add(peer_id)
         if response.stands:
             self._leave(f"{peer_id} is higher and stands itself")
             self._rests_until_ms, self._is_given_back = now_ms + self._times.election_ms, False
-        elif not self._unanswered:
-            self._ask(now_ms, view)
+        else:
+            self._go_on_inquiring(now_ms, view)
 
     def _ask(self, now_ms: int, view: LogView) -> None:
         if not view.is_able:

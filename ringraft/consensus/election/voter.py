@@ -143,8 +143,12 @@ class Voter:
         self._until_ms = now_ms + ask.lease_ms
         return Answer(Granted(ask.number, epoch), ground)
 
+    def may_grant(self, now_ms: int, view: LogView, candidate: str) -> bool:
+        """Whether it has a grant to give to this candidate at all, whoever has it now."""
+        return view.may_vote and candidate in view.voters and now_ms >= self._quiet_until_ms
+
     def _ground(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Ground | None:
-        if not view.may_vote or candidate not in view.voters or now_ms < self._quiet_until_ms:
+        if not self.may_grant(now_ms, view, candidate):
             return None
         is_holder = self.kept.holder == candidate
         if is_holder and ask.number >= self.kept.number:
