@@ -10,6 +10,7 @@ from ringraft.consensus.replog.syncobj import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.replog.transport import Links
 from ringraft.consensus.roll import Roll
 from ringraft.state.codec import decode_entry
+from ringraft.state.commands import RemoveVoter
 from ringraft.state.model import Outcome
 
 
@@ -46,6 +47,10 @@ class Host:
 
     def send_snapshot(self, peer_id: str) -> bool:
         return self._images.send_to(peer_id)
+
+    def is_own_removal(self, command: bytes) -> bool:
+        ops = (one.op for one in decode_entry(command[1:]).commands)
+        return any(isinstance(op, RemoveVoter) and op.node_id.lower() == self._roll.own.node_id.lower() for op in ops)
 
     def apply(self, index: int, term: int, command: bytes) -> None:
         outcomes: tuple[Outcome, ...] = ()

@@ -457,7 +457,7 @@ class RaftConsensus:
         if self._is_running:
             self.meter.synced(took_s)
             self._log.synced()
-            if self._log.may_commit():
+            if self._log.may_commit() or self._log.is_behind():
                 self._pace.soon()
 
     def _step(self, late_s: float) -> None:

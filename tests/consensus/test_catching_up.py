@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from functools import partial
 from typing import cast
 
 import pytest
 
 from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, Chunk, ChunkTaken, Message
+from ringraft.consensus.replog.codec import Append, Chunk, ChunkTaken, Introduce, Message
 from ringraft.consensus.replog.sending import PATIENCE_S, Sending
 from ringraft.consensus.replog.snapshot import Snapshot
+from ringraft.state.commands import AddLearner
 from tests.consensus.raft_kit import cluster, run
-from tests.consensus.test_voters import virtual
+from tests.consensus.test_voters import add, admitted, change, virtual
 from tests.consensus.test_voters_back import leader_and_others
 
 
@@ -98,3 +100,28 @@ async def test_a_snapshot_that_begins_while_another_is_installed_is_taken_up_aft
         c.nodes[behind].inbox.on_messages(leader, [last[0], newer])
         answer = ChunkTaken(newer.term, newer.end_index, 0, False)
         await c.until(lambda: (behind, leader, answer) in c.network.sent, PATIENCE_S / 5)
+
+
+@virtual
+async def test_a_snapshot_of_a_leader_that_joined_meanwhile_may_begin_before_the_way_back_is_open() -> None:
+    """The follower's table does not name it, so it is dialled only after it has dialled."""
+    async with cluster(3, config=RaftConfig(snapshot_entries=40, segment_bytes=4096)) as c:
+        leader, _, behind = await leader_and_others(c)
+        c.network.tamper = lambda _source, target, message: target != behind or isinstance(message, Introduce)
+        add(c, "n4")
+        await c.start("n4")
+        await change(c, partial(AddLearner, "n4", "n4:1"))
+        await asyncio.sleep(0.1)  # The two meet: a first introduction would begin the snapshot anew.
+        c.kill(behind)
+        c.network.tamper = None
+        await admitted(c, "n4")
+        await c.nodes[leader].transfer("n4", deadline_s=1.0)
+        for count in range(100):
+            await c.write(f"{count:04}" * 1000)
+        c.network.cut.add((behind, "n4"))
+        c.network.keep_sent = True
+        await c.start(behind)
+        await asyncio.sleep(0.1)
+        assert any(isinstance(message, Chunk) for *_, message in c.network.sent)
+        c.network.heal()
+        assert len(await c.converged(PATIENCE_S / 5)) == 101

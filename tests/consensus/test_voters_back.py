@@ -192,3 +192,20 @@ async def test_a_bully_keeps_its_lease_while_voters_join() -> None:
         await asyncio.sleep(2 * c.times.lease_ms / 1000)
         assert (await c.leader(), c.led["n1"].status().epoch) == ("n1", epoch)
         assert c.led["n1"].mandate._core.contender._grants.voters == ("n1", "n2", "n3"), "its own grant does no longer"
+
+
+@pytest.mark.parametrize("mode", ["raft", "bully", "hybrid"])
+def test_a_leader_of_two_leaves_it_to_the_other_to_commit_its_removal(mode: str) -> None:
+    """It would be gone before the other knew of the commit. It may have found the entry in its log when it won."""
+    run(leader_of_two_leaves(mode))
+
+
+async def leader_of_two_leaves(mode: str) -> None:
+    async with cluster(2, mode=mode, priorities={"n1": 9}) as c:
+        await c.write("a")
+        await c.until(lambda: c.leader_now() == "n1")
+        assert isinstance(await change(c, partial(RemoveVoter, "n1")), Done)
+        c.cut_power()
+        await c.start("n2")
+        await c.write("b")
+        assert await c.converged() == ["a", "b"]

@@ -3,15 +3,18 @@
 A node goes by the voters that it has applied, and after a restart it applies what its disk knows to be committed. Of
 other entries the next leader tells that again. Of a removal nobody may be left to: the voter that had a part in
 committing it is gone, and without it the voters of before may have no majority. So a leader lets nobody know that a
-change is committed, itself included, before its own disk says so.
+change is committed, itself included, before its own disk says so. And it never commits its own removal, which it may
+have found in its log when it won: once the others hold that, one of them is asked to lead, and commits it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Protocol
 
-from ringraft.consensus.replog.library import LogStore
-from ringraft.consensus.replog.promises import Promises
+from ringraft.consensus.replog.filter import LogRecord, Progress
+from ringraft.consensus.replog.library import Electorate, LogHost, LogStore, Timing
 
 
 @dataclass(slots=True)
@@ -33,28 +36,62 @@ class Changes:
             self.newest, self.before = self.before, 0
 
 
-class CommitGate:
-    """Holds a leader's commit before a change for the one sync that makes it durable."""
+class Leader(Protocol):
+    """The log of the leader that commits."""
 
-    def __init__(self, changes: Changes, journal: LogStore, promises: Promises) -> None:
+    @property
+    def progress(self) -> dict[str, Progress]: ...
+    def term(self) -> int: ...
+    def last_index(self) -> int: ...
+    def commit_index(self) -> int: ...
+    def is_alone(self) -> bool: ...
+    def commit_to(self, index: int) -> None: ...
+    def when_kept(self, act: Callable[[], None]) -> None: ...
+    def hand_over(self, peer_id: str) -> None: ...
+
+
+class CommitGate:
+    """Holds a leader's commit before a change, until a voter that stays knows of it durably."""
+
+    def __init__(
+        self, log: Leader, changes: Changes, journal: LogStore, electorate: Electorate, host: LogHost, timing: Timing
+    ) -> None:
+        self._log = log
         self._changes = changes
         self._journal = journal
-        self._promises = promises
+        self._electorate = electorate
+        self._host = host
+        self._timing = timing
         self._noted_index = 0
-        self._kept_index = 0
+        self._hands_over_at_s = 0.0
 
-    def passable(self, held_index: int, commit_index: int, term: int) -> int:
-        """How far the leader of ``term`` may commit now, when a majority holds its log up to ``held_index``."""
-        change, journal = self._changes.newest, self._journal
-        if not max(commit_index, self._kept_index) < change <= held_index:
+    def passable(self, held_index: int, now_s: float) -> int:
+        """How far the leader may commit now, when a majority holds its log up to ``held_index``."""
+        log, journal, change = self._log, self._journal, self._changes.newest
+        if not log.commit_index() < change <= held_index:
             return held_index
         # Copies of an entry of an older term commit nothing.
-        if self._noted_index < change and journal[held_index - journal[0][1]][2] == term:
-            self._noted_index = change
-            journal.setRaftCommitIndex(change)
-            journal.keep_commit_index()
-            self._promises.when_kept(lambda: self._kept(change))
+        if self._noted_index < change and self._record(held_index)[2] == log.term():
+            if not log.is_alone() and self._host.is_own_removal(self._record(change)[0]):
+                self._hand_over(now_s)
+            else:
+                self._noted_index = held_index
+                journal.setRaftCommitIndex(held_index)
+                journal.keep_commit_index()
+                log.when_kept(lambda: log.commit_to(held_index))
         return change - 1
 
-    def _kept(self, index: int) -> None:
-        self._kept_index = index
+    def _record(self, index: int) -> LogRecord:
+        record: LogRecord = self._journal[index - self._journal[0][1]]
+        return record
+
+    def _hand_over(self, now_s: float) -> None:
+        """To one voter in an election time-out: two would split the votes."""
+        heard_s = {
+            peer_id: progress.last_contact_s or 0.0
+            for peer_id, progress in self._log.progress.items()
+            if self._electorate.counts(peer_id) and progress.match_index == self._log.last_index()
+        }
+        if heard_s and now_s >= self._hands_over_at_s:
+            self._hands_over_at_s = now_s + self._timing.election_min_s
+            self._log.hand_over(max(heard_s, key=heard_s.__getitem__))

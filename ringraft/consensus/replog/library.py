@@ -72,6 +72,10 @@ class LogHost(Protocol):
         """Apply a committed command; called once per index, in order."""
         ...
 
+    def is_own_removal(self, command: bytes) -> bool:
+        """Whether this change of the voters asks that this very node be removed."""
+        ...
+
     def send_snapshot(self, peer_id: str) -> bool:
         """Begin to send a snapshot; False if there is none to send."""
         ...

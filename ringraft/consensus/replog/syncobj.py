@@ -103,7 +103,7 @@ class RaftLog(BareSyncObj):
         if self.is_alone():
             self._SyncObj__raftElectionDeadline = 0.0
         self._changes = Changes()
-        self._gate = CommitGate(self._changes, journal, self._promises)
+        self._gate = CommitGate(self, self._changes, journal, electorate, host, timing)
         self.note_changes(self._journal[:])
 
     def _enter(self) -> None:
@@ -357,10 +357,11 @@ class RaftLog(BareSyncObj):
         return self.hears_majority() if self.is_leader() else self._election.is_live(self.leader_id())
 
     def hear_leader(self, peer_id: str, term: int) -> bool:
-        """Take ``peer_id`` for the leader of ``term``; False if that term is over, or nothing can be answered."""
+        """Take ``peer_id`` for the leader of ``term``; False if that term is over."""
         self._enter()
-        node = self._nodes.get(peer_id)
-        if node is None or term < self.term():
+        # One that this node's table does not name is heard before the link to it is up.
+        node = self._nodes.get(peer_id) or Peer(peer_id)
+        if term < self.term():
             return False
         if self.is_leader() and term == self.term():
             raise SafetyViolation(f"{peer_id} and {self.node_id} both lead term {term}")
@@ -439,7 +440,7 @@ class RaftLog(BareSyncObj):
         is shown no entry beyond (``_SyncObj__getEntries``). A leader with a slow disk so commits what
         its followers hold. That an entry of this term must be among them stays the library's rule.
         """
-        self._agreed_index = self._gate.passable(self._held_by_majority(), self.commit_index(), self.term())
+        self._agreed_index = self._gate.passable(self._held_by_majority(), self._clock.monotonic_s())
         for node in self._SyncObj__otherNodes:
             self._SyncObj__raftMatchIndex[node] = self._agreed_index
 
