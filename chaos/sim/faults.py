@@ -43,6 +43,11 @@ class Faults:
         self._calm = world.network.weather
         self._healed = False
 
+    @property
+    def is_stormy(self) -> bool:
+        """Messages are later than usual, or more of them are lost."""
+        return not self._healed and self._world.network.weather is not self._calm
+
     def arm(self) -> None:
         for fault in self._world.plan.faults:
             if fault.at_s <= 0:

@@ -319,6 +319,11 @@ class SimLinks:
             if peer not in before:
                 self.dial(peer)
 
+    def open_to(self, peer: str) -> Connection | None:
+        """The connection that it has dialled, if what is sent on it now arrives."""
+        link = self.connections.get(peer)
+        return None if link is None or link.target.is_closed or not self.network.is_open(self.node_id, peer) else link
+
     def wants(self, peer: str) -> bool:
         """It keeps the log as far as this process knows, or is a guest whose own connection stands."""
         guest = self.incoming.get(peer)

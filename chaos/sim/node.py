@@ -408,6 +408,12 @@ class Process:
             group.create_task(self._follow_leadership(), name="leadership")
             group.create_task(self._sweep(), name="sweep")
 
+    @property
+    def is_well(self) -> bool:
+        """It runs, on a disk that is no slower than usual."""
+        is_disk_slow = self.machine.disk.sync_ms[1] > self.machine.world.plan.sync_ms[1]
+        return self.is_ready and self.loop.held is None and not is_disk_slow
+
     def may_hold(self, index: int, term: int) -> bool:
         """Whether the entry of this term is durable here, as far as this process knows by now."""
         if not self.is_ready:

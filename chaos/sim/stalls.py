@@ -23,10 +23,9 @@ class Stalls:
         self._world = world
         self._since_s: dict[object, float] = {}
 
-    def look(self, processes: list[Process]) -> None:
+    def look(self, well: list[Process]) -> None:
         """Called several times a second. Raises Broken."""
         now_s, before, self._since_s = self._world.queue.now_s, self._since_s, {}
-        well = [process for process in processes if self._is_well(process)]
         for leader in (process for process in well if process.consensus.log.footing.log.is_leader()):
             for follower in well:
                 lag = self._lag(leader, follower)
@@ -37,20 +36,15 @@ class Stalls:
                     told = f"{follower.node_id} lacks entries and has got nothing of {leader.node_id} for {STALL_S:g} s"
                     self._world.monitors.broken("stalled", told)
 
-    def _is_well(self, process: Process) -> bool:
-        is_disk_slow = process.machine.disk.sync_ms[1] > self._world.plan.sync_ms[1]
-        return process.is_ready and process.loop.held is None and not is_disk_slow
-
     def _lag(self, leader: Process, follower: Process) -> object:
         """What stays equal for as long as the follower gets no further; None if it need not, or cannot."""
-        log, network = leader.consensus.log.footing.log, self._world.network
+        log = leader.consensus.log.footing.log
         progress = log.progress.get(follower.node_id)
         if progress is None or progress.match_index >= log.last_index():
             return None
-        links = leader.links.connections.get(follower.node_id), follower.links.connections.get(leader.node_id)
-        for link in links:
-            if link is None or link.target.is_closed or not network.is_open(link.source.node_id, link.target.node_id):
-                return None
+        links = leader.links.open_to(follower.node_id), follower.links.open_to(leader.node_id)
+        if not all(links):
+            return None
         # A snapshot on its way moves no index, but it fills the disk.
         kept_bytes = sum(len(inode.data) for inode in follower.machine.disk.names.values())
         return links, log.term(), progress.match_index, kept_bytes

@@ -21,6 +21,7 @@ from chaos.sim.net import Calls, Network, Weather
 from chaos.sim.node import Machine, Process, limits
 from chaos.sim.oldwords import ask_the_replaced
 from chaos.sim.orders import give_order
+from chaos.sim.outages import Outages
 from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replacing import Replacements
 from chaos.sim.stalls import Stalls
@@ -142,6 +143,7 @@ class World:
         self.replacements = Replacements(self)
         self.monitors.voters_changed = self.replacements.voters_changed
         self._stalls = Stalls(self)
+        self._outages = Outages(self)
         self._clients = self._make_clients()
 
     def _rng(self, name: str) -> random.Random:
@@ -197,7 +199,9 @@ class World:
             self._bury()
             self._lift_quarantines()
             self._note_repairs()
-            self._stalls.look(self._standing())
+            well = [process for process in self._standing() if process.is_well]
+            self._stalls.look(well)
+            self._outages.look(well)
         return True
 
     def _lift_quarantines(self) -> None:
