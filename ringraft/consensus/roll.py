@@ -101,9 +101,11 @@ class Roll:
         self._formation_wait_s = formation_wait_s
         self._introduced: dict[str, Introduce] = {}
         self._listed_index = 0
-        """The newest entry as of which this node's own table named it; 0 when it never did."""
+        """The newest entry as of which this node's own table named it; 0 when it never named this life."""
         self._vouched_index = 0
         """The newest as of which a peer's did."""
+        self._unknown_index = 0
+        """The newest as of which a peer knew none or another of its name: up to there that is an earlier life's."""
         self._majority_since_s: float | None = None
         self._foreign: set[str] = set()
 
@@ -210,6 +212,9 @@ class Roll:
     def _compare_with(self, peer_id: str, said: Introduce) -> None:
         """A directory of an older life of this node takes no part, whatever its own seat says."""
         own = self.own
+        is_anothers = said.you_vote and said.your_data_id != own.data_id and own.node_id not in self._configured
+        if not self._listed_index and (is_anothers or not said.knows_you):
+            self._unknown_index = max(self._unknown_index, said.applied_index)
         if said.knows_you:
             self._vouched_index = max(self._vouched_index, said.applied_index)
         elif self.seat.standing == Standing.LEARNER and self._listed_index:
@@ -266,8 +271,8 @@ class Roll:
         self._voters = sorted(record.node_id for record in table.voters.values() if record.is_voter)
         seat, reason = self.seat._replace(formation_id=table.formation_id), f"entry {index} names the voters"
         record = table.voters.get(self.own.node_id)
-        if record is not None and self._may_mean_this_life(record):
-            self._listed_index = index
+        if record is not None:
+            self._listed_index = index if index > self._unknown_index and self._may_mean_this_life(record) else 0
         if record is not None and self._is_for_this_start(record):
             if seat.standing in (Standing.FRESH, Standing.LEARNER):
                 seat, reason = seat._replace(standing=Standing.MEMBER, since_index=index), f"entry {index} admitted it"

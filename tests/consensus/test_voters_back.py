@@ -11,6 +11,7 @@ from ringraft.consensus.raft_config import RaftConfig
 from ringraft.consensus.replog.codec import Append
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
+from ringraft.state.records import VoterRecord
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import Cluster, cluster, run
 from tests.consensus.test_voters import add, admitted, change, standing, virtual
@@ -209,3 +210,29 @@ async def leader_of_two_leaves(mode: str) -> None:
         await c.start("n2")
         await c.write("b")
         assert await c.converged() == ["a", "b"]
+
+
+@pytest.mark.parametrize("sign", ["admitted", "unknown", "another"])
+def test_the_entry_that_added_an_earlier_life_ends_no_directory_that_joins(sign: str) -> None:
+    """That entry names no directory. The other's admission tells, or a peer beyond it that knows none or another."""
+    run(earlier_life_was_added(sign))
+
+
+async def earlier_life_was_added(sign: str) -> None:
+    async with cluster(3) as c:
+        await c.write("a")
+        add(c, "n4")
+        await c.start("n4")
+        roll, other = c.nodes["n4"]._roll, c.nodes["n1"]._roll
+        unknown = other.introduction("n4", has_log=True)._replace(applied_index=90)
+        records = [VoterRecord("n4", "n4:1")]
+        if sign == "admitted":
+            records.append(VoterRecord("n4", "n4:1", "earlier", 1, is_voter=True))
+        elif sign == "another":
+            roll.heard("n1", unknown._replace(knows_you=True, you_vote=True, your_data_id="earlier", applied_index=80))
+        else:
+            roll.heard("n1", unknown)
+        for index, record in enumerate(records, 50):
+            roll.take_table(other.table._replace(voters={**other.table.voters, "n4": record}), index)
+        roll.heard("n1", unknown)
+        assert standing(c, "n4") == "learner"
