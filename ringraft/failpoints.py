@@ -26,16 +26,18 @@ LOG_STEPS = (
 )  # fmt: skip
 """What is written when: a segment of the journal is filled under a temporary name and then appended to."""
 STEPS = LOG_STEPS + tuple(
-    f"{kind}.{operation}" for kind in ("seat", "grant") for operation in ("create", "write", "sync", "rename")
+    f"{kind}.{operation}"
+    for kind in ("seat", "grant", "committed")
+    for operation in ("create", "write", "sync", "rename")
 )
-"""And those of a voter's two promises beside its vote: the seat of its directory, and whom it has granted the lease."""
+"""And what else a voter must not forget: its seat, whom it has granted the lease, a change that it has committed."""
 
 POINTS = tuple(f"{step}.{moment}" for step in STEPS for moment in ("before", "after"))
 ACTIONS = ("kill", "eio", "enospc")
 
 _KINDS = (
     ("journal-", "segment"), ("vote", "vote"), ("mark", "mark"), ("snapshot-", "snapshot"), ("seat", "seat"),
-    ("grant", "grant"),
+    ("grant", "grant"), ("committed", "committed"),
 )  # fmt: skip
 _FILLED = {"write": "fill", "sync": "fill_sync"}
 _APPENDED = {"write": "append", "truncate": "cut"}

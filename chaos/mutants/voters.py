@@ -23,7 +23,12 @@ VOTERS = (
         "commit_of_a_removal_not_kept",
         "no disk is told at once that a change of the voters is committed",
         "those who stay can elect without the one that has left",
-        (Edit(f"{REPLOG}.journal:Journal.keep_commit_index", "self._is_mark_due = self._is_mark_kept = True", "pass"),),
+        (
+            Edit(
+                f"{REPLOG}.journal:Journal.keep_commit_index", "self._is_mark_due = self._is_mark_kept = True", "pass"
+            ),
+            Edit(f"{REPLOG}.journal:Journal.keep_change", "self._is_change_due = True", "pass"),
+        ),
     ),
     Mutant(
         "silent_leader_never_deserted",

@@ -156,7 +156,7 @@ class Stopped:
         try:
             if snapshot is not None:
                 self.machine = StateMachine.restore(snapshot.chunks())
-            commit_index = max(snapshot_index, journal.mark.commit_index if journal.mark is not None else 0)
+            commit_index = max(snapshot_index, journal.commit_index)
             uncertain: Counter[str] = Counter()
             for command, index, _ in journal.entries:
                 if index <= snapshot_index or command[:1] not in (ENTRY, CHANGE):

@@ -7,13 +7,15 @@ from functools import partial
 
 import pytest
 
+from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.raft_config import RaftConfig
 from ringraft.consensus.replog.codec import Append
+from ringraft.consensus.replog.vote import MARK_NAME
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
 from ringraft.state.records import VoterRecord
 from tests.consensus.memory_disk import MemoryDisk
-from tests.consensus.raft_kit import Cluster, cluster, run
+from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
 from tests.consensus.test_voters import add, admitted, change, standing, virtual
 
 
@@ -236,3 +238,17 @@ async def earlier_life_was_added(sign: str) -> None:
             roll.take_table(other.table._replace(voters={**other.table.voters, "n4": record}), index)
         roll.heard("n1", unknown)
         assert standing(c, "n4") == "learner"
+
+
+@virtual
+async def test_the_last_voter_leads_though_its_mark_is_unreadable() -> None:
+    """The mark is rewritten in place each second; nothing may depend on it."""
+    async with cluster(2) as c:
+        await c.write("a")
+        last = await c.leader()
+        (other,) = set(c.names) - {last}
+        assert isinstance(await change(c, partial(RemoveVoter, other)), Done)
+        c.cut_power()
+        c.disks[last].open(DIRECTORY / LOG_DIRECTORY / MARK_NAME, create=False).pwrite(b"torn", 0)
+        await c.start(last)
+        await c.write("b")

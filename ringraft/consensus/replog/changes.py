@@ -67,7 +67,7 @@ class CommitGate:
 
     def passable(self, held_index: int, now_s: float) -> int:
         """How far the leader may commit now, when a majority holds its log up to ``held_index``."""
-        log, journal, change = self._log, self._journal, self._changes.newest
+        log, change = self._log, self._changes.newest
         if not log.commit_index() < change <= held_index:
             return held_index
         # Copies of an entry of an older term commit nothing.
@@ -76,8 +76,7 @@ class CommitGate:
                 self._hand_over(now_s)
             else:
                 self._noted_index = held_index
-                journal.setRaftCommitIndex(held_index)
-                journal.keep_commit_index()
+                self._journal.keep_change(held_index)
                 log.when_kept(lambda: log.commit_to(held_index))
         return change - 1
 

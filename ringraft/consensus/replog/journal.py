@@ -9,7 +9,7 @@ disk only ever follows what is in memory. Nobody may hear of anything that is no
 ``written`` says how much has been noted, ``synced`` how much of it is safe, and a message that
 promises something made when ``written`` was n leaves when ``synced`` has reached n.
 
-On disk there is a directory of segments (``segment.py``), a ``vote`` and a ``mark`` (``vote.py``).
+On disk there is a directory of segments (``segment.py``), a ``vote`` and marks (``vote.py``).
 Records are only ever appended: a conflict is cut off by a TRUNCATE record, and a log that begins anew
 behind a snapshot is a new segment flagged ``reset``. So at every instant the directory is a sequence
 of whole records and perhaps one torn end, and reading it from the front gives the log as it was after
@@ -60,7 +60,7 @@ from ringraft.consensus.replog.recovery import Alignment, JournalDamaged, LogEnt
 from ringraft.consensus.replog.segment import Kind
 from ringraft.consensus.replog.snapshot import Base
 from ringraft.consensus.replog.tape import Tape
-from ringraft.consensus.replog.vote import MARK_NAME, Mark, Vote, write_mark, write_vote
+from ringraft.consensus.replog.vote import MARK_NAME, Mark, Vote, write_committed, write_mark, write_vote
 from ringraft.state.record import record
 
 __all__ = ["Base", "DiskFailed", "Journal", "JournalDamaged", "LogEntry"]
@@ -114,7 +114,7 @@ class Journal:
         self._first = found.first_index
         self._entries = found.entries
         self._vote = found.vote or Vote(0, None)
-        self._commit_index = found.mark.commit_index if found.mark is not None else 0
+        self._commit_index = found.commit_index
         self._kept_from = found.first_index
         """Entries from here on stay on disk at the next compaction."""
         self._mark_file: DiskFile | None = None
@@ -128,7 +128,7 @@ class Journal:
         self._synced_index = 0
         self._sync_bound = UNBOUNDED
         """The lowest index that the log ended at since the sync under way began."""
-        self._is_mark_due = self._is_mark_kept = False
+        self._is_mark_due = self._is_mark_kept = self._is_change_due = False
         # Held by the thread that syncs: one at a time.
         self._sync_turn = Lock()
         self._vote_kept = self._vote
@@ -312,10 +312,16 @@ class Journal:
                 self._written += 1
 
     def keep_commit_index(self) -> None:
-        """Let the next sync write the mark and sync it too. For what others may never tell again: a voter that has
-        left had a part in committing its going, and does not come back to confirm it."""
+        """Let the next sync write the mark and sync it too. A restart then applies as much at once."""
         with self._state:
             self._is_mark_due = self._is_mark_kept = True
+            self._written += 1
+
+    def keep_change(self, commit_index: int) -> None:
+        """Let the next sync keep a commit where no later write can tear it: others may never tell of it again."""
+        self.setRaftCommitIndex(commit_index)
+        with self._state:
+            self._is_change_due = True
             self._written += 1
 
     # Syncing
@@ -349,12 +355,16 @@ class Journal:
             self._tape.refuse_if_failed()
             with self._state:
                 written, is_mark_due, is_mark_kept = self._written, self._is_mark_due, self._is_mark_kept
-                self._is_mark_due = self._is_mark_kept = False
+                is_change_due = self._is_change_due
+                self._is_mark_due = self._is_mark_kept = self._is_change_due = False
             self._write_out()
             self._tape.sync()
             with self._state:
                 self._synced = written
                 self._synced_index = max(self._synced_index, min(self._tape.last_index, self._sync_bound))
+            if is_change_due:
+                with self._tape.failing(self._directory, "write what is committed"):
+                    write_committed(self._disk, self._directory, self._mark())
             if is_mark_due:
                 self._write_mark(is_kept=is_mark_kept)
             return written

@@ -35,7 +35,7 @@ from ringraft.consensus.replog.segment import (
     segment_sequence,
 )
 from ringraft.consensus.replog.snapshot import Base
-from ringraft.consensus.replog.vote import MARK_NAME, VOTE_NAME, Mark, Vote, decode_mark, decode_vote
+from ringraft.consensus.replog.vote import COMMITTED_NAME, MARK_NAME, VOTE_NAME, Mark, Vote, decode_mark, decode_vote
 
 LogEntry = tuple[bytes, int, int]
 """(command, index, term), as PySyncObj has it."""
@@ -87,6 +87,8 @@ class Recovered:
     """The last bytes that read, of which nothing says that they were ever synced."""
     rubbish: list[Path]
     """Files that nothing depends on any more."""
+    commit_index: int = 0
+    """The highest that a mark tells, of entries that are there."""
 
     @property
     def last_index(self) -> int:
@@ -100,11 +102,15 @@ def recover(directory: Path, disk: Disk) -> Recovered:
     rubbish = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
     headers, void = _headers(directory, names, disk)
     found = Recovered([], 1, [], None, None, None, b"", rubbish + void)
-    if MARK_NAME in names:
-        found.mark = decode_mark(read_whole(disk, directory / MARK_NAME))
+    found.mark, committed = (
+        decode_mark(read_whole(disk, directory / name)) if name in names else None
+        for name in (MARK_NAME, COMMITTED_NAME)
+    )
+    told = max((mark.commit_index for mark in (found.mark, committed) if mark is not None), default=0)
     for path, header in headers:
         _replay(found, path, header, read_whole(disk, path), is_newest=header is headers[-1][1])
     _check_mark(found, directory)
+    found.commit_index = min(told, found.last_index)
     found.vote = _vote(found, directory, names, disk)
     return found
 

@@ -1,4 +1,4 @@
-"""The two small files beside the segments: the vote, and how far things had come.
+"""The small files beside the segments: the vote, and how far things had come.
 
 ``vote`` holds the term and whom this node voted for in it. It is replaced durably before anybody
 may hear of it, and a journal with entries but no readable vote is refused: a node that forgot its
@@ -8,6 +8,9 @@ vote could vote twice in a term, and two leaders would follow.
 segments up to which all bytes are known to be on the medium. It says nothing that was not so before it
 was written, so it may reach the medium late or never. Unreadable, it is left out of account; readable,
 it tells a tail that a crash tore (after the mark) from one that was lost later.
+
+``committed`` is a mark that is replaced durably, by a leader that commits a change of the voters
+(``changes.py``). Only its commit index is read.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from ringraft.consensus.replog.segment import CRC, Unreadable
 
 VOTE_NAME = "vote"
 MARK_NAME = "mark"
+COMMITTED_NAME = "committed"
 FORMAT_VERSION = 1
 
 VOTE = struct.Struct("<8sHHQ")
@@ -82,7 +86,16 @@ def decode_mark(data: bytes) -> Mark | None:
     return Mark(commit_index, sequence, offset) if magic == MARK_MAGIC else None
 
 
+def encode_mark(mark: Mark) -> bytes:
+    body = MARK.pack(MARK_MAGIC, *mark)
+    return body + CRC.pack(crc32(body))
+
+
+def write_committed(disk: Disk, directory: Path, mark: Mark) -> None:
+    """Durable when this returns. Raises OSError."""
+    create_durably(disk, directory / COMMITTED_NAME, encode_mark(mark)).close()
+
+
 def write_mark(file: DiskFile, mark: Mark) -> None:
     """Raises OSError."""
-    body = MARK.pack(MARK_MAGIC, *mark)
-    file.pwrite(body + CRC.pack(crc32(body)), 0)
+    file.pwrite(encode_mark(mark), 0)
