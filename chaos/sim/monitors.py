@@ -146,7 +146,6 @@ class Monitors:
     def promised(self, source: str, target: str, message: RequestVote | Vote) -> None:
         """A vote, or a request for one, leaves ``source``: its disk must hold it by now."""
         candidate = target if type(message) is Vote else source
-        self._stood.setdefault((candidate, message.term), self._applied.get(candidate, 0))
         term, voted_for = self._kept_votes.get(source, (0, None))
         if message.term > term or (message.term == term and voted_for != candidate):
             self.broken(
@@ -219,6 +218,8 @@ class Monitors:
         if vote.term == term and candidate is not None and vote.voted_for != candidate:
             self.broken("vote_changed", f"{node_id} keeps a vote for {vote.voted_for} in term {term} after {candidate}")
         self._kept_votes[node_id] = (vote.term, vote.voted_for)
+        if vote.voted_for == node_id:
+            self._stood.setdefault((node_id, vote.term), self._applied.get(node_id, 0))
 
     def imaged(self, node_id: str, index: int) -> None:
         """A snapshot gets its name: of entries that this node's own log holds, it holds durably."""
