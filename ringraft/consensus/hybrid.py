@@ -109,7 +109,8 @@ class Hybrid:
 
     def _steer(self, now_ms: int) -> None:
         footing = self._footing
-        best, to = Rank.of(footing.priority(footing.node_id, self._priority), footing.node_id), None
+        own = Rank.of(footing.priority(footing.node_id, self._priority), footing.node_id)
+        due_ms: dict[tuple[Rank, str], int] = {}
         for voter in sorted(self._footing.linked()):
             peer = self._peers.get(voter)
             if peer is None:
@@ -121,10 +122,14 @@ class Hybrid:
             if peer.fit_since_ms is None:
                 peer.fit_since_ms = now_ms
             rank = Rank.of(footing.priority(voter, peer.priority), voter)
-            if now_ms - peer.fit_since_ms >= self._patience_ms(peer) and rank > best:
-                best, to = rank, voter
-        if to is not None and self._handing is None:
-            self._hand_over(to)
+            if rank > own:
+                due_ms[rank, voter] = peer.fit_since_ms + self._patience_ms(peer)
+        if due_ms and self._handing is None:
+            # One that is higher still and nearly due is waited for: each step of a ladder costs an election.
+            last_ms = max(now_ms, min(due_ms.values()) + self._times.settle_ms)
+            rank, to = max(one for one, at_ms in due_ms.items() if at_ms <= last_ms)
+            if due_ms[rank, to] <= now_ms:
+                self._hand_over(to)
 
     def _hand_over(self, to: str) -> None:
         peer = self._peers[to]

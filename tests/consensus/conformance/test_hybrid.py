@@ -57,3 +57,19 @@ async def test_one_that_does_not_keep_leadership_is_asked_ever_more_seldom() -> 
             await c.start("n3")
         assert max(taken[-2:]) > 3 * min(taken[:2]), taken
         assert await c.converged(60) == ["a"]
+
+
+@virtual
+async def test_of_two_higher_ones_that_come_back_together_only_the_highest_gets_the_log() -> None:
+    async with cluster(5, mode="hybrid", priorities={"n1": 3, "n4": 4, "n5": 5}, times=QUICK) as c:
+        await c.write("a")
+        await c.converged()
+        c.kill("n4")
+        c.kill("n5")
+        await c.until(lambda: c.leader_now() == "n1")
+        term = c.nodes["n1"].status().epoch.number
+        await c.start("n4")
+        await asyncio.sleep(0.4)
+        await c.start("n5")
+        await c.until(lambda: c.leader_now() == "n5")
+        assert c.nodes["n5"].status().epoch.number == term + 1
