@@ -68,8 +68,6 @@ def opened(disk: MemoryDisk) -> list[LogEntry] | None:
 def test_a_flipped_bit_is_never_taken_for_data(synced: bool) -> None:
     disk, states = small_journal(synced=synced)
     whole = disk.contents()
-    newest = newest_first(disk)[0]
-    cuts = 0
     for path, content in whole.items():
         for bit in range(len(content) * 8):
             flipped = bytearray(content)
@@ -77,12 +75,8 @@ def test_a_flipped_bit_is_never_taken_for_data(synced: bool) -> None:
             got = opened(MemoryDisk.holding({**whole, path: bytes(flipped)}))
             if path == MARK:
                 assert got == states[-1], "the mark is only advice"
-            elif path == newest and not synced and got is not None:
-                assert got in states[:-1], "what was never synced can look torn"
-                cuts += 1
             else:
                 assert got is None, f"bit {bit} of {path} went unnoticed"
-    assert (cuts > 0) is not synced, "what is known to be synced is never cut"
 
 
 @pytest.mark.parametrize("synced", [False, True])
@@ -225,7 +219,7 @@ def test_a_later_record_that_states_it_proves_what_was_synced() -> None:
     whole = disk.contents()
     for offset in range(SEGMENT_HEADER.size, len(whole[path])):
         damaged = bytearray(whole[path])
-        damaged[offset] ^= 0x10
+        damaged[offset] ^= 0x11  # One bit alone is told from a crash anywhere.
         got = opened(MemoryDisk.holding({**whole, path: bytes(damaged)}))
         if offset < starts[2]:
             assert got is None, f"offset {offset} was synced, and the mark, which was never written, is not needed"

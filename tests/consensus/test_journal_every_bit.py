@@ -11,6 +11,7 @@ import pytest
 
 from ringraft.consensus.replog.journal import Journal, JournalDamaged
 from ringraft.consensus.replog.recovery import LogEntry
+from ringraft.consensus.replog.rot import SECTOR_BYTES
 from ringraft.consensus.replog.segment import RECORD_MAGIC
 from ringraft.consensus.replog.snapshot import SnapshotDamaged, SnapshotStore
 from tests.consensus.memory_disk import MemoryDisk
@@ -114,11 +115,23 @@ def test_no_damage_to_a_journal_gives_wrong_entries(is_synced: bool) -> None:
             cases += path.suffix == ".seg"
             if got is None:
                 continue
-            assert path == written.newest, f"{path} {what} went unnoticed"
+            assert path == written.newest and what.startswith("cut"), f"{path} {what} went unnoticed"
             assert written.kept <= len(got), f"{path} {what}: {len(got)} entries of {written.kept} that were kept"
             assert got == written.entries[: len(got)], f"{path} {what} gave wrong entries"
             assert len(got) < len(written.entries) or not is_synced, f"{path} {what} went unnoticed"
     assert cases == JOURNAL_BYTES + 8 * JOURNAL_BYTES
+
+
+@pytest.mark.parametrize(("beyond", "is_torn"), [(1, True), (2, False)])
+def test_one_bit_less_is_a_torn_end_only_where_a_lost_sector_explains_it(beyond: int, is_torn: bool) -> None:
+    """The newest entry ends with a 1, so many bytes into a sector, and nothing says that it was synced."""
+    disk = MemoryDisk()
+    journal = Journal.open(LOG, disk=disk)
+    journal.setCurrentTerm(*VOTE)
+    journal.add(b"\x01".rjust(SECTOR_BYTES + beyond - disk_bytes(disk) - overhead(journal), b"x"), 1, VOTE[0])
+    journal.sync()
+    contents = {path: data[:-1] + b"\0" if path.suffix == ".seg" else data for path, data in disk.contents().items()}
+    assert opened(contents) == ([] if is_torn else None)
 
 
 def test_every_damage_to_a_snapshot_is_refused() -> None:

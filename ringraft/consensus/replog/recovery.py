@@ -10,7 +10,8 @@ What a crash can leave, and nothing else may be put right:
   neither the mark nor a record behind it states a synced place beyond it. It is cut there, with
   whatever follows: acknowledgements follow the sync of what they cover, so nobody was told of it.
   (Each sync ends a batch, and the next batch states it. So the one batch that a sync has covered and
-  nothing after it can testify for is the newest, until the mark is written within a second);
+  nothing after it can testify for is the newest, until the mark is written within a second. A single
+  bit that has turned in it is refused all the same: ``rot.py``);
 - unfinished ``.tmp`` files: removed;
 - segments older than one that begins with ``reset``: void, removed;
 - a snapshot that the journal does not know of yet: see ``align``.
@@ -31,6 +32,7 @@ from ringraft.consensus.replog.segment import (
     SegmentHeader,
     Unreadable,
     decode_header,
+    has_rotted,
     scan,
     segment_sequence,
 )
@@ -225,6 +227,8 @@ def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *,
             )
         if not is_newest:
             raise JournalDamaged(path, end, f"{fault}, and a later segment is there")
+        if has_rotted(data, header.salt, end):
+            raise JournalDamaged(path, end, f"{fault} by a single bit, which no crash does")
         found.cut = Cut(path, end, len(data), fault)
     found.tail = data[scanned.synced : end]
     segment = Segment(path, header, end, header.base - 1)

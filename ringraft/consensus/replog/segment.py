@@ -24,6 +24,8 @@ from enum import IntEnum
 from pathlib import Path
 from zlib import crc32
 
+from ringraft.consensus.replog.rot import has_one_bit_turned
+
 FORMAT_VERSION = 2
 PAYLOAD_BYTES_MAX = 64 * 1024 * 1024
 """One record's payload; several times the largest entry the log makes."""
@@ -161,6 +163,19 @@ def scan(data: bytes, salt: int) -> Scanned:
             if stated > synced:
                 synced, stated_at = stated, found
     return Scanned(records, offset, fault, synced, stated_at)
+
+
+def has_rotted(data: bytes, salt: int, offset: int) -> bool:
+    """Whether the record at ``offset``, which does not read, was written whole (``rot.py``)."""
+    body = offset + RECORD_BYTES
+    if body > len(data):
+        return False
+    header = data[offset : body - CRC.size]
+    if syndrome := crc32(header, (salt + offset) & UINT32) ^ CRC.unpack_from(data, body - CRC.size)[0]:
+        return has_one_bit_turned(data[offset:body], offset, syndrome)
+    _magic, _kind, _zero, length, _index, _term, _stated, payload_crc = RECORD_HEADER.unpack(header)
+    payload = data[body : body + length]
+    return len(payload) == length and has_one_bit_turned(payload, body, crc32(payload) ^ payload_crc)
 
 
 def _later_records(data: bytes, salt: int, start: int) -> Iterator[tuple[int, int]]:
