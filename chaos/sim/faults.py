@@ -12,7 +12,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from chaos.sim.disk import KEPT_MS, Inode
+from chaos.sim.damage import damage
+from chaos.sim.disk import KEPT_MS
 from chaos.sim.net import Weather
 from chaos.sim.oldwords import refuse, speak
 from chaos.sim.orders import DEADLINE_S, give_order
@@ -28,8 +29,6 @@ Undo = Callable[[], None]
 Direction = tuple[str, str]
 STRIKES = ("kill", "power_cut", "pause", "isolate")
 """What may befall a leader that is hunted."""
-OLD_ENOUGH_S = 3.0
-"""Data that was synced so long ago is known to be synced by what the journal itself keeps."""
 
 
 class Faults:
@@ -411,22 +410,8 @@ class Faults:
         if not self._world.may_harm(machine):
             return None
         undo = self._hold_down([machine], power=False)
-        now_s = self._world.queue.now_s
-        files: list[tuple[str, Inode]] = sorted(
-            (path.name, inode)
-            for path, inode in machine.disk.names.items()
-            if path.name.startswith(fault.args["file"]) and inode.data
-            if now_s - inode.synced_s > OLD_ENOUGH_S and not inode.unsynced
-        )
-        if files:
-            name, inode = self.rng.choice(files)
-            place = self.rng.randrange(len(inode.data))
-            if fault.args["how"] == "flip":
-                inode.data[place] ^= 1 << self.rng.randrange(8)
-            else:
-                del inode.data[place:]
-            inode.is_damaged = True
-            self._world.tell(machine.node_id, "damage", f"{name} {fault.args['how']} at {place} of {len(inode.data)}")
+        if told := damage(machine.disk, fault.args["file"], fault.args["how"], self.rng):
+            self._world.tell(machine.node_id, "damage", told)
         return undo
 
     def _wipe(self, fault: Fault) -> Undo | None:
