@@ -319,7 +319,7 @@ class Bully:
         # As the holder's newest, or before any of its own: what it asks itself goes on as if nobody had asked for it.
         number = core.voter.kept.number if core.voter.kept.holder == holder else 0
         answer = core.ask(now_ms, self._view(), holder, Ask(number, priority, epoch, lease_ms, 0)).message
-        # Of a grant that stands already it is the rest, however long was asked for.
+        # A grant that stands already runs anew for as long as it was given, however long was asked for.
         left_ms = core.voter.left_ms(now_ms)
         self._do(core.take_effects())
         await self._all_kept()

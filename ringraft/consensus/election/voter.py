@@ -131,6 +131,8 @@ class Voter:
         last = self.kept.epoch
         if ground is Ground.HOLDER and ask.number == self.kept.number:
             # It came twice: the same answer again, or the candidate would believe an epoch that is over.
+            # Or its holder counts anew and has come to this number again: then it counts on a whole lease from now.
+            self._until_ms = max(self._until_ms, now_ms + self.kept.lease_ms)
             return Answer(Granted(ask.number, last), ground)
         epoch = ask.epoch or max(last, view.begun, ask.above) + 1
         # An epoch is agreed to for one holder only: a newer one than the last, or the last one again.

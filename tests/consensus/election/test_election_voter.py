@@ -55,3 +55,11 @@ def test_a_directory_that_regains_its_vote_grants_nothing_for_a_lease() -> None:
     assert one.asked(2 * LEASE_MS, view(begun=4), "n2", Ask(1, 0, 0, LEASE_MS, 4)).ground is None
     assert one.asked(3 * LEASE_MS - 1, view(begun=4), "n2", Ask(2, 0, 0, LEASE_MS, 4)).ground is None
     assert one.asked(3 * LEASE_MS, view(begun=4), "n2", Ask(3, 0, 0, LEASE_MS, 4)).message == Granted(3, 5)
+
+
+def test_an_ask_with_the_number_of_the_last_one_is_granted_for_a_whole_lease() -> None:
+    """It need not be a repeat: a holder that counts anew comes to that number again, and counts from its own ask."""
+    seen = LogView(("n1", "n2", "n3"), frozenset(), "n3", may_vote=True, is_able=True, begun=0)
+    one = Voter(Kept(7, "n3", 0, 2000, 12), now_ms=0, patience_ms=500, lease_ms=2000)
+    assert one.asked(1900, seen, "n3", Ask(12, 0, 0, 2000, 0)).message == Granted(12, 7)
+    assert one.left_ms(1900) == 2000
