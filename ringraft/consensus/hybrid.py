@@ -2,7 +2,8 @@
 
 Fit: it says that it is there, its copy counts, and it has caught up. It must have been so for a while, and that
 while doubles each time it led and did not for long, so that a voter that comes and goes does not take
-leadership along.
+leadership along. A voter that hears no majority says nothing to the leader: it could not be elected, and its
+try would end the leader's term.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from ringraft.consensus.election.contender import Times
 from ringraft.consensus.election.messages import Heartbeat, Rank
 from ringraft.consensus.election.wire import decode, encode
 from ringraft.consensus.footing import Footing
+from ringraft.consensus.replog.filter import quorum_size
 
 logger = logging.getLogger(__name__)
 
@@ -51,11 +53,6 @@ class Hybrid:
         self.handovers = 0
         """How often this node has handed leadership to a higher one."""
 
-    @property
-    def priorities(self) -> dict[str, int]:
-        """Of every voter that has been heard, and of this node."""
-        return {name: peer.priority for name, peer in self._peers.items()} | {self._footing.node_id: self._priority}
-
     def number(self, term: int) -> int | None:
         return term
 
@@ -81,13 +78,25 @@ class Hybrid:
         footing, now_ms = self._footing, self._footing.clock.monotonic_ms()
         if now_ms >= self._said_ms + self._times.heartbeat_ms:
             self._said_ms = now_ms
-            body = encode(Heartbeat(self._priority))
-            for voter in sorted(footing.linked()):
-                footing.say(voter, body)
+            self._beat(now_ms)
         self._watch_leader(now_ms)
         if footing.leads_log() and footing.entries.has_begun():
             self._steer(now_ms)
         return (self._said_ms + self._times.heartbeat_ms + 1) / 1000
+
+    def _beat(self, now_ms: int) -> None:
+        """Say that this node is there: to the leader only if it could be elected, to the others so that they know."""
+        footing, body = self._footing, encode(Heartbeat(self._priority))
+        linked = sorted(footing.linked())
+        votes = 1 + sum(footing.roll.counts(voter) and self._hears(voter, now_ms) for voter in linked)
+        may_win = votes >= quorum_size(footing.voters())
+        for voter in linked:
+            if may_win or voter != footing.live_leader_id():
+                footing.say(voter, body)
+
+    def _hears(self, voter: str, now_ms: int) -> bool:
+        peer = self._peers.get(voter)
+        return peer is not None and now_ms - peer.heard_ms <= SILENT_HEARTBEATS * self._times.heartbeat_ms
 
     def _watch_leader(self, now_ms: int) -> None:
         """Every node sees how long each leader keeps leadership, so all who may hand it on know."""
@@ -111,12 +120,8 @@ class Hybrid:
         footing = self._footing
         own = Rank.of(footing.priority(footing.node_id, self._priority), footing.node_id)
         due_ms: dict[tuple[Rank, str], int] = {}
-        for voter in sorted(self._footing.linked()):
-            peer = self._peers.get(voter)
-            if peer is None:
-                continue
-            is_silent = now_ms - peer.heard_ms > SILENT_HEARTBEATS * self._times.heartbeat_ms
-            if is_silent or not self._footing.follows_closely(voter):
+        for voter, peer in self._peers.items():
+            if not self._hears(voter, now_ms) or not footing.follows_closely(voter):
                 peer.fit_since_ms = None
                 continue
             if peer.fit_since_ms is None:

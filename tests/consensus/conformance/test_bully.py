@@ -15,7 +15,7 @@ from ringraft.consensus.replog.codec import Say, TimeoutNow
 from ringraft.consensus.replog.grant import GRANT_NAME, read_grant, write_grant
 from ringraft.consensus.replog.recovery import JournalDamaged
 from tests.consensus.memory_disk import MemoryDisk
-from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note, run
+from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note
 from tests.consensus.test_raft import virtual
 
 QUICK = Times(settle_ms=1_000)
@@ -211,29 +211,3 @@ def test_the_grant_file() -> None:
     file.close()
     with pytest.raises(JournalDamaged):
         read_grant(disk, directory)
-
-
-@pytest.mark.parametrize("third", ["dead", "emptied"])
-def test_a_higher_one_that_reaches_no_majority_leaves_the_leader_alone(third: str) -> None:
-    """Its ask would take the leader's own grant, without which that one has no majority either."""
-    run(higher_one_at_the_rim(third))
-
-
-async def higher_one_at_the_rim(third: str) -> None:
-    async with cluster(5, mode="bully", priorities={"n1": 9, "n2": 5}, times=QUICK) as c:
-        await c.write("a")
-        await c.converged()
-        c.kill("n1")
-        await c.until(lambda: c.leader_now() == "n2")
-        c.kill("n5")
-        apart = {("n1", "n3"), ("n1", "n4"), ("n5", "n2")}
-        c.network.cut = apart | {(b, a) for a, b in apart}
-        if third == "emptied":
-            c.wipe("n5")
-            await c.start("n5")
-        epoch = c.led["n2"].status().epoch
-        await c.start("n1")
-        await asyncio.sleep(30)
-        assert (c.leader_now(), c.led["n2"].status().epoch) == ("n2", epoch)
-        c.network.heal()
-        await c.until(lambda: c.leader_now() == "n1", 5)

@@ -306,3 +306,30 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
         c.kill(now)
         await c.write("b")
         assert await c.leader() != now
+
+
+@pytest.mark.parametrize("mode", ["bully", "hybrid"])
+@pytest.mark.parametrize("third", ["dead", "emptied"])
+def test_a_higher_one_that_reaches_no_majority_leaves_the_leader_alone(mode: str, third: str) -> None:
+    """It cannot win, and its try would cost the leader its own grant (bully) or its term (hybrid)."""
+    run(higher_one_at_the_rim(mode, third))
+
+
+async def higher_one_at_the_rim(mode: str, third: str) -> None:
+    async with cluster(5, mode=mode, priorities={"n1": 9, "n2": 5}, times=Times(settle_ms=1_000)) as c:
+        await c.write("a")
+        await c.converged()
+        c.kill("n1")
+        await c.until(lambda: c.leader_now() == "n2")
+        c.kill("n5")
+        apart = {("n1", "n3"), ("n1", "n4"), ("n5", "n2")}
+        c.network.cut = apart | {(b, a) for a, b in apart}
+        if third == "emptied":
+            c.wipe("n5")
+            await c.start("n5")
+        epoch = c.led["n2"].status().epoch
+        await c.start("n1")
+        await asyncio.sleep(30)
+        assert (c.leader_now(), c.led["n2"].status().epoch) == ("n2", epoch)
+        c.network.heal()
+        await c.until(lambda: c.leader_now() == "n1", 5)

@@ -73,3 +73,19 @@ async def test_of_two_higher_ones_that_come_back_together_only_the_highest_gets_
         await c.start("n5")
         await c.until(lambda: c.leader_now() == "n5")
         assert c.nodes["n5"].status().epoch.number == term + 1
+
+
+@virtual
+async def test_the_time_that_a_higher_one_is_down_does_not_count_as_time_that_it_is_fit() -> None:
+    async with cluster(3, mode="hybrid", priorities={"n3": 5, "n2": 1}, times=QUICK) as c:
+        await c.write("a")
+        await c.converged()
+        c.kill("n3")
+        await c.until(lambda: c.leader_now() == "n2")
+        epoch = c.nodes["n2"].status().epoch
+        for _ in range(20):
+            await c.start("n3")
+            await asyncio.sleep(0.8)
+            c.kill("n3")
+            await asyncio.sleep(0.1)
+        assert c.nodes["n2"].status().epoch == epoch
