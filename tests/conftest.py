@@ -3,7 +3,7 @@
 import gc
 import logging
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 
 import pytest
 from aiohttp import web_app
@@ -22,18 +22,32 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Nearly all that is made here stays, and looking for garbage in it takes a third of the time."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
 @pytest.fixture(autouse=True, scope="module")
 def ended_nodes_are_freed() -> Iterator[None]:
     """A process of tests outlives thousands of nodes, and two things keep those.
 
     aiohttp remembers the middlewares of its last 1024 applications. And a node that starts freezes all
     there is (``ringraft/node/memory.py``), the nodes of earlier tests too.
+
+    What is there before a file's tests is frozen meanwhile, or each collection would walk all tests.
     """
+    gc.freeze()
+    before = gc.get_freeze_count()
     yield
     web_app._cached_build_middleware.cache_clear()
-    if gc.get_freeze_count():
+    if gc.get_freeze_count() > before:
         gc.unfreeze()
-        gc.collect()
+    gc.collect()
 
 
 @pytest.fixture(autouse=True)

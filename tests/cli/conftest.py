@@ -1,4 +1,4 @@
-"""A voter and a worker that stay up for all live tests of the command line."""
+"""A voter and a worker that stay up for one file of live tests of the command line."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Said = tuple[int, str, str]
 Command = Callable[..., Said]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def crew(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("crew"), voters=1)
     try:
@@ -59,5 +59,5 @@ def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_
 
 @pytest.fixture
 def live(crew: Cluster, on: Command) -> Command:
-    """The same against the cluster of this session."""
+    """The same against the cluster of this file."""
     return lambda *words: on(crew.nodes["n1"].url, *words)

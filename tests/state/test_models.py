@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.state import commands as ops
 from ringraft.state import standing_commands as standing
-from ringraft.state.decide.config import CONFIGS_MAX
+from ringraft.state.decide import config as config_rules
 from ringraft.state.model import Limits
 from tests.state.test_campaigns import create, order, played, restored
 from tests.state.test_model_properties import Queue, code, new_item
@@ -90,12 +90,13 @@ def test_how_fast_games_are_is_measured_anew_when_a_network_plays_them() -> None
     assert queue.claim()[0]["config"]["num_games"] == 7
 
 
-def test_what_is_known_of_configs_is_bounded_and_models_stay() -> None:
+def test_what_is_known_of_configs_is_bounded_and_models_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(config_rules, "CONFIGS_MAX", 16)
     queue = Queue()
     queue.done(standing.PromoteModel("a_2p", FIRST))
-    for number in range(CONFIGS_MAX + 3):
+    for number in range(16 + 3):
         queue.done(ops.Add(new_item(f"g{number}", class_key=f"b{number}_2p")))
         [item] = queue.claim()
         queue.done(ops.Complete(item["work_id"], item["lease"]["token"]), step_ms=10)
     configs = queue.machine.tables.configs
-    assert len(configs) == CONFIGS_MAX and "a_2p" in configs and "b3_2p" not in configs and "b4_2p" in configs
+    assert len(configs) == 16 and "a_2p" in configs and "b3_2p" not in configs and "b4_2p" in configs
