@@ -68,6 +68,10 @@ class Monitors:
         self._leaders: dict[Epoch, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
         self._kept_votes: dict[str, tuple[int, str | None]] = {}
+        self._lost_terms: dict[str, int] = {}
+        """The newest term on any disk that a node has lost."""
+        self._committing_term = 0
+        """In which the node was that applied the newest entry first."""
         self.voters = VoterBook(())
         self.voters_changed: Callable[[str], None] = lambda by: None
         """Called when a change of the voters is applied first: nobody else knows yet that it is committed."""
@@ -233,12 +237,22 @@ class Monitors:
 
     def forget(self, node_id: str) -> None:
         """This node's disk is wiped; it must never vote as who it was."""
-        self._kept_votes.pop(node_id, None)
+        term, _ = self._kept_votes.pop(node_id, (0, None))
+        self._lost_terms[node_id] = max(term, self._lost_terms.get(node_id, 0))
         self._kept_grants.pop(node_id, None)
         self._generations.pop(node_id, None)
 
-    def committed(self, node_id: str, index: int, term: int, command: bytes) -> None:
-        """A node is about to apply an entry."""
+    def admitted(self, node_id: str) -> None:
+        """Its admission is committed: what its lost disks voted in later terms can elect nobody (``roll.py``).
+
+        Such a vote is struck out, so a candidate that wins by it all the same is found to have no majority.
+        """
+        for term in range(self._committing_term + 1, self._lost_terms.get(node_id, 0) + 1):
+            self._votes.pop((node_id, term), None)
+            self._stood.pop((node_id, term), None)
+
+    def committed(self, node_id: str, index: int, term: int, command: bytes, *, own_term: int) -> None:
+        """A node in ``own_term`` is about to apply an entry of ``term``."""
         known = self._entries.get(index)
         if known is None:
             if index > self.frontier + 1:
@@ -251,7 +265,7 @@ class Monitors:
                 f"{known[0]} and {len(known[1])} bytes was applied there before",
             )
         if index > self.frontier:
-            self.frontier = index
+            self.frontier, self._committing_term = index, own_term
             if term > self._newest_term:
                 self._newest_term = term
                 self.replaced(node_id)
@@ -273,6 +287,8 @@ class Monitors:
             self.accounted = index
             self.ledger.account(entry, applied, machine.log_ms)
             for event in applied.events:
+                if event.type == "VOTER_ADMITTED":
+                    self.admitted(event.data["node_id"])
                 if self.voters.happened(event):
                     self.voters_changed(node_id)
         # States that differ once differ for good, so a digest now and then tells as much.

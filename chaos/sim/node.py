@@ -358,7 +358,7 @@ class Process:
 
     def _applies(self, index: int, term: int, command: bytes) -> None:
         monitors, log = self.machine.world.monitors, self.consensus.log.footing.log
-        monitors.committed(self.node_id, index, term, command)
+        monitors.committed(self.node_id, index, term, command, own_term=log.term())
         if log.is_leader() and index == log.commit_index():
             monitors.counted(self.node_id, index, term, log.term())
 

@@ -22,6 +22,12 @@ k+1. Change k+2 was stored by a majority of table k+1, which shares a voter with
 that voter's log is newer than the candidate's, so it refused its vote. Hence tables of two leaders
 of one term are at most one change apart, and there are no two.
 
+Votes of a directory that is lost
+---------------------------------
+The directory that takes its place knows nothing of them. Admitted in term t, it may vote in a later term in which
+the lost one has voted. That older vote elects nobody: its candidate stood before the admission was made, so its log
+lacks it, and a majority without the lost directory stored the admission while still in term t and refuses that log.
+
 Forming
 -------
 A fresh directory forms a cluster with the configured voters when it reaches all of them and none has

@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append
+from ringraft.consensus.replog.codec import Append, RequestVote, Vote, encode
 from ringraft.consensus.replog.vote import MARK_NAME
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
@@ -252,3 +252,36 @@ async def test_the_last_voter_leads_though_its_mark_is_unreadable() -> None:
         c.disks[last].open(DIRECTORY / LOG_DIRECTORY / MARK_NAME, create=False).pwrite(b"torn", 0)
         await c.start(last)
         await c.write("b")
+
+
+@virtual
+async def test_the_vote_of_a_lost_directory_elects_nobody_once_its_successor_is_admitted() -> None:
+    """A candidate of five has two votes; its other requests arrive when the second voter has forgotten its own."""
+    async with cluster(5) as c:
+        await c.write("a")
+        await c.converged()
+        leader = await c.leader()
+        candidate, voter, *others = (name for name in c.names if name != leader)
+        pair, c.network.keep_sent = {candidate, voter}, True
+        c.network.tamper = lambda source, target, message: source not in pair or target in pair
+
+        def votes() -> list[str]:
+            return [source for source, _, message in c.network.sent if type(message) is Vote]
+
+        c.nodes[leader].footing.log.hand_over(candidate)
+        await c.until(votes)
+        request = next(message for _, _, message in c.network.sent if type(message) is RequestVote)
+        c.kill(voter)
+        c.wipe(voter)
+        c.network.tamper = lambda source, target, message: source != candidate or message == request
+        await c.start(voter)
+        await c.until(lambda: standing(c, voter) == "member")
+        assert c.nodes[leader].status().epoch.number == request.term - 1
+        for other in others:
+            c.network.nodes[candidate].send(other, encode(request))
+        await c.until(lambda: all(c.nodes[other].status().epoch.number == request.term for other in others))
+        await asyncio.sleep(0.05)
+        assert votes() == [voter]
+        c.network.tamper = None
+        await c.write("b")
+        assert await c.converged() == ["a", "b"]

@@ -1,0 +1,37 @@
+"""The monitor of votes: which second vote under one name in one term is a fault, and which is not."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from chaos.sim.monitors import Broken, Monitors
+from chaos.sim.voterbook import VoterBook
+from ringraft.consensus.replog.codec import Vote
+
+TERM = 24
+
+
+def votes_again(*, is_wiped: bool, admitted_in: int | None) -> None:
+    monitors = Monitors(random.Random(0), lambda kind, text: None)
+    monitors._kept_votes["n3"] = (TERM, "n1")
+    monitors.said("n3", "n1", Vote(TERM))
+    if is_wiped:
+        monitors.forget("n3")
+    if admitted_in is not None:
+        monitors.voters, monitors.holders = VoterBook(["n4"]), lambda index, term: ["n4"]
+        monitors.committed("n4", 2, TERM - 1, b"", own_term=admitted_in)
+        monitors.admitted("n3")
+    monitors.said("n3", "n2", Vote(TERM))
+
+
+@pytest.mark.parametrize(("is_wiped", "admitted_in"), [(False, None), (False, TERM - 1), (True, None), (True, TERM)])
+def test_a_second_vote_is_found(is_wiped: bool, admitted_in: int | None) -> None:
+    with pytest.raises(Broken, match="voted_twice"):
+        votes_again(is_wiped=is_wiped, admitted_in=admitted_in)
+
+
+def test_a_new_directory_that_was_admitted_in_an_earlier_term_has_a_vote_of_its_own() -> None:
+    """Seed 16589."""
+    votes_again(is_wiped=True, admitted_in=TERM - 1)
