@@ -18,7 +18,7 @@ from ringraft.state.records import (
 from ringraft.state.standing import ConfigRecord
 from ringraft.state.standing_commands import STANDING, PromoteModel
 
-COMMAND_VERSION = 5
+COMMAND_VERSION = 6
 """The newest version of commands, records and rules that this program knows; a voter announces it through the log.
 What is added until the next release is of this version; the release closes it (``tests/golden/language``)."""
 

@@ -174,6 +174,13 @@ def test_commands_of_version_4_are_as_they_were_written(request: pytest.FixtureR
     assert encode_entry(entry) == kept
 
 
+def test_commands_of_version_5_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_5)
+    kept = golden("entry_commands_v5.msgpack", encode_entry(entry), request)
+    assert decode_entry(kept) == entry
+    assert encode_entry(entry) == kept
+
+
 STORY_SINCE_5 = (
     ops.Add(NewItem("training", msgpack.packb({"files": ["ab" * 32]}), work_id="learned", class_key="hex8_2p")),
     ops.Claim("w3", ("training",), 1, None, None),
@@ -269,6 +276,18 @@ def test_archived_items_of_version_4_are_read(request: pytest.FixtureRequest) ->
     machine = every_record()
     items = [machine.tables.items[name] for name in ("root", "odd", "g")]
     kept = golden("items_v4.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
+
+
+def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, monkeypatch):
+    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    machine = every_record(5, STORY_SINCE_5)
+    kept = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([kept])
+    assert restored.digest() == machine.digest()
+    assert b"".join(restored.snapshot()) == kept
+    items = [machine.tables.items[name] for name in ("learned", "of-a", "gives")]
+    kept = golden("items_v5.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
     assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
 
 
