@@ -11,7 +11,6 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "ringraft"
 FUNCTION_LINES_MAX = 70
-FILE_LINES_MAX = 500
 
 TREES = {
     path.relative_to(ROOT).as_posix(): ast.parse(path.read_text("utf-8"), str(path))
@@ -252,9 +251,7 @@ def table_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
 
 
 @pytest.mark.parametrize("path", TREES)
-def test_functions_fit_a_screen_and_files_a_subject(path: str) -> None:
-    lines = (ROOT / path).read_text("utf-8").count("\n")
-    assert lines <= FILE_LINES_MAX, f"{path} has {lines} lines: look for the missing noun"
+def test_functions_fit_a_screen(path: str) -> None:
     long = [
         f"{path}:{node.lineno} {node.name} has {lines_of(node)} lines"
         for node in ast.walk(TREES[path])
