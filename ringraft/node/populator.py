@@ -241,6 +241,8 @@ def gpu_share(tables: Tables, config: str) -> float:
         sizes = dict.fromkeys(sizes, 1.0)
     whole = sum(sizes.values())
     fitting = sum(
-        sizes[node.node_id] for node in workers if any(worker_refused_because(shape, node) is None for shape in shapes)
+        sizes[node.node_id]
+        for node in workers
+        if any(worker_refused_because(tables, shape, node) is None for shape in shapes)
     )
     return fitting / whole if whole else 0.0

@@ -20,7 +20,6 @@ from ringraft.state.policy import (
     has_room,
     is_quarantined,
     leases_left,
-    refused_because,
     unsatisfiable_because,
 )
 from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item, ItemSpec, ShapeKey
@@ -72,7 +71,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Sp
         if not has_room(tables, spare.node_id, order.work_type) or leases_left(tables, "") <= 0:
             continue
         shape = shape_of(order)
-        if refused_because(shape, spare.node_id, spare.capabilities) is None and spare.fits(shape):
+        if spare.refuses(shape) is None and spare.fits(shape):
             yield campaign
 
 

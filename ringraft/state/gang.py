@@ -33,7 +33,6 @@ from ringraft.state.policy import (
     Spare,
     has_leases,
     has_room,
-    refused_because,
     room_for,
 )
 from ringraft.state.records import GatheringRecord, Item, Member, Offer, Promise, ShapeKey
@@ -53,9 +52,7 @@ def may_offer(tables: Tables, item: Item, spare: Spare, work_types: tuple[str, .
     shape = item.spec.shape
     if work_types is not None and shape[0] not in work_types:
         return False
-    return has_room(tables, spare.node_id, shape[0]) and (
-        refused_because(shape, spare.node_id, spare.capabilities) is None
-    )
+    return has_room(tables, spare.node_id, shape[0]) and (spare.refuses(shape) is None)
 
 
 def standing_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:

@@ -48,7 +48,7 @@ SATISFIABLE_MAX = 8192
 """Shapes whose satisfiability is remembered."""
 
 
-def refused_because(shape: ShapeKey, node_id: str, capabilities: bytes) -> str | None:
+def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes) -> str | None:
     """Why a node (lower-case id) may not have items of a shape, or None: the first of target_node,
     excluded_nodes, gpu, cpus, memory_gb, labels."""
     _, _, requirements, target, excluded, _, _ = shape
@@ -59,11 +59,11 @@ def refused_because(shape: ShapeKey, node_id: str, capabilities: bytes) -> str |
     return mismatch(requirements, capabilities)
 
 
-def worker_refused_because(shape: ShapeKey, node: NodeRecord) -> str | None:
+def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
     """As ``refused_because`` for a registered worker, which may offer only some work types."""
     if node.work_types is not None and shape[0] not in node.work_types:
         return "work_type"
-    return refused_because(shape, node.node_id.lower(), node.capabilities)
+    return refused_because(tables, shape, node.node_id.lower(), node.capabilities)
 
 
 def unsatisfiable_because(tables: Tables, shape: ShapeKey) -> str | None:
@@ -81,7 +81,7 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
     reasons: dict[str, int] = {}
     for node in tables.nodes.values():
         if node.is_worker:
-            why = worker_refused_because(shape, node)
+            why = worker_refused_because(tables, shape, node)
             workers += 1
             if why is not None:
                 reasons[why] = reasons.get(why, 0) + 1
@@ -105,7 +105,10 @@ def strength(tables: Tables, shape: ShapeKey) -> int:
         memo[shape] = sum(
             1
             for name, node in tables.nodes.items()
-            if node.is_worker and node.is_up and name not in tables.drained and not worker_refused_because(shape, node)
+            if node.is_worker
+            and node.is_up
+            and name not in tables.drained
+            and not worker_refused_because(tables, shape, node)
         )
     return memo[shape]
 
@@ -213,15 +216,20 @@ def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
 class Spare:
     """What a node (lower-case id) has left beside its leases, and beside what the claim that is decided gives it."""
 
-    __slots__ = ("_does_count", "_load", "capabilities", "has_shrunk", "node_id")
+    __slots__ = ("_does_count", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
 
     def __init__(self, tables: Tables, node_id: str, capabilities: bytes) -> None:
+        self._tables = tables
         self.node_id = node_id
         self.capabilities = capabilities
         self._does_count = tables.version >= LOADS_COUNT_SINCE
         self._load = tables.indexes.loads.get(node_id) if self._does_count else None
         self.has_shrunk = False
         """The claim has taken something: what fitted may fit no longer."""
+
+    def refuses(self, shape: ShapeKey) -> str | None:
+        """Why the node may not have items of a shape even when idle, or None."""
+        return refused_because(self._tables, shape, self.node_id, self.capabilities)
 
     def has(self, requirements: bytes) -> bool:
         """Whether what an item needs is free, if the idle node has it."""

@@ -339,7 +339,7 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
-            if _can_take(shape_of(order), fitting):
+            if _can_take(tables, shape_of(order), fitting):
                 yield "LowerPriority", f"items of the campaign {campaign.campaign_id} have priority {order.priority}"
                 return
 
@@ -364,7 +364,7 @@ def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[Cl
         looks_left -= len(shapes) * len(fitting)
         if looks_left < 0:
             break
-        if any(_can_take(shape, fitting) for shape in shapes):
+        if any(_can_take(tables, shape, fitting) for shape in shapes):
             rivals.append(key)
             others |= {key[2]} - {own[2]}
     return rivals
@@ -380,7 +380,7 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
         looks_left -= len(of_class.shapes) * len(fitting)
         if looks_left < 0:
             break
-        if key != own and any(_can_take(shape, fitting) for shape in of_class.shapes):
+        if key != own and any(_can_take(tables, shape, fitting) for shape in of_class.shapes):
             if key[2] == own[2]:
                 turns += min(of_class.ready, position * own_cost / cost_of(tables, key))
             else:
@@ -391,8 +391,8 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
     return position + max(turns, rivals)
 
 
-def _can_take(shape: ShapeKey, nodes: Sequence[NodeRecord]) -> bool:
-    return any(worker_refused_because(shape, node) is None for node in nodes)
+def _can_take(tables: Tables, shape: ShapeKey, nodes: Sequence[NodeRecord]) -> bool:
+    return any(worker_refused_because(tables, shape, node) is None for node in nodes)
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -412,7 +412,7 @@ def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
 def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unwell: Unwell) -> str | None:
     """The first reason why a worker would not get an item of this shape; ``held``: those that a gang holds back."""
     name = node.node_id.lower()
-    code = worker_refused_because(shape, node)
+    code = worker_refused_because(tables, shape, node)
     if code is not None:
         return code
     if not node.is_up:
@@ -454,7 +454,7 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_LOOKS_MAX
     ahead = 0
     for key, shape in shapes.items():
-        if do_ask and not _can_take(key, fitting):
+        if do_ask and not _can_take(tables, key, fitting):
             continue
         for place, _ in shape.ready:
             if place >= own:

@@ -16,7 +16,6 @@ from ringraft.state.policy import (
     leases_left,
     limit_of,
     offered_classes,
-    refused_because,
 )
 from ringraft.state.records import ClassKey, ClassRecord, ShapeKey, SubmitterRecord
 from ringraft.state.tables import RecordId, Tables
@@ -160,7 +159,7 @@ class Turns:
             shapes = [
                 shape
                 for shape in of_class.shapes.values()
-                if refused_because(shape.key, spare.node_id, spare.capabilities) is None
+                if spare.refuses(shape.key) is None
                 and (may_muster(shape.key) if shape.key[5] else not only_gangs and spare.fits(shape.key))
             ]
             if shapes:

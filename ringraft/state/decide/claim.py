@@ -31,7 +31,6 @@ from ringraft.state.policy import (
     is_quarantined,
     leases_left,
     offered_classes,
-    refused_because,
     room_for,
 )
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
@@ -186,7 +185,7 @@ def could_claim(tables: Tables, op: ops.Claim) -> bool:
         may_join
         or could_mint(tables, op, spare)
         or any(
-            refused_because(shape, spare.node_id, spare.capabilities) is None and spare.fits(shape)
+            spare.refuses(shape) is None and spare.fits(shape)
             for key, of_class in offered_classes(tables, op.work_types)
             if has_room(tables, spare.node_id, key[0])
             for shape in of_class.shapes
@@ -209,7 +208,7 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
         is_full = room < 1 or not has_room(tables, spare.node_id, class_key[0])
         fits = DRAINING if is_off else "QuotaExceeded" if is_full else "Ready"
         for key, shape in of_class.shapes.items():
-            refused = refused_because(key, spare.node_id, spare.capabilities)
+            refused = spare.refuses(key)
             code = "NoMatchingWorker" if refused is not None else fits
             if code == "Ready" and not spare.fits(key):
                 code = "WorkersBusy"

@@ -38,7 +38,6 @@ from ringraft.state.policy import (
     is_quarantined,
     lets_others_first,
     offered_classes,
-    refused_because,
     rests_until,
     worker_refused_because,
 )
@@ -99,7 +98,7 @@ def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) ->
             if first is None or priority_at(first[0]) < priority_min or size_of(shape.key) > 1:
                 continue
             is_old = _is_old(tables.items[first[-1]], at)
-            if is_old and worker_refused_because(shape.key, node) is None:
+            if is_old and worker_refused_because(tables, shape.key, node) is None:
                 found.append(first)
     return [tables.items[first[-1]] for first in sorted(found)]
 
@@ -126,7 +125,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) -> It
         and size_of(item.spec.shape) > 1
         and _is_old(item, at)
         and not is_quarantined(tables, item.spec.shape)
-        and worker_refused_because(item.spec.shape, node) is None
+        and worker_refused_because(tables, item.spec.shape, node) is None
         and can_come(tables, item.spec.shape)
     ]
     return min(
@@ -208,7 +207,7 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: A
     is_offered = any(key == offered for offered, _ in offered_classes(tables, op.work_types))
     if not is_offered or not has_room(tables, spare.node_id, shape[0]) or not spare.has(shape[2]):
         return None
-    if refused_because(shape, spare.node_id, spare.capabilities) is not None:
+    if spare.refuses(shape) is not None:
         return None
     if size_of(shape):
         return offer(tables, item, op, spare, lease_ms, at)
