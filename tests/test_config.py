@@ -399,17 +399,16 @@ def test_a_secret_file_has_a_second_line_while_it_is_changed(tmp_path: Path) -> 
     assert settings.auth.keys() == ("the-new-secret-1", "the-old-secret-2")
     assert settings.auth.credential() == Secret("the-new-secret-1", "the-old-secret-2")
     assert "secret-" not in f"{settings}{settings.to_public()}"
-    for text in ("a\nb\nc\n", "a\n\nb", "a\n\x07"):
-        assert "must hold one line, or 2 while it is changed" in faults(
-            {"auth.secret_file": str(written(tmp_path / "bad", text))}
-        )
-    assert "must hold one line of" in faults({"auth.token_file": str(written(tmp_path / "bad", "a\nb"))})
+    assert "must hold one line, or 2 while it is changed" in faults(
+        {"auth.secret_file": str(written(tmp_path / "bad", "a\nb\nc\n"))}
+    )
+    assert "must hold one line with a token" in faults({"auth.token_file": str(written(tmp_path / "bad", "a\nb"))})
 
 
 def test_open_secret_file_is_a_warning_and_an_empty_one_a_fault(tmp_path: Path) -> None:
     open_file = written(tmp_path / "open", "correct-horse-battery", mode=0o644)
     assert "chmod 600" in load({"auth.secret_file": str(open_file)}).warnings[0]
-    assert "must hold one line" in faults({"auth.secret_file": str(written(tmp_path / "empty", "\n"))})
+    assert "holds no credential" in faults({"auth.secret_file": str(written(tmp_path / "empty", "\n"))})
 
 
 def test_token_file_is_what_a_worker_shows(tmp_path: Path) -> None:

@@ -26,19 +26,19 @@ PURE_MODULES = {
 
 MAY_IMPORT: dict[str, set[str]] = {
     "state": set(),
-    "settings": {"state", "reach"},
+    "settings": {"state", "reach", "credentials"},
     "reach": {"settings"},
     "tls": set(),
     "relay": {"reach", "settings", "tls"},
     "gossip": {"reach", "schema", "clock", "settings", "membership"},
-    "client": {"reach", "tls", "trace"},
+    "client": {"reach", "tls", "trace", "credentials"},
     "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
     "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
     "training": {"data", "worker", "schema", "config"},
     "worker": {"trace", "client", "data", "training", "config", "settings", "schema", "clock", "cards"},
     "data": {"client", "config", "settings", "schema", "clock", "tls"},
-    "cli": {"client", "config", "settings", "rescue", "fleet", "tls"},
-    "fleet": {"config", "settings", "tls"},
+    "cli": {"client", "credentials", "config", "settings", "rescue", "fleet", "tls"},
+    "fleet": {"config", "credentials", "settings", "tls"},
 }
 """Which other parts of the package a part may see. Those not named here see what they need."""
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import aiohttp
 
-from ringraft.api.auth import CREDENTIAL_CHARS_MAX, Principal, Role
+from ringraft.api.auth import Principal, Role
 from ringraft.api.problems import Problem
 from ringraft.api.served import ServedNode
 from ringraft.client.tokens import digest_of
+from ringraft.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.reach.book import bare
 
 log = logging.getLogger(__name__)

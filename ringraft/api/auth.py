@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 from ringraft.api.problems import Problem
 from ringraft.client.tokens import TOKEN_PREFIX, digest_of
+from ringraft.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.state.records import TokenRecord
 
-CREDENTIAL_CHARS_MAX = 4096
 """A longer ``Authorization`` value is no credential of ours."""
 
 

@@ -18,6 +18,7 @@ from ringraft.cli import contexts
 from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.form import formed
 from ringraft.client import Client
+from ringraft.credentials import CredentialError, parse_value, read_credentials
 
 DEFAULT_ADDRESS = "127.0.0.1:8770"
 TIMEOUT_S = 10.0
@@ -116,10 +117,17 @@ def _is_typed(command: click.Context, name: str) -> bool:
 
 
 def _credential(token_file: Path | None, token: str | None) -> str | None:
-    if token_file is None:
-        return token
+    if token_file is not None:
+        return credentials_in("--token-file", token_file)[0]  # Of two cluster secrets the first is the one to show.
     try:
-        # The cluster secret's file has another line while the secret is changed; the first is the one to show.
-        return token_file.read_text("utf-8").strip().partition("\n")[0].rstrip()
-    except (OSError, UnicodeDecodeError) as error:
-        raise CommandFailed(ExitCode.USAGE, f"--token-file {token_file} cannot be read: {error}") from None
+        return parse_value(token)[0] if token else None
+    except CredentialError as error:
+        raise CommandFailed(ExitCode.USAGE, f"--token or RINGRAFT_TOKEN {error}") from None
+
+
+def credentials_in(option: str, path: Path) -> list[str]:
+    """The credentials in the file that an option names. Raises CommandFailed."""
+    try:
+        return read_credentials(path)
+    except CredentialError as error:
+        raise CommandFailed(ExitCode.USAGE, f"{option} {path} {error}") from None

@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from ringraft.cli import contexts
+from ringraft.cli.connect import credentials_in
 from ringraft.cli.contexts import NAME, Contexts, Place
 from ringraft.cli.exits import ExitCode
 from ringraft.cli.form import formed
@@ -44,6 +45,8 @@ def add(name: str, addr: str, token_file: Path | None, ca_file: Path | None) -> 
             base_url(address.strip())
     except ValueError as error:
         raise click.UsageError(f"--addr: {error}") from None
+    if token_file is not None and token_file.expanduser().is_file():
+        credentials_in("--token-file", token_file.expanduser())
     files = (None if file is None else str(file.expanduser().absolute()) for file in (token_file, ca_file))
     place = Place(addr, *files)
     known = contexts.read()

@@ -17,6 +17,7 @@ from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.output import print_json, say, tell
 from ringraft.client import ApiError, Client, Unreachable
 from ringraft.client.webhook import NotWanted, Webhook, make_secret
+from ringraft.credentials import read_credentials
 from ringraft.tls.authority import write
 
 PAGE = 1000
@@ -113,7 +114,7 @@ def _webhook(session: aiohttp.ClientSession, url: str, secret_file: Path) -> Web
         if not secret_file.exists():
             write(secret_file, f"{make_secret()}\n".encode(), is_secret=True)
             say(f"made {secret_file}; the receiver needs it to check who posts")
-        return Webhook(session, url, secret_file.read_text("utf-8"), tell=say)
+        return Webhook(session, url, "\n".join(read_credentials(secret_file)), tell=say)
     except (OSError, ValueError) as error:
         raise CommandFailed(ExitCode.USAGE, f"--secret-file {secret_file} cannot be used: {error}") from None
 

@@ -23,6 +23,7 @@ from ringraft.cli.fleet_release import RELEASE, build, key, release_of
 from ringraft.cli.fleet_report import print_results, print_survey
 from ringraft.cli.form import formed, options
 from ringraft.cli.output import say
+from ringraft.credentials import CredentialError, read_credentials
 from ringraft.fleet.certificates import Certificates
 from ringraft.fleet.deploy import Deployment, covered, deploy, end
 from ringraft.fleet.fanout import Crowd, Result
@@ -33,6 +34,7 @@ from ringraft.fleet.ssh import CONNECT_S, Access, connect
 from ringraft.fleet.survey import differences, running_scheme, statuses, survey, view
 from ringraft.fleet.unit import unit_text
 from ringraft.fleet.update import Pace, Update
+from ringraft.settings.secret import cluster_secret
 
 PREFIX = "/opt/ringraft"
 HEALTH_S = 60.0
@@ -410,12 +412,13 @@ def certificates(directory: Path, insecure_transport: bool) -> Certificates | No
 
 
 def read_secret(path: Path | None) -> str | None:
+    """The cluster secret as it is written to hosts: without comments, which an older release takes for a secret."""
     if path is None:
         return None
     try:
-        return path.read_text("utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        raise CommandFailed(ExitCode.USAGE, f"--secret-file {path} cannot be read: {error}") from None
+        return "\n".join(cluster_secret(read_credentials(path)).keys())
+    except CredentialError as error:
+        raise CommandFailed(ExitCode.USAGE, f"--secret-file {path} {error}") from None
 
 
 def holder() -> str:

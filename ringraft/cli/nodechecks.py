@@ -72,6 +72,9 @@ def _secrets(settings: Settings) -> Iterator[Finding]:
             yield fail("secrets", str(path), f"{key} can be read by others (mode {mode:03o})", f"chmod 600 {path}")
         else:
             yield ok("secrets", str(path), f"only its owner can read it (mode {mode:03o})")
+    if len(settings.auth.keys()) > 1:
+        mend = "remove the old one when the change of the secret is finished; start a comment with #"
+        yield warn("secrets", settings.node.node_id, "two cluster secrets are accepted as admin", mend)
 
 
 def disk_findings(directory: Path) -> Iterator[Finding]:

@@ -20,6 +20,7 @@ from yarl import URL
 
 from ringraft.client.errors import ApiError, ClientError, Unreachable
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
+from ringraft.credentials import CredentialError, parse_value
 from ringraft.reach.backoff import pause_s
 from ringraft.reach.book import Book, bare
 from ringraft.tls.channel import trusting
@@ -88,7 +89,7 @@ class Client:
         self._trusted = set(self.addresses)
         self.timeout_s = timeout_s
         self.rng = rng or random.Random()
-        self._token = token
+        self._token = token if callable(token) else _credential(token)
         self._meant = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
         self._book = Book(time.monotonic, self.rng)
@@ -124,7 +125,7 @@ class Client:
         """
         if base not in self._trusted:
             return {}
-        token = self._token() if callable(self._token) else self._token
+        token = _credential(self._token()) if callable(self._token) else self._token
         return {"Authorization": f"Bearer {token}"} if token else {}
 
     def url(self, address: str) -> str:
@@ -378,3 +379,11 @@ def _parse(raw: bytes, content_type: str) -> Any:
         except ValueError:
             return raw.decode("utf-8", "replace")
     return raw.decode("utf-8", "replace")
+
+
+def _credential(token: str | None) -> str | None:
+    """The credential to show; ``token`` may be the whole text of a token file or secret file. Raises ValueError."""
+    try:
+        return parse_value(token)[0] if token and not token.isspace() else None
+    except CredentialError as error:
+        raise ValueError(f"token {error}") from None

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import aiohttp
 
+from ringraft.credentials import parse_credentials
 from ringraft.reach.backoff import retry_after_s
 
 PREFIX: Final = "whsec_"
@@ -51,9 +52,7 @@ class Webhook:
         """``tell`` hears why an event was not taken. Raises ValueError for a secret that is none."""
         self._session = session
         self._url = url
-        self._keys = [_key(line) for line in secret.split()]
-        if not self._keys:
-            raise ValueError("there is no secret in it")
+        self._keys = [_key(word) for line in parse_credentials(secret) for word in line.split()]
         self._tell = tell
         self._sleep = sleep
         self._wall_s = wall_s

@@ -19,8 +19,9 @@ from urllib.parse import urlsplit
 
 import msgpack
 
+from ringraft.credentials import CredentialError, parse_value
 from ringraft.settings.address import split_address
-from ringraft.settings.secret import Secret
+from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_names
 from ringraft.state.matching import capabilities_fault
@@ -110,7 +111,14 @@ def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
     value = _text(raw)
     if hint is Path:
         return Path(value).expanduser()
-    return Secret(value) if hint is Secret else value
+    return _secret(value) if hint is Secret else value
+
+
+def _secret(value: str) -> Secret:
+    try:
+        return cluster_secret(parse_value(value))
+    except CredentialError as error:
+        raise Fault(str(error)) from None
 
 
 def _text(raw: Any) -> str:

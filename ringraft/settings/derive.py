@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import socket
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from ringraft.credentials import CredentialError, read_credentials
 from ringraft.settings.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
 from ringraft.settings.choices import NodeRole
-from ringraft.settings.convert import NODE_ID_CHARS_MAX, Fault
-from ringraft.settings.secret import SECRET_BYTES_MAX, SECRETS_MAX, FileSecret, Secret
+from ringraft.settings.convert import NODE_ID_CHARS_MAX
+from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token
 
 DEFAULT_RANK, PROFILE_RANK, FILE_RANK, ALIAS_RANK, ENV_RANK, FLAG_RANK = range(6)
 """Where a value comes from; the higher wins."""
@@ -98,48 +100,38 @@ def _derive_secrets(values: Values) -> None:
         if values.ranks["auth.secret"] > values.ranks["auth.secret_file"]:
             file = None
     if file is not None:
-        values.derive("auth.secret", _secret_in("auth.secret_file", file, values, SECRETS_MAX), f"file {file}")
+        values.derive("auth.secret", _secret_in("auth.secret_file", file, values, cluster_secret), f"file {file}")
     token_file = values.by_key["auth.token_file"]
-    token = _secret_in("auth.token_file", token_file, values) if token_file is not None else None
-    values.by_key["auth.token"] = FileSecret(token.reveal(), token_file) if token is not None else None
-    secret = values.by_key["auth.secret"]
-    if secret is not None and len(secret.reveal()) < SECRET_CHARS_ADVISED:
-        values.warnings.append(
-            f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; take a longer one"
+    values.by_key["auth.token"] = None
+    if token_file is not None:
+        values.by_key["auth.token"] = _secret_in(
+            "auth.token_file", token_file, values, lambda lines: FileSecret(one_token(lines), token_file)
         )
+    if values.by_key["auth.secret"] is not None:
+        values.warnings += _secret_warnings(values.by_key["auth.secret"].keys())
 
 
-def _secret_in(key: str, path: Path, values: Values, lines_max: int = 1) -> Secret | None:
+def _secret_in(key: str, path: Path, values: Values, make: Callable[[list[str]], Secret]) -> Secret | None:
     try:
-        secret, mode = _read_secret(path, lines_max)
-    except Fault as fault:
-        values.faults.append(f"{key} {path} {fault}")
+        secret = make(read_credentials(path))
+    except CredentialError as error:
+        values.faults.append(f"{key} {path} {error}")
         values.doubt("auth.")
         return None
-    if mode & 0o077:
+    if (mode := path.stat().st_mode & 0o777) & 0o077:
         values.warnings.append(f"{key} {path} can be read by others (mode {mode:o}); chmod 600 {path}")
     return secret
 
 
-def _read_secret(path: Path, lines_max: int) -> tuple[Secret, int]:
-    """What the file holds, and its mode. Raises Fault."""
-    try:
-        raw = path.read_bytes()
-        mode = path.stat().st_mode & 0o777
-        text = raw[: SECRET_BYTES_MAX + 1].decode("utf-8").strip()
-    except OSError as error:
-        raise Fault(f"cannot be read: {error.strerror or error}") from None
-    except UnicodeDecodeError:
-        raise Fault("is not text") from None
-    lines = [line.strip() for line in text.splitlines()]
-    if not 1 <= len(lines) <= lines_max or len(raw) > SECRET_BYTES_MAX or not all(map(_is_secret, lines)):
-        many = "one line" if lines_max == 1 else f"one line, or {lines_max} while it is changed,"
-        raise Fault(f"must hold {many} of 1 to {SECRET_BYTES_MAX} printable characters")
-    return Secret(*lines), mode
-
-
-def _is_secret(line: str) -> bool:
-    return bool(line) and line.isprintable()
+def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
+    found = []
+    if any(len(key) < SECRET_CHARS_ADVISED for key in keys):
+        found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; take a longer one")
+    if any(re.search(r"\s#", key) for key in keys):
+        found.append("the cluster secret includes the # and what follows it; a comment needs a line of its own")
+    if len(keys) > 1 and any(" " in key for key in keys):
+        found.append("both lines of the cluster secret are admin credentials; if one is a note, start it with #")
+    return found
 
 
 def _derive_bind(values: Values) -> None:

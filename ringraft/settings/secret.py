@@ -6,9 +6,10 @@ import logging
 import time
 from pathlib import Path
 
+from ringraft.credentials import CredentialError, read_credentials
+
 log = logging.getLogger(__name__)
 
-SECRET_BYTES_MAX = 4096
 SECRETS_MAX = 2
 """Lines of ``auth.secret_file``: the one in use, and another that is taken too while it is changed."""
 
@@ -52,16 +53,17 @@ class Secret:
 class FileSecret(Secret):
     """One that a file holds: another in its place is used from then on, without a restart."""
 
-    __slots__ = ("_looked_s", "_path", "_seen")
+    __slots__ = ("_looked_s", "_path", "_refused", "_seen")
 
     def __init__(self, text: str, path: Path) -> None:
         super().__init__(text)
         self._path = path
         self._seen = self._mark()
+        self._refused: tuple[int, int, int] | None = None
         self._looked_s = time.monotonic()
 
     def reveal(self) -> str:
-        """As ``Secret.reveal``. What cannot be read, or holds no line of text, changes nothing."""
+        """As ``Secret.reveal``. A file that does not hold exactly one credential changes nothing."""
         now_s = time.monotonic()
         if now_s - self._looked_s >= LOOK_S:
             self._looked_s = now_s
@@ -79,10 +81,27 @@ class FileSecret(Secret):
 
     def _take(self, seen: tuple[int, int, int]) -> None:
         try:
-            text = self._path.read_bytes()[: SECRET_BYTES_MAX + 1].decode("utf-8").strip()
-        except (OSError, UnicodeDecodeError) as error:
-            log.warning("a secret's file cannot be read, the old one stays action=secret_kept fault=%s", type(error))
+            text = one_token(read_credentials(self._path))
+        except CredentialError as error:
+            if seen != self._refused:
+                log.warning("%s %s; the old token stays in use action=secret_kept", self._path, error)
+            self._refused = seen
             return
-        if text and len(text) <= SECRET_BYTES_MAX and text.isprintable():
-            self._text, self._seen = text, seen
-            log.info("another secret is in the file and used from now on action=secret_read path=%s", self._path)
+        self._text, self._seen = text, seen
+        log.info("another secret is in the file and used from now on action=secret_read path=%s", self._path)
+
+
+def cluster_secret(lines: list[str]) -> Secret:
+    """The cluster secret that these credentials make. Raises CredentialError."""
+    if len(lines) > SECRETS_MAX:
+        raise CredentialError(
+            f"must hold one line, or {SECRETS_MAX} while it is changed, not {len(lines)}; start comments with #"
+        )
+    return Secret(*lines)
+
+
+def one_token(lines: list[str]) -> str:
+    """The only one of these credentials. Raises CredentialError."""
+    if len(lines) > 1:
+        raise CredentialError(f"must hold one line with a token, not {len(lines)}; start comments with #")
+    return lines[0]

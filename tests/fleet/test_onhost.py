@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from ringraft import credentials
 from ringraft.fleet import onhost
 from ringraft.fleet.onhost.here import born
 from ringraft.fleet.ssh import program
@@ -70,11 +71,14 @@ def host(tmp_path: Path) -> Iterator[Host]:
 
 
 def test_it_needs_nothing_but_the_standard_library() -> None:
-    nodes = [node for path in Path(onhost.__path__[0]).glob("*.py") for node in ast.walk(ast.parse(path.read_text()))]
+    paths = [*Path(onhost.__path__[0]).glob("*.py"), Path(credentials.__file__)]
+    nodes = [node for path in paths for node in ast.walk(ast.parse(path.read_text()))]
     found = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     found |= {str(node.module) for node in nodes if isinstance(node, ast.ImportFrom)}
     others = {name for name in found if name.split(".")[0] not in sys.stdlib_module_names}
-    assert {name.rpartition(".")[0] for name in others} == {"ringraft.fleet.onhost"}, "itself alone"
+    assert {name.rpartition(".")[0] for name in others - {credentials.__name__}} == {"ringraft.fleet.onhost"}, (
+        "itself alone"
+    )
 
 
 def test_an_empty_host_says_what_it_is(host: Host) -> None:

@@ -7,6 +7,8 @@ import os
 import subprocess
 from pathlib import Path
 
+from ringraft.credentials import CredentialError, read_credentials
+
 LOG_LINES = 8
 LOG_BYTES = 16 * 1024
 OUTPUT_CHARS = 2000
@@ -66,8 +68,8 @@ class Here:
     def has_token(self) -> bool:
         """Whether the credential here is a node's own token, and not the cluster's secret."""
         try:
-            return (self.etc / "secret").read_text("utf-8").startswith(TOKEN_START)
-        except (OSError, UnicodeDecodeError):
+            return read_credentials(self.etc / "secret")[0].startswith(TOKEN_START)
+        except CredentialError:
             return False
 
     def pid(self) -> int | None:

@@ -19,6 +19,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+from ringraft.credentials import CredentialError, read_credentials
 from ringraft.fleet.onhost.here import (
     UNIT,
     UNIT_FILE,
@@ -194,8 +195,11 @@ def _fault(here: Here, asked: dict[str, Any]) -> str | None:
 def ask(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     """One request to this host's own node, with this host's own credential, which stays here."""
     secret = Path(asked["secret"])
-    # The cluster secret has another line while it is changed; the first is the one to show.
-    token = secret.read_text("utf-8").strip().partition("\n")[0].rstrip() if secret.is_file() else None
+    try:
+        # The cluster secret has another line while it is changed; the first is the one to show.
+        token = read_credentials(secret)[0] if secret.is_file() else None
+    except CredentialError as error:
+        raise Refused("config", f"{secret} {error}") from None
     return fetch(here, asked["url"], asked["method"], asked["path"], asked["body"], token, asked["within_s"])
 
 

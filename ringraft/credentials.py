@@ -1,0 +1,80 @@
+"""The one rule for reading secrets and tokens: one credential a line; comments and blank lines are skipped.
+
+Standard library only: this module is also copied to hosts as part of the fleet's on-host program.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+from pathlib import Path
+
+CREDENTIAL_CHARS_MAX = 4096
+FILE_BYTES_MAX = 64 * 1024
+BOM = "\ufeff"
+
+COMMENT = re.compile(r"#|(//|/\*|--|<!--|;|%|::|REM\b)(.*\s|\W*$)|[-=*_~]{3,}$")
+"""A line that starts with ``#``, a line of another comment syntax, or a separator such as ``-----``.
+
+The other markers count only before text with a space in it, because a random base64 secret may start with ``//``.
+"""
+ANNOTATED = re.compile(r"((?:rrt|whsec)_\S+)\s+#.*")
+"""A token or webhook secret with a comment after it. A cluster secret may contain `` #``, so it is kept whole."""
+
+
+class CredentialError(ValueError):
+    """Why there is no usable credential. The text follows the name of the file and never quotes its content."""
+
+
+def parse_credentials(text: str) -> list[str]:
+    """The credentials in the text of a file, in order; at least one. Raises CredentialError."""
+    found = []
+    has_comment = False
+    for number, raw in enumerate(re.split(r"\r\n|\r|\n", text), 1):
+        # Concatenated files have a byte order mark at the start of later lines too.
+        line = raw.strip().lstrip(BOM).strip()
+        if COMMENT.match(line):
+            has_comment = True
+        elif line:
+            annotated = ANNOTATED.fullmatch(line)
+            found.append(_checked(annotated[1] if annotated else line, number))
+    if not found and has_comment:
+        raise CredentialError(
+            "holds no credential, only comments (a line that starts with # is a comment); "
+            "put the secret or token on a line of its own"
+        )
+    if not found:
+        raise CredentialError("holds no credential, it is empty; put the secret or token on a line of its own")
+    return found
+
+
+def _checked(line: str, number: int) -> str:
+    if len(line) > CREDENTIAL_CHARS_MAX:
+        raise CredentialError(f"has {len(line)} characters in line {number}; the limit is {CREDENTIAL_CHARS_MAX}")
+    if not line.isprintable():
+        raise CredentialError(f"has a character in line {number} that is not printable UTF-8; type that line again")
+    return line
+
+
+def parse_value(value: str) -> list[str]:
+    """The credentials in a flag, variable or argument, which may be a whole file: ``$(cat secret)``.
+
+    A single word is the credential whatever it starts with. Raises CredentialError.
+    """
+    words = value.lstrip(BOM).split()
+    return [_checked(words[0], 1)] if len(words) == 1 else parse_credentials(value)
+
+
+def read_credentials(path: Path) -> list[str]:
+    """The credentials in a file, in order; at least one. Raises CredentialError."""
+    try:
+        with path.open("rb") as file:
+            raw = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise CredentialError(f"cannot be read: {error.strerror or error}") from None
+    if len(raw) > FILE_BYTES_MAX:
+        raise CredentialError(f"is larger than {FILE_BYTES_MAX} bytes; name the file that holds the secret or token")
+    # Windows PowerShell writes UTF-16. A comment in a legacy encoding does no harm: only credentials must be printable.
+    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return parse_credentials(raw.decode("utf-16", "replace"))
+    return parse_credentials(raw.decode("utf-8", "surrogateescape"))
