@@ -34,10 +34,11 @@ MAY_IMPORT: dict[str, set[str]] = {
     "client": {"reach", "tls", "trace", "credentials"},
     "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
     "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
-    "training": {"data", "worker", "schema", "config"},
-    "worker": {"trace", "client", "data", "training", "config", "settings", "schema", "clock", "cards"},
+    "training": {"client", "data", "games", "worker", "schema", "config"},
+    "games": {"data", "worker", "schema", "config", "settings"},
+    "worker": {"trace", "client", "data", "config", "settings", "schema", "clock", "cards"},
     "data": {"client", "config", "settings", "schema", "clock", "tls"},
-    "cli": {"client", "credentials", "config", "settings", "rescue", "fleet", "tls"},
+    "cli": {"client", "data", "games", "credentials", "config", "settings", "rescue", "fleet", "tls"},
     "fleet": {"config", "credentials", "settings", "tls"},
 }
 """Which other parts of the package a part may see. Those not named here see what they need."""

@@ -41,8 +41,8 @@ from ringraft.state.standing_commands import CreateCampaign, EndCampaign, PauseC
 from ringraft.state.tables import Tables
 from ringraft.state.view import seconds, unpacked
 from ringraft.training.boards import class_key, players_of
+from ringraft.training.executors import STAGES
 from ringraft.training.verdict import Sprt, Tally
-from ringraft.worker.executors import BUILT_IN
 
 Body = dict[str, Any]
 
@@ -186,8 +186,8 @@ class Campaigns:
 def _with_model(work_type: str, config: Body) -> tuple[Body, bool]:
     """The config, and whether its items take the best model: where ringraft's own executor knows what that is, and
     nothing is said of a model."""
-    known = BUILT_IN.get(work_type)
-    takes_best = known is not None and "model" in known[1].fields and "model" not in config
+    known = STAGES.get(work_type)
+    takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
     if config.get("model", "") is None:
         config = {name: value for name, value in config.items() if name != "model"}
     return config, takes_best
@@ -197,10 +197,10 @@ def _counted(
     work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
 ) -> tuple[str, int | None]:
     """The member of an item's config that counts, empty when there is none, and the most that its executor takes."""
-    known = BUILT_IN.get(work_type)
+    known = STAGES.get(work_type)
     if known is None or work_type == TRAINING:
         return unit or UNIT, None
-    fields = known[1].fields
+    fields = known.arguments.fields
     unit = unit or (UNIT if UNIT in fields else "")
     counted = fields[unit].type if unit in fields else None
     most = counted.maximum if isinstance(counted, Integer) else None
@@ -214,11 +214,11 @@ def _counted(
 
 def _refused(order: CampaignOrder, config: Body) -> list[str]:
     """What the executor that comes with ringraft would refuse; a worker may have another one."""
-    known = BUILT_IN.get(order.work_type)
+    known = STAGES.get(order.work_type)
     if known is None:
         return []
     made = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
-    faults = Checker(known[1]).faults({**config, **made}, "/config")
+    faults = Checker(known.arguments).faults({**config, **made}, "/config")
     return [f"{one.pointer} {one.message}: each item would be refused by {order.work_type}" for one in faults]
 
 

@@ -60,6 +60,7 @@ from ringraft.relay.way import Way
 from ringraft.settings.address import split_address
 from ringraft.settings.tree import Settings
 from ringraft.tls.channel import CLEAR, Channel
+from ringraft.training.executors import built_in_executors
 from ringraft.worker.cargo import Cargo
 from ringraft.worker.executors import ExecutorError
 from ringraft.worker.runtime import Worker
@@ -491,6 +492,7 @@ class Node:
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
                 cargo=Cargo(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
+                built_in=built_in_executors(),
                 on_registered=self._app[SERVICE].registered,
             )
         except ExecutorError as fault:

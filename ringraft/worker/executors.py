@@ -6,35 +6,23 @@ item says becomes part of a command line or an environment variable: it arrives 
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import re
 import shutil
 import sys
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft import schema
 from ringraft.data import sync
-from ringraft.training import boards, cmaes
-from ringraft.training.planning import CARRIED
+from ringraft.worker.reports import Cluster
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
 ALIASES: Final = {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}
 """Other names of types; an item always comes with the one on the right."""
 NAMES_FILE: Final = re.compile(r"[0-9a-f]{64}(@\d+)?\Z")
-BUILT_IN: Final[Mapping[str, tuple[str, schema.Object, tuple[str, ...]]]] = {
-    "selfplay": ("ringraft.training.selfplay:run", boards.ARGUMENTS, ("model",)),
-    "training": ("ringraft.training.trainer:run", boards.TRAINING, ("model", "files")),
-    "evaluation": ("ringraft.training.evaluation:run", boards.EVALUATION, ("candidate", "opponent")),
-    "cmaes": ("ringraft.training.cmaes:run", cmaes.ARGUMENTS, ()),
-    "tournament": ("ringraft.training.evaluation:run_match", boards.MATCH, ("seats",)),
-}
-"""What a worker with the extra runs by itself: the function, what its arguments look like, which of them name files."""
-SPARED: Final = {"training": "files"}
-"""Types that go on with those files of a field that could be had, as long as there is one."""
 TEXT_CHARS_MAX: Final = 4096
 ARRAY_ITEMS_MAX: Final = 4096
 FAULTS_SHOWN: Final = 5
@@ -57,6 +45,7 @@ DECLARATION: Final = schema.Checker(
             "entry_point": schema.Field(schema.String(256, 3)),
             "arguments": schema.Field(schema.Map(ARGUMENT, 256)),
             "environment": schema.Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256)),
+            "games": schema.Field(schema.Array(schema.ID, 256, 1)),
         },
         one_of=("command", "entry_point"),
     )
@@ -66,6 +55,26 @@ DECLARATION: Final = schema.Checker(
 
 class ExecutorError(Exception):
     """A declaration in ``worker.executors`` is wrong; the message names it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resolved:
+    """What an executor has read from the cluster before its program starts."""
+
+    config: Mapping[str, Any]
+    """The item's config with defaults filled in. Its files are fetched, and the program receives it."""
+    surroundings: Mapping[str, Any] | None = None
+    """What ``Task.dependencies`` and ``Task.best`` return."""
+    completion: dict[str, Any] | None = None
+    """The body of the item's completion, when no program has to run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """The command that prepares a bundle once on each worker."""
+
+    command: tuple[str, ...]
+    environment: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +89,16 @@ class Executor:
     environment: Mapping[str, str] = field(default_factory=dict)
     inputs: tuple[str, ...] = ()
     """Fields of the config that name files by content, or agents that may be models: fetched before it runs."""
-    wants_surroundings: bool = False
-    """It is given the items that its own waited for, and the best model of its config."""
+    partial_input: str | None = None
+    """An input field, a list, of which the program needs only one file at least."""
+    resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
+    """Reads from the cluster what the item leaves open. Raises ArgumentError, ClientError."""
+    games: tuple[str, ...] | None = None
+    """The games that it plays; None: it takes any item of its type."""
+    isolates_gpus: bool = False
+    """An item that asks for no GPU sees none."""
+    setup: Callable[[Path], Setup | None] | None = None
+    """Of an executor of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
     within: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None
     """Instead of a process: what only asks the cluster, with its config, to a result. Raises ClientError."""
 
@@ -97,8 +114,7 @@ class Executor:
 
     def can_do_without(self, config: Mapping[str, Any], missing: Collection[str]) -> bool:
         """Whether it can run without these of its files."""
-        field_name = SPARED.get(self.work_type) if self.inputs else None
-        spared = config.get(field_name) if field_name is not None else None
+        spared = config.get(self.partial_input) if self.partial_input is not None else None
         return isinstance(spared, list) and set(missing) < set(spared)
 
     def fault(self, config: Any) -> str | None:
@@ -116,25 +132,24 @@ class Executor:
 class Executors:
     """What a worker can run (``offered``) and what it would need for the rest (``missing``)."""
 
-    offered: Mapping[str, Executor]
-    missing: Mapping[str, str]
+    offered: Mapping[str, Executor] = field(default_factory=dict)
+    missing: Mapping[str, str] = field(default_factory=dict)
+    bundled: Mapping[str, Executor] = field(default_factory=dict)
+    """By work type, for items that come with a bundle. Empty unless the worker allows code."""
 
     @classmethod
-    def load(cls, declared: Mapping[str, Mapping[str, Any]], work_types: tuple[str, ...] | None) -> Executors:
+    def load(
+        cls,
+        declared: Mapping[str, Mapping[str, Any]],
+        work_types: tuple[str, ...] | None,
+        built_in: Executors | None = None,
+        *,
+        allow_code: bool = False,
+    ) -> Executors:
         """The built-in and the declared executors, limited to ``work_types``. Raises ExecutorError."""
-        offered: dict[str, Executor] = {}
-        missing: dict[str, str] = {}
-        absent = [name for name in ("pyspiel", "numpy", "cmaes") if importlib.util.find_spec(name) is None]
-        for name, (entry_point, arguments, inputs) in BUILT_IN.items():
-            if absent:
-                missing[name] = f"{' and '.join(absent)} not found: pip install 'ringraft[selfplay]'"
-            else:
-                checker = schema.Checker(arguments)
-                offered[name] = Executor(name, entry_point=entry_point, arguments=checker, inputs=inputs)
-        if not absent:
-            offered["plan"] = Executor(
-                "plan", entry_point="ringraft.training.planning:run", inputs=(CARRIED,), wants_surroundings=True
-            )
+        built_in = built_in or cls()
+        offered, missing = dict(built_in.offered), dict(built_in.missing)
+        bundled = dict(built_in.bundled) if allow_code else {}
         offered[sync.WORK_TYPE] = Executor(
             sync.WORK_TYPE, within=sync.run, arguments=schema.Checker(sync.ARGUMENTS), inputs=("files",)
         )
@@ -149,7 +164,25 @@ class Executors:
                     missing[work_type] = f"worker.executors has no {work_type!r}: declare a command or an entry_point"
             offered = {name: executor for name, executor in offered.items() if name in work_types}
             missing = {name: why for name, why in missing.items() if name in work_types}
-        return cls(offered, missing)
+            bundled = {name: executor for name, executor in bundled.items() if name in work_types}
+        return cls(offered, missing, bundled)
+
+    @property
+    def work_types(self) -> list[str]:
+        """The types that the worker claims."""
+        return sorted({*self.offered, *self.bundled})
+
+    def games(self) -> dict[str, list[str]]:
+        """By work type, the games that the worker plays without a bundle. A type that is absent takes any game."""
+        named = {name: list(each.games) for name, each in self.offered.items() if each.games is not None}
+        return {name: [] for name in self.bundled if name not in self.offered} | named
+
+    def for_item(self, item: Mapping[str, Any]) -> Executor | None:
+        """The executor of an item. A bundle runs only on a worker that allows code."""
+        work_type = item["work_type"]
+        if item.get("game") and work_type in self.bundled:
+            return self.bundled[work_type]
+        return self.offered.get(work_type)
 
 
 def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
@@ -161,16 +194,18 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
     arguments = declaration.get("arguments")
     checker = None if arguments is None else schema.Checker(_object(arguments))
     environment = dict(declaration.get("environment") or {})
+    games = tuple(declaration["games"]) if "games" in declaration else None
+    common = Executor(work_type, arguments=checker, environment=environment, games=games)
     entry_point = declaration.get("entry_point")
     if entry_point is not None:
         if not ENTRY_POINT.match(entry_point):
             raise ExecutorError(f"{where}.entry_point {entry_point!r} is not of the form module:function")
-        return Executor(work_type, entry_point=entry_point, arguments=checker, environment=environment)
+        return replace(common, entry_point=entry_point)
     program, *rest = declaration["command"]
     found = shutil.which(program, path=search_path())
     if found is None:
         raise ExecutorError(f"{where}.command: there is no program {program!r}; give its whole path")
-    return Executor(work_type, command=(os.path.abspath(found), *rest), arguments=checker, environment=environment)
+    return replace(common, command=(os.path.abspath(found), *rest))
 
 
 def search_path() -> str:

@@ -14,21 +14,19 @@ from ringraft import trace
 from ringraft.client import ApiError, ClientError
 from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
-from ringraft.training.boards import class_key
 from ringraft.worker.cargo import LEARNED_FROM, Cargo, named_files
-from ringraft.worker.executors import Executor
+from ringraft.worker.executors import Executor, Resolved
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.logs import ItemLog, Logs
 from ringraft.worker.process import Finished, ItemProcess, Places, attempt_of
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
+from ringraft.worker.task import ArgumentError
 
 logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
 CARRY_RETRY_S: Final = 1.0
 FAULTS_SHOWN: Final = 5
-ASKED_AT_ONCE: Final = 16
-"""Items that are read at once for one that waited for them."""
 T = TypeVar("T")
 
 
@@ -257,48 +255,37 @@ class Run:
         else:
             self._sent = progress
 
-    async def _surroundings(self, cluster: Cluster) -> dict[str, Any] | None:
-        """The items that this one waited for and the best model, where its executor asks for them. Raises
-        ClientError."""
+    async def _resolve(self, cluster: Cluster) -> Resolved:
+        """Let the executor fill in what the item leaves open. Raises ArgumentError, ClientError."""
         assert self._executor is not None
-        if not self._executor.wants_surroundings:
-            return None
-        found: dict[str, Any] = {}
-        names = self._item.get("depends_on") or []
-        for start in range(0, len(names), ASKED_AT_ONCE):
-            some = names[start : start + ASKED_AT_ONCE]
-            found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
-        return {"dependencies": found, "best": await self._best(cluster)}
-
-    async def _best(self, cluster: Cluster) -> str | None:
-        """The promoted model of the item's config. Raises ClientError."""
-        config = class_key(self._item.get("config") or {})
-        if not config:
-            return None
-        try:
-            model: str | None = (await cluster.get(f"/models/{config}"))["model"]
-        except ApiError as error:
-            if error.status == 404:
-                return None
-            raise
-        return model
+        if self._executor.resolve is None:
+            return Resolved(self._item.get("config") or {})
+        resolved = await self._executor.resolve(cluster, self._item)
+        self._item = {**self._item, "config": dict(resolved.config)}
+        return resolved
 
     async def _execute(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Run the process to its end; the verb to report with, or None, and its body."""
         assert self._executor is not None
         wanted = (self._item.get("requirements") or {}).get("gpu")
         try:
+            resolved = await self._unless_stopped(self._resolve(cluster))
+            if resolved.completion is not None:
+                return "complete", resolved.completion
             gpus = await self._unless_stopped(self._gpus.take(self.token, wanted))
             await self._unless_stopped(self._bring(log))
-            surroundings = await self._unless_stopped(self._surroundings(cluster))
             if self._stopped is not None or self._ending:
                 return self._stopped_ending()
             if self._executor.within is not None:
                 done = await self._unless_stopped(self._executor.within(cluster, self._item.get("config") or {}))
                 return "complete", {"result": done}
-            process = await ItemProcess.spawn(self._executor, self._item, self._places, log, surroundings, gpus)
+            process = await ItemProcess.spawn(
+                self._executor, self._item, self._places, log, resolved.surroundings, gpus
+            )
         except _Stopped:
             return self._stopped_ending()
+        except ArgumentError as error:
+            return "fail", {"error": str(error), "retryable": False}
         except (NotCarried, StoreError) as error:
             logger.warning("a file is missing action=file_missing work_id=%s error=%s", self.work_id, error)
             return "fail", {"error": str(error), "retryable": True}

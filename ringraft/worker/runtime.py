@@ -96,6 +96,7 @@ class Worker:
         poll_s: float = 5.0,
         clock: Clock | None = None,
         cargo: Cargo | None = None,
+        built_in: Executors | None = None,
         on_registered: Callable[[Mapping[str, Any]], None] = lambda answer: None,
     ) -> None:
         self._node_id = node_id
@@ -108,7 +109,7 @@ class Worker:
         self._poll_s = poll_s
         self._clock = clock or SystemClock()
         self._slots = config.slots or resources.default_slots()
-        self._executors = Executors.load(config.executors, config.work_types)
+        self._executors = Executors.load(config.executors, config.work_types, built_in)
         data_dir = data_dir.absolute()
         self._output_dir = data_dir / "output"
         self._cargo = cargo or Cargo(Files(Store(data_dir / "files")))
@@ -208,7 +209,7 @@ class Worker:
             "refused": self._reports.refused,
             "spooled": len(self._reports),
             "held_reports": self._reports.held(),
-            "work_types": sorted(self._executors.offered),
+            "work_types": self._executors.work_types,
             "missing": dict(self._executors.missing),
             "capabilities": self._capabilities,
             "no_groups": str(self._groups) if isinstance(self._groups, NoGroups) else None,
@@ -285,7 +286,7 @@ class Worker:
                 "node_id": self._node_id,
                 "incarnation": incarnation,
                 "roles": ["worker"],
-                "work_types": sorted(self._executors.offered),
+                "work_types": self._executors.work_types,
                 "capabilities": self._capabilities,
                 "addresses": list(self._addresses),
                 "version": ringraft.__version__,
@@ -304,7 +305,7 @@ class Worker:
         logger.info("registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _claim_for_ever(self) -> None:
-        if not self._executors.offered:
+        if not self._executors.work_types:
             logger.error("nothing to run here: no executor is available action=nothing_offered")
             return
         while self._phase == "working":
@@ -329,7 +330,7 @@ class Worker:
         """Items granted to this node; empty when there are none for a while."""
         body = {
             "node_id": self._node_id,
-            "work_types": sorted(self._executors.offered),
+            "work_types": self._executors.work_types,
             "max_items": free,
             "lease_s": self._config.lease_s,
             "wait_s": CLAIM_WAIT_S,
@@ -370,7 +371,7 @@ class Worker:
         """Run an item in a task of its own."""
         token = item["lease"]["token"]
         directory = self._runs_dir / f"{item['work_id']}.{token}"
-        executor = self._executors.offered.get(item["work_type"])
+        executor = self._executors.for_item(item)
         groups = self._groups if isinstance(self._groups, Groups) else None
         places = Places(directory, self._output_dir / item["work_type"], self._cargo.root, self._user, groups)
         run = Run(item, executor, places, self._cargo, self._gpus, self._clock.monotonic_s())

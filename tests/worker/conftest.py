@@ -10,6 +10,7 @@ import pytest
 from ringraft.clock import Clock
 from ringraft.data.files import Files
 from ringraft.data.store import Store
+from ringraft.training.executors import built_in_executors
 from ringraft.worker.cargo import Cargo, Carrier
 from ringraft.worker.runtime import Worker
 from tests.worker.cluster import FakeCluster
@@ -42,6 +43,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
             config=config or Config(WORKLOADS),
             poll_s=0.05,
             clock=clock,
+            built_in=built_in_executors(),
             cargo=Cargo(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), carrier, wait_s=wait_s),
         )
         made.append(worker)

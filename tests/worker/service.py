@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from ringraft.client import Client
+from ringraft.training.executors import built_in_executors
 from ringraft.worker.runtime import Worker
 from tests.worker.kit import WORKLOADS, Config
 
@@ -25,6 +26,7 @@ async def main(address: str, data_dir: str, incarnation: str) -> None:
             client=client,
             config=Config(WORKLOADS, drain_s=1.0),
             poll_s=0.05,
+            built_in=built_in_executors(),
         )
         await worker.start()
         await ended.wait()

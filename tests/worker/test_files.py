@@ -190,7 +190,7 @@ async def test_a_file_that_nobody_ever_gives_is_named_by_the_failure(
 
 
 def test_a_training_goes_on_with_the_games_that_could_be_had() -> None:
-    training = Executor("training", entry_point="a:b", inputs=("model", "files"))
+    training = Executor("training", entry_point="a:b", inputs=("model", "files"), partial_input="files")
     config = {"model": "a" * 64, "files": ["b" * 64, "c" * 64]}
     assert training.can_do_without(config, ["b" * 64])
     assert not training.can_do_without(config, ["b" * 64, "c" * 64]), "there is nothing to learn from"

@@ -16,6 +16,7 @@ from ringraft.client import Client
 from ringraft.config import load_settings
 from ringraft.node.app import Node
 from ringraft.state.decide import preempt
+from ringraft.training.executors import built_in_executors
 from ringraft.worker.runtime import Worker
 from tests.worker.kit import ENVIRONMENT, WORKLOADS, Config, alive, until
 
@@ -51,7 +52,8 @@ async def working(
     client: Client, data_dir: Path, config: Config, incarnation: int = 1, node_id: str = "w1"
 ) -> AsyncIterator[Worker]:
     worker = Worker(
-        node_id=node_id, incarnation=incarnation, data_dir=data_dir, client=client, config=config, poll_s=0.2
+        node_id=node_id, incarnation=incarnation, data_dir=data_dir, client=client, config=config, poll_s=0.2,
+        built_in=built_in_executors(),
     )  # fmt: skip
     await worker.start()
     yield worker
