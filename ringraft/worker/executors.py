@@ -6,10 +6,7 @@ item says becomes part of a command line or an environment variable: it arrives 
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import sys
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -17,6 +14,7 @@ from typing import Any, Final
 
 from ringraft import schema
 from ringraft.data import sync
+from ringraft.worker.environment import find_program
 from ringraft.worker.reports import Cluster
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
@@ -55,6 +53,10 @@ DECLARATION: Final = schema.Checker(
 
 class ExecutorError(Exception):
     """A declaration in ``worker.executors`` is wrong; the message names it."""
+
+
+class ProgramMissing(ExecutorError):
+    """The declared program is not on this machine. The worker starts without that executor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,8 +157,12 @@ class Executors:
         )
         for name, declaration in declared.items():
             work_type = ALIASES.get(name, name)
-            offered[work_type] = declare(work_type, declaration)
-            missing.pop(work_type, None)
+            try:
+                offered[work_type] = declare(work_type, declaration)
+                missing.pop(work_type, None)
+            except ProgramMissing as error:
+                offered.pop(work_type, None)
+                missing[work_type] = str(error)
         if work_types is not None:
             work_types = tuple(ALIASES.get(name, name) for name in work_types)
             for work_type in work_types:
@@ -202,15 +208,12 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
             raise ExecutorError(f"{where}.entry_point {entry_point!r} is not of the form module:function")
         return replace(common, entry_point=entry_point)
     program, *rest = declaration["command"]
-    found = shutil.which(program, path=search_path())
+    found = find_program(program, environment)
     if found is None:
-        raise ExecutorError(f"{where}.command: there is no program {program!r}; give its whole path")
-    return replace(common, command=(os.path.abspath(found), *rest))
-
-
-def search_path() -> str:
-    """Where programs are found: beside the interpreter, then the system's own places."""
-    return os.pathsep.join((str(Path(sys.executable).parent), *os.defpath.split(os.pathsep)))
+        raise ProgramMissing(
+            f"{where}.command: there is no program {program!r}; install it or give its full path, and restart"
+        )
+    return replace(common, command=(found, *rest))
 
 
 def _object(arguments: Mapping[str, Mapping[str, Any]]) -> schema.Object:

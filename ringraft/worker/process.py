@@ -11,7 +11,6 @@ import contextlib
 import json
 import logging
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -22,15 +21,16 @@ from typing import Any, Final
 import msgpack
 import psutil
 
-import ringraft
 from ringraft.data.store import NoSuchFile, open_plain
 from ringraft.trace import passed_on, traced_request
 from ringraft.worker.cargo import named_files
-from ringraft.worker.executors import Executor, search_path
+from ringraft.worker.environment import inherited, python_path, search_path, thread_counts, user_name, writable_home
+from ringraft.worker.executors import Executor
 from ringraft.worker.groups import Group, Groups
 from ringraft.worker.launch import BAD_ARGUMENTS, ERROR_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.resources import given_gpus
+from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
 
@@ -38,6 +38,8 @@ logger = logging.getLogger(__name__)
 
 PROCESS_FILE: Final = "process.json"
 CONFIG_FILE: Final = "config.json"
+SCRATCH_DIRECTORY: Final = "work"
+TEMPORARY_DIRECTORY: Final = "tmp"
 FILE_BYTES_MAX: Final = 1_000_000
 """A result file with what it spawns is not even read beyond this: the cluster takes no larger body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
@@ -62,6 +64,18 @@ class Places:
     """Whom its program runs as; None: as this process."""
     groups: Groups | None = None
     """What makes control groups; None: its program shares this process's."""
+    spare_home: Path | None = None
+    """``HOME`` for a user who cannot write to their own, shared by all items; None: one inside ``run``."""
+
+    @property
+    def scratch(self) -> Path:
+        """The directory that the program starts in. It is empty, so no file of the program collides with ours."""
+        return self.run / SCRATCH_DIRECTORY
+
+    @property
+    def home(self) -> Path:
+        """The program's ``HOME``."""
+        return writable_home(self.user) or self.spare_home or self.run / "home"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +129,9 @@ class ItemProcess:
         directory: Path,
         log: ItemLog,
         group: Group | None,
+        link: Path | None,
     ) -> None:
+        self._link = link
         self._process = process
         self._told = told
         self._directory = directory
@@ -145,6 +161,7 @@ class ItemProcess:
         command = [
             sys.executable,
             "-P",  # the scratch directory is no place to import from
+            *(("-s",) if places.user is not None else ()),  # nor is that user's HOME, while this is still root
             "-m",
             "ringraft.worker.launch",
             str(directory),
@@ -152,6 +169,8 @@ class ItemProcess:
             places.user.name if places.user is not None else "",
             *(map(str, group.paths) if group is not None else ()),
         ]
+        link = make_short_link(directory)
+        cpus = (item.get("requirements") or {}).get("cpus")
         try:
             with (directory / CONFIG_FILE).open("rb") as config:
                 process, told = await asyncio.get_running_loop().subprocess_exec(
@@ -160,15 +179,17 @@ class ItemProcess:
                     stdin=config,
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.STDOUT,
-                    cwd=directory,
-                    env=environment(executor, places, gpus or given_gpus()) | traced(),
+                    cwd=places.scratch,
+                    env=environment(executor, places, gpus or given_gpus(), cpus=cpus, link=link) | traced(),
                     start_new_session=True,
                 )
-        except OSError:
+        except BaseException:
+            if link is not None:
+                remove_tree(link)
             if group is not None:
                 await group.end()
             raise
-        started = cls(process, told, directory, log, group)
+        started = cls(process, told, directory, log, group, link)
         with contextlib.suppress(psutil.NoSuchProcess):  # it has ended already
             born_s = psutil.Process(started.pid).create_time()
             record = {"pid": started.pid, "born_s": born_s, "boot_s": psutil.boot_time()}
@@ -193,6 +214,8 @@ class ItemProcess:
                     await self._told.is_silent.wait()
         finally:
             self._process.close()
+            if self._link is not None:
+                remove_tree(self._link)
         code = self._process.get_returncode()
         assert code is not None
         return code
@@ -225,7 +248,14 @@ def prepare(
 ) -> None:
     """Write what the process reads at its start."""
     places.run.mkdir(parents=True, mode=0o700)
+    places.scratch.mkdir()
+    (places.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
     places.output.mkdir(parents=True, exist_ok=True)
+    if writable_home(places.user) is None:
+        places.home.mkdir(mode=0o700, exist_ok=True)
+        if places.user is not None:
+            os.chown(places.home, places.user.uid, places.user.gid)
+            places.home.chmod(0o700)
     config = item.get("config") or {}
     description: dict[str, Any] = {
         "work_id": item["work_id"],
@@ -235,6 +265,7 @@ def prepare(
         "config": config,
         "command": executor.command,
         "entry_point": executor.entry_point,
+        "scratch": str(places.scratch),
         "output_dir": str(places.output),
         "files": str(places.files),
         "reported": item.get("progress"),
@@ -254,26 +285,32 @@ def prepare(
         os.chown(places.output, places.user.uid, places.user.gid)
 
 
-def environment(executor: Executor, places: Places, gpus: Sequence[str] | None) -> dict[str, str]:
-    """All variables the process sees: none of the worker's own, none of the item's.
+def environment(
+    executor: Executor,
+    places: Places,
+    gpus: Sequence[str] | None,
+    *,
+    cpus: float | None = None,
+    link: Path | None = None,
+) -> dict[str, str]:
+    """All variables that the process sees. None of them is a credential of the worker.
 
-    ``gpus`` are the ids of those that it may see; None: all there are.
+    ``gpus`` are the ids of those that it may see; None: all there are. ``cpus`` is what the item asked for, and
+    ``link`` is a short path to ``places.run``.
     """
-    # What is declared says where the function is, and never stands in the way of what calls it.
-    modules = (executor.environment.get("PYTHONPATH"), str(Path(ringraft.__file__).parent.parent))
     return {
+        **inherited(),
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
         "PATH": search_path(),
-        "HOME": str(Path.home()) if places.user is None else places.user.home,
+        "HOME": str(places.home),
+        **dict.fromkeys(("USER", "LOGNAME"), user_name(places.user)),
         "LANG": "C.UTF-8",
-        "TMPDIR": str(places.run),
+        "TMPDIR": str((link or places.run) / TEMPORARY_DIRECTORY),
         "PYTHONUNBUFFERED": "1",
         "PYTHONHASHSEED": "0",
-        # A worker runs as many items as there are processors: each with one thread.
-        "OMP_NUM_THREADS": "1",
-        "OPENBLAS_NUM_THREADS": "1",
+        **thread_counts(cpus),
         **executor.environment,
-        "PYTHONPATH": os.pathsep.join(filter(None, modules)),
+        "PYTHONPATH": python_path(executor.environment),
         "RINGRAFT_ITEM_FILE": str(places.run / ITEM_FILE),
         "RINGRAFT_RESULT_FILE": str(places.run / RESULT_FILE),
         "RINGRAFT_ERROR_FILE": str(places.run / ERROR_FILE),
@@ -376,6 +413,7 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
     A returned one's directory stays for the caller to remove once the result is spooled.
     """
     found: list[Leftover] = []
+    remove_short_links(runs)
     for directory in sorted(runs.glob("*.*")):
         end_leftover(directory)
         item = read_json(directory / ITEM_FILE)
@@ -385,7 +423,7 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
         if isinstance(result, Finished):
             found.append(Leftover(item["work_id"], item["token"], result, directory))
         else:
-            shutil.rmtree(directory)
+            remove_tree(directory)
     return found
 
 

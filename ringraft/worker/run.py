@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
 from collections.abc import Coroutine
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -20,6 +19,7 @@ from ringraft.worker.gpus import Gpus
 from ringraft.worker.logs import ItemLog, Logs
 from ringraft.worker.process import Finished, ItemProcess, Places, attempt_of
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
+from ringraft.worker.scratch import remove_tree
 from ringraft.worker.task import ArgumentError
 
 logger = logging.getLogger(__name__)
@@ -145,7 +145,7 @@ class Run:
         if verb is not None:
             await self._report(reports, verb, body)
         # Only now: until the report is durable, the result lies in this directory.
-        await reports.on_disk(lambda: shutil.rmtree(self.directory, ignore_errors=True))
+        await reports.on_disk(remove_tree, self.directory)
 
     async def _report(self, reports: Reports, verb: str, body: dict[str, Any]) -> None:
         await reports.put(verb, self.work_id, self.token, body)

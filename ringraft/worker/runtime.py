@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +34,7 @@ from ringraft.worker.output import tidy
 from ringraft.worker.process import Leftover, Places, clear_leftovers, read_progress
 from ringraft.worker.reports import UNFIT, Cluster, Reports
 from ringraft.worker.run import Run
+from ringraft.worker.scratch import remove_tree
 from ringraft.worker.speeds import Speeds
 from ringraft.worker.spool import REPORTS_MAX, Spool
 from ringraft.worker.user import NoSuchUser, User
@@ -112,6 +112,7 @@ class Worker:
         self._executors = Executors.load(config.executors, config.work_types, built_in)
         data_dir = data_dir.absolute()
         self._output_dir = data_dir / "output"
+        self._home_dir = data_dir / "home"
         self._cargo = cargo or Cargo(Files(Store(data_dir / "files")))
         self._runs_dir = data_dir / "runs"
         self._runs_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -252,7 +253,7 @@ class Worker:
             else:
                 body = replace(finished, artifacts=artifacts).body()
                 await self._reports.put("complete", leftover.work_id, leftover.token, body)
-            await self._reports.on_disk(shutil.rmtree, leftover.directory)
+            await self._reports.on_disk(remove_tree, leftover.directory)
 
     async def _settle(self, leftover: Leftover) -> Any:
         """The artifacts, brought to where they outlive this node. Raises StoreError; NotCarried when it is too late."""
@@ -374,6 +375,7 @@ class Worker:
         executor = self._executors.for_item(item)
         groups = self._groups if isinstance(self._groups, Groups) else None
         places = Places(directory, self._output_dir / item["work_type"], self._cargo.root, self._user, groups)
+        places = replace(places, spare_home=self._home_dir)
         run = Run(item, executor, places, self._cargo, self._gpus, self._clock.monotonic_s())
         self._runs[token] = run
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])

@@ -60,6 +60,8 @@ class Task:
     """Who runs it together; None for an item that one worker runs alone."""
     campaign: str | None = None
     """The standing target that it was made for."""
+    run_dir: Path | None = None
+    """Holds the files that the worker and this process exchange; None: ``directory`` does."""
 
     def file(self, sha256: str) -> Path:
         """Where the file with this content lies. Raises FileMissing."""
@@ -93,7 +95,7 @@ class Task:
         return found
 
     def _surroundings(self) -> dict[str, Any]:
-        path = self.directory / SURROUNDINGS_FILE
+        path = (self.run_dir or self.directory) / SURROUNDINGS_FILE
         found: dict[str, Any] = json.loads(path.read_bytes()) if path.exists() else {}
         return found
 
@@ -102,9 +104,9 @@ class Task:
         data = json.dumps(dict(value), allow_nan=False).encode()
         if len(data) > PAYLOAD_BYTES_MAX:
             raise ValueError(f"progress has {len(data)} bytes, the most is {PAYLOAD_BYTES_MAX}")
-        temporary = self.directory / (PROGRESS_FILE + ".tmp")
+        temporary = (self.run_dir or self.directory) / (PROGRESS_FILE + ".tmp")
         temporary.write_bytes(data)
-        temporary.replace(self.directory / PROGRESS_FILE)
+        temporary.replace(temporary.with_name(PROGRESS_FILE))
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,85 @@
+"""The environment variables of a program, and where programs are looked up. ``docs/programs.md`` lists them all."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import stat
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from ringraft.config import inherited_environment
+from ringraft.worker.user import User
+
+INHERITED: Final = frozenset({
+    "LD_LIBRARY_PATH", "TZ",
+    # Which Python ``python3`` is.
+    "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
+    # NVIDIA_ is no prefix below, because NVIDIA_API_KEY is a credential.
+    "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE",
+    "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
+})  # fmt: skip
+"""The worker's variables that programs get too. It is an allow-list, since any other one may hold a credential."""
+INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
+RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
+"""A directory for ``PYTHONPATH`` that offers ``ringraft`` and none of the packages installed beside it."""
+
+
+def inherited() -> dict[str, str]:
+    """The variables that a program takes over from the worker. The caller decides ``CUDA_VISIBLE_DEVICES``."""
+    return {
+        name: value
+        for name, value in inherited_environment().items()
+        if (name in INHERITED or name.startswith(INHERITED_PREFIXES)) and name != "CUDA_VISIBLE_DEVICES"
+    }
+
+
+def search_path() -> str:
+    """A program's ``PATH``: the worker's own, then the directory of its interpreter and the system's defaults."""
+    own = inherited_environment().get("PATH", "").split(os.pathsep)
+    directories = (*own, str(Path(sys.executable).parent), *os.defpath.split(os.pathsep))
+    # A program starts in another directory than the worker, where a relative entry would mean something else.
+    return os.pathsep.join(dict.fromkeys(os.path.abspath(directory) for directory in directories if directory))
+
+
+def find_program(program: str, declared: Mapping[str, str]) -> str | None:
+    """The absolute path of ``program`` for an executor with these variables. Its own ``PATH`` is searched first."""
+    found = shutil.which(program, path=os.pathsep.join(filter(None, (declared.get("PATH"), search_path()))))
+    return None if found is None else os.path.abspath(found)
+
+
+def python_path(declared: Mapping[str, str]) -> str:
+    """A program's ``PYTHONPATH``: the declared one, then ``ringraft`` alone."""
+    return os.pathsep.join(filter(None, (declared.get("PYTHONPATH"), str(RINGRAFT_ONLY))))
+
+
+def thread_counts(cpus: float | None) -> dict[str, str]:
+    """One thread for each whole CPU that the item asked for, and at least one: other items run beside it.
+
+    PyTorch, MKL and numexpr follow ``OMP_NUM_THREADS``. Their own variables stay unset, as they would override a
+    program that sets ``OMP_NUM_THREADS`` itself.
+    """
+    return dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(max(1, int(cpus or 1))))
+
+
+def user_name(user: User | None) -> str:
+    """The name for ``USER``. A container's uid may have no passwd entry, and ``getpass.getuser()`` raises then."""
+    if user is not None:
+        return user.name
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return str(os.geteuid())
+
+
+def writable_home(user: User | None) -> Path | None:
+    """The home directory of the user that programs run as, if that user can write there."""
+    home = Path(os.path.expanduser("~") if user is None else user.home)
+    if not (home.is_absolute() and os.path.isdir(home) and os.access(home, os.W_OK | os.X_OK)):
+        return None
+    if user is not None and not ((found := home.stat()).st_uid == user.uid and found.st_mode & stat.S_IWUSR):
+        return None
+    return home

@@ -1,0 +1,119 @@
+"""Directories that programs write in: a short name for one, and removal whatever a program left there."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import secrets
+import stat
+from pathlib import Path
+from typing import Final
+
+logger = logging.getLogger(__name__)
+
+LINK_DIRECTORIES: Final = (Path("/tmp"), Path("/var/tmp"), Path("/dev/shm"))
+"""Where a short link is tried, in this order. It takes no space there."""
+LINK_PREFIX: Final = "ringraft-run-"
+DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+def make_short_link(directory: Path) -> Path | None:
+    """A new symbolic link to ``directory``; None when none of ``LINK_DIRECTORIES`` is writable.
+
+    The path of a Unix socket has at most 107 bytes, and ``multiprocessing`` and PyTorch make sockets in ``TMPDIR``.
+    """
+    for parent in LINK_DIRECTORIES:
+        link = parent / f"{LINK_PREFIX}{secrets.token_hex(5)}"
+        with contextlib.suppress(OSError):
+            link.symlink_to(directory)
+            return link
+    return None
+
+
+def remove_short_links(runs: Path) -> None:
+    """Remove the links to directories in ``runs`` that a killed worker left."""
+    for parent in LINK_DIRECTORIES:
+        for link in parent.glob(f"{LINK_PREFIX}*"):
+            with contextlib.suppress(OSError):
+                if link.readlink().parent == runs:
+                    link.unlink()
+
+
+def remove_tree(path: Path) -> bool:
+    """Remove ``path`` and all below it; whether it is gone. Never raises, and never follows a symbolic link.
+
+    Unlike ``shutil.rmtree`` it removes read-only directories and trees of any depth. What cannot be removed (a mount
+    point, an immutable file) is logged and stays.
+    """
+    try:
+        parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            _remove(parent, path.name)
+        finally:
+            os.close(parent)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        logger.warning("cannot remove a directory; remove it by hand action=not_removed path=%s error=%s", path, error)
+    return not os.path.lexists(path)
+
+
+def _remove(parent: int, name: str) -> None:
+    """Raises the first OSError, after removing all that can be removed."""
+    if not stat.S_ISDIR(os.lstat(name, dir_fd=parent).st_mode):
+        os.unlink(name, dir_fd=parent)
+        return
+    errors: list[OSError] = []
+    top = _open_directory(parent, name)
+    try:
+        # Each subdirectory is moved up into ``top`` before it is emptied, so no depth costs stack or descriptors.
+        pending = _empty(top, top, errors)
+        while pending:
+            moved = pending.pop()
+            try:
+                directory = _open_directory(top, moved)
+                try:
+                    pending += _empty(directory, top, errors)
+                finally:
+                    os.close(directory)
+                os.rmdir(moved, dir_fd=top)
+            except OSError as error:
+                errors.append(error)
+    finally:
+        os.close(top)
+    try:
+        os.rmdir(name, dir_fd=parent)
+    except OSError as error:
+        raise (errors or [error])[0] from None
+
+
+def _empty(directory: int, top: int, errors: list[OSError]) -> list[str]:
+    """Unlink the files in ``directory`` and move its subdirectories to ``top``; their new names.
+
+    A mount point cannot be moved, so the files of another file system are never touched.
+    """
+    moved = []
+    for name in os.listdir(directory):
+        try:
+            if stat.S_ISDIR(os.lstat(name, dir_fd=directory).st_mode):
+                _allow(directory, name)
+                new_name = secrets.token_hex(8)
+                os.rename(name, new_name, src_dir_fd=directory, dst_dir_fd=top)
+                moved.append(new_name)
+            else:
+                os.unlink(name, dir_fd=directory)
+        except OSError as error:
+            errors.append(error)
+    return moved
+
+
+def _open_directory(parent: int, name: str) -> int:
+    _allow(parent, name)
+    return os.open(name, DIRECTORY_FLAGS, dir_fd=parent)
+
+
+def _allow(parent: int, name: str) -> None:
+    """Make a directory accessible to this process. Root has access anyway, so it never changes a mode."""
+    if not os.access(name, os.R_OK | os.W_OK | os.X_OK, dir_fd=parent):
+        os.chmod(name, stat.S_IRWXU, dir_fd=parent)
