@@ -91,6 +91,8 @@ class Executor:
     environment: Mapping[str, str] = field(default_factory=dict)
     inputs: tuple[str, ...] = ()
     """Fields of the config that name files by content, or agents that may be models: fetched before it runs."""
+    collect: bool = False
+    """The output directory is new for each attempt, and every file in it becomes an artifact."""
     partial_input: str | None = None
     """An input field, a list, of which the program needs only one file at least."""
     resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None

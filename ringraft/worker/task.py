@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -60,6 +60,10 @@ class Task:
     """Who runs it together; None for an item that one worker runs alone."""
     campaign: str | None = None
     """The standing target that it was made for."""
+    bundle: Path | None = None
+    """The working directory of this attempt, with the bundle's files and what its setup made; None without a bundle."""
+    inputs: Mapping[str, Path] = field(default_factory=dict)
+    """By SHA-256, each input file: read-only and under its original name."""
     run_dir: Path | None = None
     """Holds the files that the worker and this process exchange; None: ``directory`` does."""
 

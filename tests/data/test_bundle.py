@@ -1,0 +1,109 @@
+"""Packing and unpacking a user's directory."""
+
+import io
+import os
+import tarfile
+
+import pytest
+
+from ringraft.data import bundle
+from ringraft.data.bundle import BundleError, pack, read_member, unpack
+
+
+def write(root, files):
+    for name, content in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    return root
+
+
+def round_trip(source, tmp_path):
+    pack(source, tmp_path / "b.tar")
+    unpack(tmp_path / "b.tar", tmp_path / "out")
+    return sorted(str(path.relative_to(tmp_path / "out")) for path in (tmp_path / "out").rglob("*"))
+
+
+def test_the_hash_depends_on_content_and_run_bits_only(tmp_path):
+    files = {"a.py": "1", "sub/b.py": "2", "sub/" + "é" * 100: "3"}
+    one = write(tmp_path / "one", files)
+    two = write(tmp_path / "two", dict(reversed(files.items())) | {"old/__pycache__/a.pyc": "x"})
+    os.utime(two / "a.py", (5, 5))
+    (two / "a.py").chmod(0o600)
+    (two / "sub").chmod(0o700)
+    first = pack(one, tmp_path / "1.tar")
+    assert first == pack(two, two / "inside.tar") == pack(two, two / "inside.tar")
+    assert first.files == 3
+    (one / "a.py").chmod(0o700)
+    assert pack(one, tmp_path / "1.tar").sha256 != first.sha256
+    round_trip(one, tmp_path)
+    assert (tmp_path / "out/a.py").stat().st_mode & 0o777 == 0o755
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_ignored_files_and_environments_are_left_out(tmp_path, encoding):
+    files = dict.fromkeys(["a.log", "net.pt", "old.pt", "sub/b.log", "sub/x", "x", "runs/1/y", "logs/z"], "")
+    files |= dict.fromkeys([".git/HEAD", "myenv/pyvenv.cfg", "myenv/bin/python"], "")
+    files[".gitignore"] = "*.log\r\n*.pt\r\n!\r\nruns/\r\n".encode(encoding)
+    files |= {".ringraftignore": "!net.pt", "sub/.gitignore": "!b.log\n/x\n", "logs/.gitignore": "*\n!.gitignore\n"}
+    source = write(tmp_path / "game", files)
+    (source / "empty").mkdir()
+    assert round_trip(source, tmp_path) == ["empty", "logs", "net.pt", "sub", "sub/b.log", "x"]
+
+
+def test_a_link_inside_the_bundle_is_kept_and_any_other_is_refused(tmp_path):
+    source = write(tmp_path / "game", {"conf/real.yaml": "name: nim"})
+    (source / "game.yaml").symlink_to(source / "conf/real.yaml")
+    round_trip(source, tmp_path)
+    assert os.readlink(tmp_path / "out/game.yaml") == "conf/real.yaml"
+    assert read_member(tmp_path / "b.tar", "game.yaml", 100) == b"name: nim"
+    (source / "data").symlink_to(tmp_path / "b.tar")
+    with pytest.raises(BundleError, match=r"data is a symbolic link to .*b\.tar.*\.ringraftignore"):
+        pack(source, tmp_path / "c.tar")
+
+
+def test_a_refusal_lists_the_largest_files(tmp_path, monkeypatch):
+    source = write(tmp_path / "game", {"a.py": "1", "runs/replay.db": "", "runs/b": "", "runs/c": ""})
+    os.truncate(source / "runs/replay.db", bundle.BUNDLE_BYTES_MAX)
+    with pytest.raises(BundleError, match=r"limit of a bundle is 512.0 MiB. The largest files: runs/replay.db \(512"):
+        pack(source, tmp_path / "b.tar")
+    monkeypatch.setattr(bundle, "BUNDLE_FILES_MAX", 3)
+    with pytest.raises(BundleError, match=r"more than 3 files.*Most files are in runs/"):
+        pack(source, tmp_path / "b.tar")
+    assert not (tmp_path / "b.tar").exists()
+
+
+def test_read_member_names_a_missing_or_large_file(tmp_path):
+    pack(write(tmp_path / "game", {"game.yaml": "12345"}), tmp_path / "b.tar")
+    with pytest.raises(BundleError, match="no file other"):
+        read_member(tmp_path / "b.tar", "other", 10)
+    with pytest.raises(BundleError, match="5 bytes, and the limit is 4"):
+        read_member(tmp_path / "b.tar", "game.yaml", 4)
+    with pytest.raises(BundleError, match="is not a bundle"):
+        read_member(tmp_path / "game/game.yaml", "game.yaml", 4)
+
+
+FILE, LINK = tarfile.REGTYPE, tarfile.SYMTYPE
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        [("../x", FILE, "")],
+        [("{tmp}/x", FILE, "")],
+        [("l", LINK, ".."), ("l/x", FILE, "")],
+        [("l", LINK, "../x"), ("l", FILE, "")],
+        [("l", LINK, "{tmp}")],
+        [("a", LINK, "."), ("b", LINK, "a/../..")],
+        [("f", FILE, ""), ("h", tarfile.LNKTYPE, "../b.tar")],
+        [("p", tarfile.FIFOTYPE, "")],
+    ],
+)
+def test_unpacking_stays_in_its_directory(tmp_path, members):
+    with tarfile.open(tmp_path / "b.tar", "w", format=tarfile.GNU_FORMAT) as tar:
+        for name, kind, target in members:
+            member = tarfile.TarInfo(name.format(tmp=tmp_path))
+            member.type, member.linkname = kind, target.format(tmp=tmp_path)
+            tar.addfile(member, io.BytesIO())
+    with pytest.raises(BundleError):
+        unpack(tmp_path / "b.tar", tmp_path / "out")
+    assert sorted(os.listdir(tmp_path)) == ["b.tar", "out"]
