@@ -7,6 +7,7 @@ later over the earlier > ``config/defaults.yaml``. The only module that reads th
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.resources import files as package_files
@@ -78,6 +79,10 @@ ENV_EXECUTOR = frozenset(
 )
 """What a worker tells the program it runs; a command that such a program starts must not trip over it."""
 
+SERVICE_NAME = re.compile(r"(?!.*__)\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
+SERVICE_URL = re.compile(r"(tcp|udp|sctp)://\S+:\d+")
+"""Kubernetes sets variables with these names, and ``NAME_PORT`` with this value, for each Service of a namespace."""
+
 ON, OFF = ("true", "1", "yes", "on"), ("false", "0", "no", "off")
 """How a switch in the environment is written."""
 
@@ -113,7 +118,7 @@ def load_settings(
     ``env`` is the environment, the process's own when None. A later file wins over an earlier one.
     ConfigError lists every fault.
     """
-    environ, values = os.environ if env is None else env, Values()
+    environ, values = _without_services(os.environ if env is None else env), Values()
     given = [
         *_from_files(files, values),
         *_from_aliases(environ, values.warnings),
@@ -168,6 +173,16 @@ def inherited_environment() -> dict[str, str]:
         name: value
         for name, value in os.environ.items()
         if name not in aliases and not (name.startswith(ENV_PREFIX) and "__" in name)
+    }
+
+
+def _without_services(environ: Mapping[str, str]) -> dict[str, str]:
+    """Drop what Kubernetes sets for a Service named like our variables: ringraft, ringraft-voter, p2p."""
+    return {
+        name: value
+        for name, value in environ.items()
+        if not SERVICE_NAME.fullmatch(name)
+        and not (name.endswith("_PORT") and "__" not in name and SERVICE_URL.fullmatch(value))
     }
 
 

@@ -497,3 +497,34 @@ def test_no_credential_crosses_a_network_in_the_clear_unless_that_is_accepted(
 def test_a_certificate_needs_its_key_and_its_authority() -> None:
     said = faults({"tls.cert_file": "n1.pem"})
     assert "tls.key_file and tls.ca_file must be set too" in said
+
+
+def service_variables(service):
+    """What Kubernetes sets in every pod for a Service with a named TCP port and a UDP port."""
+    name = service.upper().replace("-", "_")
+    found = {"SERVICE_HOST": "10.0.0.11", "SERVICE_PORT": "8770", "SERVICE_PORT_HTTP_API": "8770"}
+    found["PORT"] = "tcp://10.0.0.11:8770"
+    for port, protocol in (("8770", "tcp"), ("9770", "udp")):
+        link = f"PORT_{port}_{protocol.upper()}"
+        found |= {link: f"{protocol}://10.0.0.11:{port}", f"{link}_PROTO": protocol}
+        found |= {f"{link}_PORT": port, f"{link}_ADDR": "10.0.0.11"}
+    return {f"{name}_{key}": value for key, value in found.items()}
+
+
+@pytest.mark.parametrize("service", ["ringraft", "ringraft-voter", "ringraft-node-0", "p2p", "ringrift-p2p"])
+def test_the_variables_of_a_kubernetes_service_are_no_settings(service):
+    settings = load(env=service_variables(service) | {"RINGRAFT_NODE__PRIORITY": "7"})
+    assert (settings.node.bind, settings.node.priority, settings.warnings) == ("127.0.0.1:8770", 7, ())
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "said"),
+    [
+        ("RINGRAFT_PORT", "8771", "unknown setting RINGRAFT_PORT"),
+        ("RINGRAFT_NODE_PORT", "8771", "did you mean RINGRAFT_NODE__PORT"),
+        ("RINGRAFT_NODE__SERVICE_HOST", "10.0.0.11", "unknown setting RINGRAFT_NODE__SERVICE_HOST"),
+        ("RINGRAFT_NODE__PORT", "tcp://10.0.0.11:8770", "node.port must be a number"),
+    ],
+)
+def test_a_typo_is_reported_beside_a_kubernetes_service(name, value, said):
+    assert said in faults(env=service_variables("ringraft") | {name: value})
