@@ -65,6 +65,7 @@ COMMON = _options(
 @click.option("--port", help="Only the port of --bind (8770).")
 @click.option("--voter", is_flag=True, help="Keep a copy of the log and vote.")
 @click.option("--worker", "works", is_flag=True, help="Run work.")
+@click.option("--work-when-alone", is_flag=True, hidden=True, help="Also run work in a cluster of one.")
 @COMMON
 @click.pass_context
 def node(context: click.Context, /, voter: bool, works: bool, **given: Any) -> int:
@@ -151,6 +152,10 @@ def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = Fals
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: os._exit(ExitCode.OK))
     settings = load_settings(overrides(given, assignments, roles), files=files or default_files())
+    is_alone = settings.origin("cluster.voters") == "alone"
+    if given.get("work_when_alone") and is_alone and (roles or settings.origin("node.roles") == "alone"):
+        both = {"node.roles": "voter,worker"}
+        settings = load_settings(overrides(given, assignments, both), files=files or default_files())
     for warning in settings.warnings:
         say(f"warning: {warning}")
     if must_vote and not settings.node.is_voter:
