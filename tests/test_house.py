@@ -25,6 +25,7 @@ PURE_MODULES = {
 """The standard library's value modules; ``logging`` only for the alarm of a broken decider."""
 
 MAY_IMPORT: dict[str, set[str]] = {
+    "extras": set(),
     "state": set(),
     "settings": {"state", "reach", "credentials"},
     "reach": {"settings"},
@@ -41,7 +42,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "cli": {"client", "data", "games", "credentials", "config", "settings", "rescue", "fleet", "tls"},
     "fleet": {"config", "credentials", "settings", "tls"},
 }
-"""Which other parts of the package a part may see. Those not named here see what they need."""
+"""Which other parts of the package a part may see. Those not named here see what they need; all see ``extras``."""
 
 BANNED_MODULES = {"pickle", "cPickle", "dill", "shelve", "marshal", "cloudpickle"}
 BANNED_NAMES = {"eval", "exec", "compile", "__import__", "breakpoint"}
@@ -111,7 +112,7 @@ def test_parts_see_only_what_they_may() -> None:
         for module, line in imports(tree):
             if part not in MAY_IMPORT or not module.startswith("ringraft"):
                 continue
-            if module != "ringraft" and part_of(module) not in MAY_IMPORT[part] | {part}:
+            if module != "ringraft" and part_of(module) not in MAY_IMPORT[part] | {part, "extras"}:
                 wrong.append(f"{path}:{line} imports {module}")
     # The two doors: a command starts a node, and a worker chooses GPUs by the rule that the cluster grants them by.
     allowed = {

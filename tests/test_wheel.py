@@ -1,53 +1,171 @@
-"""The package as it is installed: whole, and with its defaults inside."""
+"""The wheel, installed without extras into an environment of its own and used outside the checkout."""
 
 from __future__ import annotations
 
+import importlib.metadata
+import json
 import os
+import shlex
 import subprocess
 import sys
-import zipfile
+import sysconfig
+import venv
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+
+from ringraft.extras import requirements
 
 ROOT = Path(__file__).resolve().parent.parent
-SHOW = "import ringraft, ringraft.config as c; print(ringraft.__file__, c.load_settings(env={}).raft.heartbeat_ms)"
+RUN_S = 100
+EVERY_HELP = """
+import click
+from ringraft.cli.main import ringraft
+
+def show(command, words):
+    assert ringraft.main([*words, "--help"], "ringraft", standalone_mode=False) == 0
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            show(command.get_command(context, name), [*words, name])
+
+show(ringraft, [])
+"""
+EVERY_IMPORT = """
+import importlib, json, pkgutil, ringraft
+
+failed = {}
+for module in pkgutil.walk_packages(ringraft.__path__, "ringraft."):
+    try:
+        importlib.import_module(module.name)
+    except ModuleNotFoundError as error:
+        failed[module.name] = error.name
+print(json.dumps(failed))
+"""
+
+
+class Installed:
+    """A virtual environment that has the wheel and its required packages, and nothing else."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.bin = directory / "venv" / "bin"
+        self.site = Path(sysconfig.get_path("purelib", "venv", {"base": str(directory / "venv")}))
+        ours = ("RINGR", "P2P_", "PYTHONPATH")
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
+        self.environment["HOME"] = str(directory)
+
+    def run(self, program, *words):
+        command = [self.bin / program, *words]
+        return subprocess.run(
+            command, cwd=self.directory, env=self.environment, capture_output=True, text=True, timeout=RUN_S
+        )
+
+    def output(self, program, *words):
+        done = self.run(program, *words)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    @contextmanager
+    def node(self, program, *words):
+        """Start a node and yield its address."""
+        log = self.directory / f"{program}.log"
+        command = [self.bin / program, *words, "--bind", "127.0.0.1:0", "--data-dir", f"{program}-data"]
+        with (
+            log.open("w") as errors,
+            subprocess.Popen(
+                command, cwd=self.directory, env=self.environment, stdout=subprocess.PIPE, stderr=errors
+            ) as process,
+        ):
+            try:
+                line = process.stdout.readline()
+                assert line, log.read_text()
+                yield json.loads(line)["url"].removeprefix("http://")
+            finally:
+                process.kill()
+
+
+def link_required(lines, site):
+    """Link the required packages from the test's own environment, so that nothing is downloaded."""
+    for needed in map(Requirement, lines):
+        if needed.marker is not None and not needed.marker.evaluate({"extra": ""}):
+            continue
+        found = importlib.metadata.distribution(needed.name)
+        for top in {file.parts[0] for file in found.files} - {"..", "__pycache__"}:
+            if not (site / top).exists():
+                (site / top).symlink_to(found.locate_file(top))
+        link_required(found.requires or [], site)
 
 
 @pytest.fixture(scope="module")
-def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A wheel, built and unpacked away from the checkout."""
-    made = tmp_path_factory.mktemp("wheel")
-    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(made)]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=60)
-    (wheel,) = made.glob("ringraft-*.whl")
-    with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(made / "site")
-    return made / "site"
+def installed(tmp_path_factory):
+    made = Installed(tmp_path_factory.mktemp("wheel"))
+    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", made.directory]
+    subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=RUN_S)
+    (wheel,) = made.directory.glob("ringraft-*.whl")
+    venv.create(made.directory / "venv", symlinks=True)
+    (metadata,) = importlib.metadata.distributions(path=[str(wheel)])
+    link_required(metadata.requires, made.site)
+    install = [sys.executable, "-I", "-m", "pip", "--python", made.bin / "python", "install", "--no-index", wheel]
+    done = subprocess.run(install, env=made.environment, capture_output=True, text=True, timeout=RUN_S)
+    assert done.returncode == 0, done.stderr
+    return made
 
 
-def test_installed_package_finds_its_defaults(unpacked: Path) -> None:
-    assert (unpacked / "ringraft" / "defaults.yaml").read_text() == (ROOT / "config" / "defaults.yaml").read_text()
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGR", "P2P_"))}
-    ended = subprocess.run(
-        [sys.executable, "-c", SHOW], cwd=unpacked, env=environment | {"PYTHONPATH": str(unpacked)},
-        check=True, capture_output=True, text=True, timeout=60,
-    )  # fmt: skip
-    where, heartbeat_ms = ended.stdout.split()
-    assert (Path(where).parent, heartbeat_ms) == (unpacked / "ringraft", "75")
+def test_every_file_of_the_package_is_installed(installed):
+    def contents(root):
+        files = (path for path in (root / "ringraft").rglob("*") if path.is_file() and "__pycache__" not in path.parts)
+        return {path.relative_to(root).as_posix(): path.read_bytes() for path in files}
+
+    expected = contents(ROOT) | {"ringraft/defaults.yaml": (ROOT / "config" / "defaults.yaml").read_bytes()}
+    found = contents(installed.site)
+    assert sorted(found) == sorted(expected)
+    assert found == expected
 
 
-def test_every_module_is_in_the_wheel(unpacked: Path) -> None:
-    def modules(root: Path) -> set[str]:
-        return {path.relative_to(root).as_posix() for path in (root / "ringraft").rglob("*.py")}
+def test_only_the_modules_of_an_extra_need_it(installed):
+    """The node, the API and the commands import parts of ``training``; those parts must do without NumPy too."""
+    failed = json.loads(installed.output("python", "-c", EVERY_IMPORT))
+    others = {module: needs for module, needs in failed.items() if not module.startswith("ringraft.training.")}
+    assert others == {"ringraft.fleet.ssh": "asyncssh", "ringraft.node.spans": "opentelemetry"}
+    assert set(failed.values()) <= {"asyncssh", "opentelemetry", "numpy", "pyspiel", "open_spiel", "cmaes", "torch"}
+    assert "numpy" in failed.values()
 
-    assert modules(unpacked) == modules(ROOT)
-    assert (unpacked / "ringraft" / "py.typed").exists()
+
+def test_every_command_shows_its_help(installed):
+    shown = installed.output("python", "-c", EVERY_HELP)
+    for command in ("demo", "work add", "fleet deploy", "node members add"):
+        assert f"Usage: ringraft {command} " in shown
 
 
-def test_the_dashboard_is_in_the_wheel(unpacked: Path) -> None:
-    def contents(root: Path) -> dict[str, bytes]:
-        return {file.name: file.read_bytes() for file in (root / "ringraft" / "web").iterdir()}
+@pytest.mark.parametrize(
+    ("words", "extra"),
+    [
+        (["demo"], "selfplay"),
+        (["fleet", "status"], "fleet"),
+        (["fleet", "build", "--source", str(ROOT)], "fleet"),
+        (["node", "--bind", "127.0.0.1:0", "--set", "tracing.export=true"], "otel"),
+    ],
+)
+def test_a_command_that_needs_an_extra_says_how_to_install_it(installed, words, extra):
+    done = installed.run("ringraft", *words)
+    assert done.returncode in (1, 2)
+    assert f"ringraft[{extra}]" in done.stderr and "Traceback" not in done.stderr
+    command = shlex.split(done.stderr.split("`")[1])
+    assert str(installed.bin / "python") in command
+    named = {Requirement(word) for word in command if ">=" in word}
+    assert named == set(map(Requirement, requirements(extra)))
 
-    assert "index.html" in contents(unpacked)
-    assert contents(unpacked) == contents(ROOT)
+
+def test_the_installed_voter_and_worker_run_an_item(installed):
+    executors = json.dumps({"greet": {"command": ["sh", "-c", "echo hello from the wheel"]}})
+    with (
+        installed.node("ringraft-voter", "--node-id", "n1") as address,
+        installed.node(
+            "ringraft-worker", "--node-id", "w1", "--join", address, "--set", f"worker.executors={executors}"
+        ),
+    ):
+        installed.output("ringraft", "work", "add", "greet", "--id", "first", "--wait", "--addr", address)
+        assert "hello from the wheel" in installed.output("ringraft", "work", "logs", "first", "--addr", address)

@@ -23,7 +23,7 @@ SPAN = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
-class When(click.ParamType[str]):
+class When(click.types.StringParamType):
     """A time: RFC 3339, or from now on as +90s, +10m, +2h, +1d."""
 
     name = "when"

@@ -17,8 +17,6 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
 Item = Mapping[str, Any]
 
 
@@ -132,6 +130,8 @@ def completions(item: Item) -> int:
 
 def seeds_in(path: Path) -> list[int]:
     """The games of one file; none when it is no whole NPZ file."""
+    import numpy as np  # Of the extra selfplay; `ringraft --help` imports this module without it.
+
     try:
         with path.open("rb") as file, np.load(file, allow_pickle=False) as arrays:
             seeds = arrays["seed"].tolist()

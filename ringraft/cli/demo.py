@@ -8,7 +8,6 @@ import signal
 import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
-from importlib.util import find_spec
 from typing import Any, TypeVar
 
 import click
@@ -25,6 +24,7 @@ from ringraft.cli.rundir import RunDirectory, private_directory
 from ringraft.cli.screen import Screen
 from ringraft.cli.status import cluster_status
 from ringraft.client import Client, ClientError
+from ringraft.extras import missing_extra
 
 T = TypeVar("T")
 
@@ -176,11 +176,8 @@ def demo(
 
     Exit 1 when a game or a model is lost or counted twice, or a loop's last model is not better than its first.
     """
-    if find_spec("pyspiel") is None or find_spec("numpy") is None:
-        raise CommandFailed(
-            ExitCode.ERROR,
-            "the games need OpenSpiel: pip install 'ringraft[selfplay]', or run bin/demo, which installs it",
-        )
+    if hint := missing_extra("selfplay", "pyspiel", "numpy", "cmaes"):
+        raise CommandFailed(ExitCode.ERROR, f"the demo's games need {hint}")
     if voters < 3 and not no_kill:
         raise click.UsageError(f"none of {counted(voters, 'voter')} may die; take 3 or more, or --no-kill")
     directory = RunDirectory(private_directory("ringraft-demo"), keep=keep)

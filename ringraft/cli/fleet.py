@@ -24,13 +24,14 @@ from ringraft.cli.fleet_report import print_results, print_survey
 from ringraft.cli.form import formed, options
 from ringraft.cli.output import say
 from ringraft.credentials import CredentialError, read_credentials
+from ringraft.extras import missing_extra
 from ringraft.fleet.certificates import Certificates
 from ringraft.fleet.deploy import Deployment, covered, deploy, end
 from ringraft.fleet.fanout import Crowd, Result
 from ringraft.fleet.hosts import Cluster, Host, names, read_cluster
 from ringraft.fleet.refound import refound
+from ringraft.fleet.remote import CONNECT_S, Access
 from ringraft.fleet.rollout import coverage_percent, waves
-from ringraft.fleet.ssh import CONNECT_S, Access, connect
 from ringraft.fleet.survey import differences, running_scheme, statuses, survey, view
 from ringraft.fleet.unit import unit_text
 from ringraft.fleet.update import Pace, Update
@@ -62,6 +63,7 @@ class Operator:
     @asynccontextmanager
     async def crowd(self) -> AsyncIterator[Crowd]:
         """The machines; connections are closed at the end."""
+        from ringraft.fleet.ssh import connect
 
         def tell(name: str, sentence: str) -> None:
             say(f"{name}: {sentence}")
@@ -83,6 +85,8 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
         hosts: Path, nodes: str, prefix: str, known_hosts: Path, user: str | None, python: str | None,
         connect_timeout: float, max_concurrent: int, as_json: bool, verbose: bool, **rest: Any,
     ) -> int:  # fmt: skip
+        if hint := missing_extra("fleet", "asyncssh"):
+            raise CommandFailed(ExitCode.ERROR, f"SSH to the machines needs {hint}")
         cluster = read_cluster(hosts)
         if not re.fullmatch(r"/[A-Za-z0-9_./-]+", prefix) or ".." in prefix:
             raise click.UsageError(f"--prefix {prefix}: an absolute path of letters, digits and _ . - /")

@@ -1,7 +1,13 @@
-"""``python -m ringraft.cli.voter``: what ``bin/ringraft-voter`` starts."""
+"""The command ``ringraft-voter``, which is also ``python -m ringraft.cli.voter``."""
 
 from ringraft.cli.main import run_command
 from ringraft.cli.node import voter
 
-if __name__ == "__main__":
+
+def main() -> None:
+    """The entry point of the installed script."""
     run_command(voter, "ringraft-voter")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,7 +1,13 @@
-"""``python -m ringraft.cli.worker``: what ``bin/ringraft-worker`` starts."""
+"""The command ``ringraft-worker``, which is also ``python -m ringraft.cli.worker``."""
 
 from ringraft.cli.main import run_command
 from ringraft.cli.node import worker
 
-if __name__ == "__main__":
+
+def main() -> None:
+    """The entry point of the installed script."""
     run_command(worker, "ringraft-worker")
+
+
+if __name__ == "__main__":
+    main()

@@ -10,7 +10,7 @@ from typing import Any
 
 from ringraft.fleet.fanout import Crowd
 from ringraft.fleet.hosts import Cluster, Host
-from ringraft.fleet.ssh import HostFailed, Kind
+from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, SECRET, ask
 
 TO_BE_MADE = "a new token"

@@ -13,8 +13,8 @@ from ringraft.fleet.fanout import Crowd, Result
 from ringraft.fleet.hosts import Cluster, Host, cluster_file, node_file
 from ringraft.fleet.onhost.here import STATE_DIRECTORY
 from ringraft.fleet.release import Release
+from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import NotSigned, check
-from ringraft.fleet.ssh import HostFailed, Kind
 from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
 from ringraft.fleet.unit import unit_text
 from ringraft.tls.authority import NoAuthority

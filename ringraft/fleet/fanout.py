@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ringraft.fleet.hosts import Host
-from ringraft.fleet.ssh import HostFailed, Kind, Remote
+from ringraft.fleet.remote import HostFailed, Kind, Remote
 
 Connect = Callable[[Host], Awaitable[Remote]]
 Tell = Callable[[str, str], None]

@@ -17,6 +17,8 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from ringraft.extras import missing_extra
+
 BUILD_S = 300.0
 DOWNLOAD_S = 1800.0
 OUTPUT_CHARS = 2000
@@ -115,6 +117,8 @@ def wheel_version(wheel: Path) -> str:
 
 
 async def _build(source: Source, workspace: Path) -> Path:
+    if hint := missing_extra("fleet", "hatchling"):
+        raise CannotBuild(f"building a wheel needs {hint}")
     tree = source.checkout
     if source.commit is not None:
         tree = workspace / "tree"

@@ -13,17 +13,15 @@ import os
 import shlex
 import socket
 import zipfile
-from dataclasses import dataclass
-from enum import StrEnum
 from importlib.resources import files as package_files
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import asyncssh
 
 from ringraft.fleet.hosts import Host
+from ringraft.fleet.remote import Access, HostFailed, Kind
 
-CONNECT_S = 10.0
 KEEPALIVE_S = 15
 KEEPALIVES_MISSED = 3
 """A connection on which nothing is heard for 45 s is given up."""
@@ -40,61 +38,6 @@ COPY = (
     '|| { rm -f "$1.$$"; exit 4; }'
 )
 MAIN = "import sys\nfrom ringraft.fleet.onhost.verbs import main\nsys.exit(main())\n"
-
-
-class Kind(StrEnum):
-    """What stood in the way, by what one would do about it."""
-
-    UNREACHABLE = "unreachable"
-    REFUSED = "refused"
-    TIMEOUT = "timeout"
-    HOST_KEY = "host_key"
-    DENIED = "denied"
-    PYTHON = "python"
-    DISK_FULL = "disk_full"
-    UNHEALTHY = "unhealthy"
-    BUSY = "busy"
-    QUORUM = "quorum"
-    FAILED = "failed"
-
-
-class HostFailed(Exception):
-    """A host on which something was not done. ``kind`` for programs, the text for people."""
-
-    def __init__(self, kind: Kind, detail: str) -> None:
-        super().__init__(detail)
-        self.kind = kind
-        self.detail = detail
-
-
-class Remote(Protocol):
-    """One machine, connected."""
-
-    @property
-    def address(self) -> str | None:
-        """The number under which it was reached."""
-        ...
-
-    async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
-        """What ``onhost`` answers to a verb. Raises HostFailed."""
-        ...
-
-    async def put(self, source: Path, target: str) -> None:
-        """Copy a file, whole or not at all. Raises HostFailed."""
-        ...
-
-    async def close(self) -> None: ...
-
-
-@dataclass(frozen=True, slots=True)
-class Access:
-    """How machines are entered. Names and keys of a host's entry win over ``user``."""
-
-    prefix: str
-    known_hosts: Path
-    user: str | None = None
-    python: str | None = None
-    connect_s: float = CONNECT_S
 
 
 async def connect(host: Host, access: Access) -> SshHost:

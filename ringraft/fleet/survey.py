@@ -8,8 +8,8 @@ from typing import Any
 
 from ringraft.fleet.fanout import Crowd, Result
 from ringraft.fleet.hosts import Host
+from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, read_view
-from ringraft.fleet.ssh import HostFailed, Kind
 
 PROBE_S = 20.0
 ASK_S = 10.0

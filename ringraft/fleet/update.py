@@ -25,8 +25,8 @@ from ringraft.fleet.deploy import (
 )
 from ringraft.fleet.fanout import Crowd, Result
 from ringraft.fleet.hosts import Host, names
+from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, Wave, is_caught_up, obstacle, successor, waves
-from ringraft.fleet.ssh import HostFailed, Kind
 from ringraft.fleet.survey import ask, running_scheme, view
 
 LOOK_S = 0.5

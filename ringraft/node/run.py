@@ -7,6 +7,7 @@ import logging
 import sys
 
 from ringraft import trace
+from ringraft.extras import install_hint
 from ringraft.node.app import Node
 from ringraft.node.identity import StartRefused
 from ringraft.node.logs import begin_logging
@@ -56,8 +57,7 @@ def begin_tracing(settings: Settings) -> None:
     try:
         from ringraft.node.spans import Collector
     except ModuleNotFoundError as fault:
-        sentence = f"tracing.export needs OpenTelemetry's libraries ({fault}): pip install 'ringraft[otel]'"
-        raise StartRefused(sentence) from None
+        raise StartRefused(f"tracing.export needs {install_hint('otel')} ({fault})") from None
     try:
         trace.tracer = Collector(settings.tracing.endpoint, settings.node.node_id)
     except ValueError as fault:

@@ -11,7 +11,7 @@ import yaml
 from ringraft.fleet.certificates import Certificates, is_shared
 from ringraft.fleet.deploy import Deployment, configure
 from ringraft.fleet.hosts import Cluster, Host
-from ringraft.fleet.ssh import HostFailed
+from ringraft.fleet.remote import HostFailed
 from ringraft.settings.tree import NodeEntry
 from ringraft.tls.authority import describe
 

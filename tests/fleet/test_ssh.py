@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from ringraft.fleet.hosts import Host
-from ringraft.fleet.ssh import Access, HostFailed, Kind, connect
+from ringraft.fleet.remote import Access, HostFailed, Kind
+from ringraft.fleet.ssh import connect
 from ringraft.settings.tree import NodeEntry
 from tests.fleet.machines import Machines, missing
 from tests.node.processes import free_ports

@@ -16,7 +16,7 @@ from ringraft.fleet.deploy import Deployment, deploy
 from ringraft.fleet.fanout import Crowd, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
-from ringraft.fleet.ssh import HostFailed, Kind
+from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.update import Pace, Update
 from ringraft.settings.tree import NodeEntry
 

@@ -64,7 +64,7 @@ def test_without_the_libraries_a_node_says_what_to_install(tmp_path: Path) -> No
     arguments = ("--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(tmp_path / "n1"))
     asked = ("--set", "tracing.export=true")
     said = refused_start("ringraft.cli.voter", *arguments, *asked, environment={"PYTHONPATH": str(tmp_path)})
-    assert "tracing.export needs" in said and "pip install 'ringraft[otel]'" in said
+    assert "tracing.export needs the extra ringraft[otel]" in said and "opentelemetry-sdk" in said
     assert not (tmp_path / "n1").exists()
 
 
