@@ -11,6 +11,8 @@ from typing import Any, Final
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.records import WorkItem
+from ringraft.endings import ERROR_CHARS_MAX, Broken, completion, exit_code, raised
+from ringraft.payload import NotStorable, largest_field, storable_progress
 
 logger = logging.getLogger(__name__)
 
@@ -18,7 +20,10 @@ LEASE_S: Final = 30.0
 RENEW_SHARE: Final = 3
 """A renewal begins when this part of the lease is over: two may fail."""
 GONE: Final = frozenset({"stale_token", "already_final", "not_found"})
-ERROR_CHARS_MAX: Final = 2000
+UNFIT: Final = frozenset({400, 413, 422})
+"""The cluster does not take this result as it is: repeating it, or the run, would change nothing."""
+ERROR_CHARS_SURE: Final = 64
+"""An error text that any cluster takes: the least that ``queue.error_chars_max`` may be."""
 COMPLETE_S: Final = 600.0
 """How long a result is offered to a cluster that does not take it."""
 
@@ -27,12 +32,20 @@ class LeaseGone(Exception):
     """The item is somebody else's by now, or was cancelled: what was made here does not count."""
 
 
+class TaskFailed(Exception):
+    """Carries whatever a task raised, also what asyncio must not see: SystemExit, StopIteration, CancelledError."""
+
+    def __init__(self, broken: Broken) -> None:
+        super().__init__(broken.error)
+        self.broken = broken
+
+
 class Work:
     """As a context: completed with ``result`` at its end; failed when the block raises; released when it is cancelled.
 
     ``is_gone`` turns true when the lease is lost or the item was cancelled: stop then, nobody waits for the result.
     Leaving the block raises LeaseGone if it was so. ``progress`` may be set at any time, from any thread, and is told
-    with the next renewal.
+    with the next renewal. A result that cannot be stored fails the item for good, and leaving the block raises.
     """
 
     def __init__(self, client: Client, body: Mapping[str, Any], node_id: str, lease_s: float) -> None:
@@ -76,18 +89,48 @@ class Work:
 
     async def _report(self, error: BaseException | None) -> None:
         if error is None:
-            # Renewed meanwhile, and worth more than the wait: what was made may have taken hours.
-            await self._tell("/work/complete", {"result": self.result}, deadline_s=COMPLETE_S)
-            return
+            await self._complete()
+        elif isinstance(error, TaskFailed):
+            await self._hand_back(error.broken)
+        elif isinstance(error, Exception) or (isinstance(error, SystemExit) and exit_code(error) != 0):
+            await self._hand_back(raised(error))
+        else:
+            await self._hand_back(None)
+
+    async def _complete(self) -> None:
+        """A result that cannot be stored fails the item for good. Raises NotStorable, LeaseGone, ClientError."""
         try:
-            if isinstance(error, Exception):
-                told = f"{type(error).__name__}: {error}"[:ERROR_CHARS_MAX]
-                await self._tell("/work/fail", {"error": told})
-            else:
+            fields = completion(self.result)
+        except NotStorable as error:
+            await self._hand_back(raised(error))
+            raise
+        try:
+            # Renewed meanwhile, and worth more than the wait: what was made may have taken hours.
+            await self._tell("/work/complete", fields, deadline_s=COMPLETE_S)
+        except ApiError as error:
+            if error.status in UNFIT:
+                why = f"the cluster refused the result: {error} (largest: {largest_field(fields['result'], 'result')})"
+                await self._hand_back(Broken(why[:ERROR_CHARS_MAX], False))
+            raise
+
+    async def _hand_back(self, broken: Broken | None) -> None:
+        """Fail the attempt, or with None release the item without spending one."""
+        try:
+            if broken is None:
                 await self._tell("/work/release", {})
+            else:
+                await self._fail(broken)
         except (LeaseGone, ClientError) as unsaid:
             # What the block raised matters more; the lease ends by itself.
             logger.warning("%s was not handed back action=not_reported error=%s", self.item.work_id, unsaid)
+
+    async def _fail(self, broken: Broken) -> None:
+        try:
+            await self._tell("/work/fail", {"error": broken.error, "retryable": broken.retryable})
+        except ApiError as error:
+            if error.status not in UNFIT:
+                raise
+            await self._tell("/work/fail", {"error": broken.error[:ERROR_CHARS_SURE], "retryable": broken.retryable})
 
     async def _tell(self, path: str, more: Mapping[str, Any], *, deadline_s: float | None = None) -> None:
         """Raises LeaseGone, ClientError."""
@@ -118,19 +161,20 @@ class Work:
 
     async def _renew(self, deadline_s: float) -> Mapping[str, Any]:
         """The cluster's word on the lease. Progress that cannot be told must not cost it. Raises ClientError."""
-        progress = self.progress
+        progress, errors = storable_progress(self.progress)
+        told = None
         if progress is not None:
             try:
                 told = await self._ask({**self._held, "progress": progress}, deadline_s)
-            except (TypeError, ValueError, RuntimeError, ClientError) as error:
-                # No JSON, changed by a thread meanwhile, or refused; a node breaks off what is far too long.
-                why = str(error)
-            else:
-                if told.get("code") != "too_large":
-                    return told
-                why = "it is too large"
-            logger.warning("%s: its progress is not told action=progress_refused error=%s", self.item.work_id, why)
-        return await self._ask(self._held, deadline_s)
+            except ClientError as error:
+                errors.append(str(error))  # a node breaks off what is far too long
+        if told is not None and told.get("code") == "too_large":
+            told = None
+            errors.append("it is too large")
+        if errors:
+            why = "; ".join(errors)
+            logger.warning("%s: progress is left out action=progress_refused error=%s", self.item.work_id, why)
+        return told or await self._ask(self._held, deadline_s)
 
     async def _ask(self, lease: Mapping[str, Any], deadline_s: float) -> Mapping[str, Any]:
         body = {"node_id": self._node_id, "leases": [lease]}

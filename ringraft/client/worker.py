@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable, Mapping
+import signal
+import threading
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.queue import LONG_POLL_S, Queue
-from ringraft.client.work import LEASE_S, LeaseGone, Work
+from ringraft.client.work import LEASE_S, LeaseGone, TaskFailed, Work
+from ringraft.endings import exit_code, raised
 
 logger = logging.getLogger(__name__)
 
@@ -43,7 +46,8 @@ class Worker:
     def task(self, work_type: str) -> Callable[[F], F]:
         """Have the function run items of this type. It is given the ``Work``; what it returns is the result.
 
-        A function that is not async runs in a thread. What it raises fails the attempt.
+        A function that is not async runs in a thread. What it raises fails the attempt, and so does ``sys.exit``
+        with a code other than 0; the worker goes on.
         """
 
         def take(function: F) -> F:
@@ -83,10 +87,47 @@ class Worker:
         try:
             async with work:
                 if inspect.iscoroutinefunction(function):
-                    work.result = await function(work)
+                    value = function(work)
                 else:
-                    work.result = await asyncio.to_thread(function, work)
+                    value = await asyncio.to_thread(_call, function, work)
+                work.result = await _await(value, work) if inspect.iscoroutine(value) else value
         except LeaseGone as error:
             logger.warning("%s action=lease_gone", error)
         except Exception:
             logger.exception("%s failed action=task_failed", work.item.work_id)
+
+
+def _call(function: Callable[[Work], Any], work: Work) -> Any:
+    """The result of a task in a thread, which neither signals nor cancellation reach. Raises TaskFailed."""
+    try:
+        return function(work)
+    except BaseException as error:
+        if isinstance(error, SystemExit) and exit_code(error) == 0:
+            return work.result
+        raise TaskFailed(raised(error)) from error
+
+
+async def _await(running: Coroutine[Any, Any, Any], work: Work) -> Any:
+    """The result of an async task. Raises TaskFailed, or what stops the worker itself."""
+    try:
+        return await running
+    except BaseException as error:
+        if _stops_worker(error):
+            raise
+        if isinstance(error, SystemExit) and exit_code(error) == 0:
+            return work.result
+        raise TaskFailed(raised(error)) from error
+
+
+def _stops_worker(error: BaseException) -> bool:
+    """Whether ``error`` reached an async task from outside: the worker was cancelled, or Ctrl-C was pressed."""
+    task = asyncio.current_task()
+    if isinstance(error, asyncio.CancelledError | KeyboardInterrupt) and task is not None and task.cancelling():
+        return True
+    # ``asyncio.run`` turns Ctrl-C into a cancellation; other ways to run a loop leave Python's own handler.
+    is_main = threading.current_thread() is threading.main_thread()
+    return (
+        isinstance(error, KeyboardInterrupt)
+        and is_main
+        and signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    )

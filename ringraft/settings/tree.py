@@ -421,7 +421,12 @@ class Settings:
 
     def to_public(self) -> dict[str, dict[str, Any]]:
         """All values as plain JSON, secrets hidden (``***`` where one is set)."""
-        return {name: _plain(getattr(self, name)) for name in section_names()}
+        public = {name: _plain(getattr(self, name)) for name in section_names()}
+        for executor in public["worker"]["executors"].values():
+            if "environment" in executor:  # where API keys go
+                given = executor["environment"]
+                executor["environment"] = dict.fromkeys(given, "***") if isinstance(given, dict) else "***"
+        return public
 
 
 def section_names() -> list[str]:

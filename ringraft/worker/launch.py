@@ -1,32 +1,33 @@
-"""The first code in an item's process: ``python -m ringraft.worker.launch DIRECTORY PARENT_PID USER [GROUP]…``.
+"""The first code in an item's process: ``python launch.py DIRECTORY PARENT_PID USER [GROUP]…``.
 
-It enters the groups and ties the process to the worker's life, then becomes the declared program or calls the declared
-entry point and leaves its result, or its error, as a file.
+It enters the control groups, ties the process to the worker's life, undoes what the process has inherited from the
+worker and from Python, and executes the declared command. It imports only the standard library and runs in Python's
+isolated mode, so an executor's ``PYTHONPATH`` or ``PYTHONHOME`` cannot break it. ``entry.py`` starts the same way.
 """
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
-import importlib
+import errno
 import json
 import os
+import pwd
+import resource
 import signal
 import sys
-import traceback
 from pathlib import Path
 from typing import Any, Final
-
-from ringraft.worker.durable import write_durably
-from ringraft.worker.task import ArgumentError, Gang, Outcome, Task
-from ringraft.worker.user import User
 
 ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
 ERROR_FILE: Final = "error.json"
+EXIT_FILE: Final = "exit-code"
+"""Written when an entry point has ended. It replaces the interpreter's exit code: its shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"
 """Of a control group; who writes 0 there is in it."""
-BAD_ARGUMENTS: Final = 64
-"""The exit code (EX_USAGE) of a program whose arguments are wrong: the item is not tried again."""
+CANNOT_EXECUTE: Final = 126
+"""The exit code of a shell for a program that it cannot start."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NO_NEW_PRIVS: Final = 38
 NICE: Final = 5
@@ -34,22 +35,46 @@ NICE: Final = 5
 
 
 def main(arguments: list[str]) -> int:
-    """Run the item described in the directory, as the user unless its name is empty; the exit code."""
+    """Become the command of the item in the directory. Returns an exit code only when that fails."""
+    variables = given_environment()
+    command = enter(arguments)["command"]
+    # Python ignores these two at its start, and a signal stays ignored across execve.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        execute(command, variables)
+    except OSError as error:
+        lacks_interpreter = error.errno == errno.ENOENT and os.path.exists(command[0])
+        why = "the interpreter in its #! line is missing, or the line ends in CRLF" if lacks_interpreter else None
+        print(f"cannot start {command[0]}: {why or error.strerror}", file=sys.stderr)
+    return CANNOT_EXECUTE
+
+
+def enter(arguments: list[str]) -> dict[str, Any]:
+    """Set this process up for an item, as USER unless that is empty; the contents of the item file."""
     directory, parent_pid, name, groups = Path(arguments[0]), int(arguments[1]), arguments[2], arguments[3:]
     for group in groups:
         (Path(group) / PROCESSES_FILE).write_text("0")
     if name:
         # Before anything is read: programs of the same user can change what lies in the directory, and another user's
         # death signal would be forgotten.
-        User.find(name).become()
+        become(name)
     bind_to_worker(parent_pid)
+    reset_signals()
     os.nice(NICE)
     item: dict[str, Any] = json.loads((directory / ITEM_FILE).read_bytes())
-    command = item["command"]
-    if command is not None:
-        # Nothing of the item is in the arguments: its config comes as JSON on standard input.
-        os.execv(command[0], command)
-    return run_entry_point(item, directory)
+    if "open_files" in item:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (item["open_files"], resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    return item
+
+
+def become(name: str) -> None:
+    """Go on as this user, for good, with the groups that it has for devices."""
+    user = pwd.getpwnam(name)
+    os.fchown(sys.stdout.fileno(), user.pw_uid, user.pw_gid)  # or the program cannot open /dev/stdout
+    os.initgroups(name, user.pw_gid)
+    os.setgid(user.pw_gid)
+    os.setuid(user.pw_uid)
 
 
 def bind_to_worker(parent_pid: int) -> None:
@@ -68,45 +93,38 @@ def bind_to_worker(parent_pid: int) -> None:
         raise SystemExit("the worker ended before this process began")
 
 
-def run_entry_point(item: dict[str, Any], directory: Path) -> int:
-    """Call the function and write what came of it."""
-    task = Task(
-        work_id=item["work_id"],
-        work_type=item["work_type"],
-        attempt=item["attempt"],
-        config=item["config"],
-        directory=Path(item["scratch"]),
-        run_dir=directory,
-        output_dir=Path(item["output_dir"]),
-        files=Path(item["files"]),
-        reported=item["reported"],
-        gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
-        campaign=item.get("campaign"),
-    )
+def reset_signals() -> None:
+    """Handle signals as a Python started from a terminal does.
+
+    A worker under ``nohup`` ignores SIGHUP, and one that a script started with ``&`` ignores SIGINT and SIGQUIT.
+    """
+    for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def given_environment() -> dict[bytes, bytes] | None:
+    """The variables that this process was started with, before Python added ``LC_CTYPE``; None without ``/proc``."""
+    with contextlib.suppress(OSError):
+        entries = Path("/proc/self/environ").read_bytes().split(b"\0")
+        return {name: value for name, _, value in (entry.partition(b"=") for entry in entries) if name}
+    return None
+
+
+def execute(command: list[str], variables: dict[bytes, bytes] | None) -> None:
+    """Replace this process. A script without a ``#!`` line is given to ``sh``, as a shell does. Raises OSError."""
     try:
-        module_name, _, name = item["entry_point"].partition(":")
-        function = getattr(importlib.import_module(module_name), name)
-        value = function(task)
-        outcome = value if isinstance(value, Outcome) else Outcome(value or {})
-        made: dict[str, Any] = {"result": dict(outcome.result), "artifacts": list(outcome.artifacts)}
-        if outcome.spawn or outcome.then is not None:
-            made |= {"spawn": list(outcome.spawn), "then": outcome.then}
-        text = json.dumps(made, allow_nan=False)
-    except ArgumentError as error:
-        print(f"bad arguments: {error}", file=sys.stderr)
-        write_error(directory, f"bad arguments: {error}", retryable=False)
-        return BAD_ARGUMENTS
-    except Exception as error:  # noqa: BLE001 - the top of the process: whatever it was, it is reported
-        traceback.print_exc()
-        write_error(directory, f"{type(error).__name__}: {error}", retryable=True)
-        return 1
-    write_durably(directory / RESULT_FILE, text.encode())
-    return 0
-
-
-def write_error(directory: Path, error: str, *, retryable: bool) -> None:
-    """Leave word of why there is no result."""
-    write_durably(directory / ERROR_FILE, json.dumps({"error": error, "retryable": retryable}).encode())
+        if variables is None:
+            os.execv(command[0], command)
+        os.execve(command[0], command, variables)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+        with open(command[0], "rb") as file:
+            if b"\0" in file.read(128):  # a binary for another kind of machine
+                raise
+        execute(["/bin/sh", *command], variables)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -25,15 +26,25 @@ def mark(path: Path) -> None:
 def tidy(output: Path, now_s: float) -> int:
     """Remove marked files that nobody changed for ``KEPT_S``; how many. ``now_s`` by the wall clock."""
     removed = 0
-    for folder, _, names in os.walk(output):
-        for name in names:
-            path = Path(folder, name)
-            with contextlib.suppress(OSError):  # not marked, or gone
-                is_same = os.getxattr(path, MARK, follow_symlinks=False) == _state(path)
-                if is_same and now_s - path.lstat().st_mtime > KEPT_S:
-                    path.unlink()
-                    removed += 1
+    for path in _files(output):
+        with contextlib.suppress(OSError):  # not marked, or gone
+            is_same = os.getxattr(path, MARK, follow_symlinks=False) == _state(path)
+            if is_same and now_s - path.lstat().st_mtime > KEPT_S:
+                path.unlink()
+                removed += 1
     return removed
+
+
+def _files(top: Path) -> Iterator[Path]:
+    """The files below ``top``. ``os.walk`` of Python 3.11 raises RecursionError in a very deep tree."""
+    pending = [top]
+    while pending:
+        with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(Path(entry.path))
+                else:
+                    yield Path(entry.path)
 
 
 def _state(path: Path) -> bytes:

@@ -11,6 +11,7 @@ import contextlib
 import json
 import logging
 import os
+import resource
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -22,12 +23,15 @@ import msgpack
 import psutil
 
 from ringraft.data.store import NoSuchFile, open_plain
+from ringraft.endings import ERROR_CHARS_MAX, Broken, exited
+from ringraft.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.trace import passed_on, traced_request
+from ringraft.worker import launch
 from ringraft.worker.cargo import named_files
 from ringraft.worker.environment import inherited, python_path, search_path, thread_counts, user_name, writable_home
 from ringraft.worker.executors import Executor
 from ringraft.worker.groups import Group, Groups
-from ringraft.worker.launch import BAD_ARGUMENTS, ERROR_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.resources import given_gpus
 from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
@@ -43,7 +47,10 @@ TEMPORARY_DIRECTORY: Final = "tmp"
 FILE_BYTES_MAX: Final = 1_000_000
 """A result file with what it spawns is not even read beyond this: the cluster takes no larger body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
-ERROR_CHARS_MAX: Final = 2000
+UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
+SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
+OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+"""The limit that programs get: the worker's own at its start, before the node raises it for its connections."""
 OUTPUT_END_S: Final = 1.0
 """How long output may still come after the process ended: a stray child may hold the pipe."""
 SAME_START_S: Final = 0.05
@@ -91,14 +98,6 @@ class Finished:
         """As ``/work/complete`` takes it."""
         parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
         return {name: part for name, part in parts.items() if part is not None}
-
-
-@dataclass(frozen=True, slots=True)
-class Broken:
-    """It did not. ``retryable`` is False when another try would end the same."""
-
-    error: str
-    retryable: bool
 
 
 class Told(asyncio.SubprocessProtocol):
@@ -159,11 +158,7 @@ class ItemProcess:
         directory = places.run
         group = places.groups.make(directory.name) if places.groups is not None else None
         command = [
-            sys.executable,
-            "-P",  # the scratch directory is no place to import from
-            *(("-s",) if places.user is not None else ()),  # nor is that user's HOME, while this is still root
-            "-m",
-            "ringraft.worker.launch",
+            *interpreter(executor, places),
             str(directory),
             str(os.getpid()),
             places.user.name if places.user is not None else "",
@@ -205,7 +200,7 @@ class ItemProcess:
         """The exit code, once the process and its output have ended; nothing of its groups is left."""
         try:
             await self._told.has_ended.wait()
-            kill_group(self.pid)
+            kill_session(self.pid)
             if self._group is not None:
                 self._lack = self._group.lack_of_memory()
                 await self._group.end()
@@ -216,7 +211,9 @@ class ItemProcess:
             self._process.close()
             if self._link is not None:
                 remove_tree(self._link)
-        code = self._process.get_returncode()
+        code = entry_point_code(self._directory)
+        if code is None:
+            code = self._process.get_returncode()
         assert code is not None
         return code
 
@@ -225,8 +222,8 @@ class ItemProcess:
         kill_group(self.pid, signal.SIGTERM)
 
     def kill(self) -> None:
-        """End the group now."""
-        kill_group(self.pid)
+        """End it now, with all that it has started."""
+        kill_session(self.pid)
         if self._group is not None:
             self._group.kill()
 
@@ -236,6 +233,14 @@ class ItemProcess:
         if self._lack is not None and isinstance(found, Broken):
             return replace(found, error=f"{self._lack}: {found.error}"[:ERROR_CHARS_MAX])
         return found
+
+
+def interpreter(executor: Executor, places: Places) -> list[str]:
+    """The command line that starts the item's process, up to its arguments."""
+    if executor.command is not None:
+        return [sys.executable, "-I", "-S", launch.__file__]
+    # -P: the working directory is no place to import ringraft from. -s: nor is another user's HOME, for root.
+    return [sys.executable, "-P", *(("-s",) if places.user is not None else ()), "-m", "ringraft.worker.entry"]
 
 
 def attempt_of(item: Mapping[str, Any]) -> int:
@@ -266,6 +271,7 @@ def prepare(
         "command": executor.command,
         "entry_point": executor.entry_point,
         "scratch": str(places.scratch),
+        "open_files": OPEN_FILES,
         "output_dir": str(places.output),
         "files": str(places.files),
         "reported": item.get("progress"),
@@ -332,47 +338,47 @@ def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken
     if isinstance(said, dict) and isinstance(said.get("error"), str):
         return Broken(printable(said["error"], ERROR_CHARS_MAX), said.get("retryable") is not False)
     last = log.last_line(ERROR_CHARS_MAX - 100) if log is not None else ""
-    how = f"ended by {signal.Signals(-code).name}" if code < 0 else f"exit code {code}"
-    return Broken(f"{how}: {last}" if last else how, code != BAD_ARGUMENTS)
+    if code > 0:
+        return exited(code, last)
+    how = f"ended by {SIGNAL_NAMES.get(-code, f'signal {-code}')}"
+    return Broken(f"{how}: {last}" if last else how, True)
 
 
 def read_result(path: Path) -> Finished | Broken:
     """The result file of a process that says it succeeded; a program need not write one."""
-    if not path.exists():
+    if not os.path.lexists(path):
         return Finished()
-    value = read_json(path)
-    if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
-        known = f"an object with {', '.join(ENDING_FIELDS)}"
-        return Broken(f"the result file is not JSON of at most {FILE_BYTES_MAX} bytes: {known}", False)
-    for name in ("result", "artifacts"):
-        fault = payload_fault(name, value.get(name))
-        if fault is not None:
-            return Broken(fault, False)
-    return Finished(**value)
-
-
-def payload_fault(name: str, value: Any) -> str | None:
-    """Why the cluster would not take ``value`` as a result, or None."""
+    expected = f"JSON of at most {FILE_BYTES_MAX} bytes: an object with {', '.join(ENDING_FIELDS)}"
     try:
-        # 1e999 reads as infinity, which no JSON can say.
-        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-        size = max(len(msgpack.packb(value)), len(text))
-    except (ValueError, OverflowError) as error:
-        return f"{name} cannot be stored: {error}"
-    if size > PAYLOAD_BYTES_MAX:
-        return f"{name} has {size} bytes, the most is {PAYLOAD_BYTES_MAX}: leave large data as a file in artifacts"
-    return None
+        value = load_json(path)
+    except UNREADABLE as error:
+        return Broken(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
+    if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
+        return Broken(f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False)
+    try:
+        fields = {name: storable(field, name) for name, field in value.items()}
+        for name in ("result", "artifacts"):
+            check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
+    except NotStorable as error:
+        return Broken(printable(str(error), ERROR_CHARS_MAX), False)
+    return Finished(**fields)
 
 
 def read_progress(directory: Path) -> Any:
     """What the process last said of its progress; None when nothing fit to send."""
-    value = read_json(directory / PROGRESS_FILE)
-    return None if value is None or payload_fault("progress", value) else value
+    value, _ = storable_progress(read_json(directory / PROGRESS_FILE), PAYLOAD_BYTES_MAX)
+    return value if len(msgpack.packb(value)) <= PAYLOAD_BYTES_MAX else None
+
+
+def entry_point_code(directory: Path) -> int | None:
+    """The exit code that stands for the ending of an entry point; None when none has ended here."""
+    code = read_json(directory / EXIT_FILE)
+    return code if isinstance(code, int) else None
 
 
 def note(path: Path, text: str) -> None:
     """Write a new file of this process's own where a program may write as well; what it put there stays as it is."""
-    with contextlib.suppress(FileExistsError), path.open("x") as file:
+    with contextlib.suppress(FileExistsError, FileNotFoundError, PermissionError), path.open("x") as file:
         file.write(text)
 
 
@@ -380,21 +386,40 @@ def read_json(path: Path, uid: int | None = None) -> Any:
     """The JSON in a file, None when it is absent, too large or something else; or not ``uid``'s, by default the
     program's own."""
     try:
-        with open_plain(path, owner(path.parent) if uid is None else uid) as file:
-            data = file.read(FILE_BYTES_MAX + 1)
-        return json.loads(data, parse_constant=_refuse) if len(data) <= FILE_BYTES_MAX else None
-    except (FileNotFoundError, NoSuchFile, ValueError, RecursionError):
+        return load_json(path, uid)
+    except UNREADABLE:
         return None
 
 
-def _refuse(word: str) -> Any:
-    raise ValueError(f"{word} is no JSON")
+def load_json(path: Path, uid: int | None = None) -> Any:
+    """As ``read_json``, but raises one of ``UNREADABLE`` with the reason."""
+    with open_plain(path, owner(path.parent) if uid is None else uid) as file:
+        data = file.read(FILE_BYTES_MAX + 1)
+    if len(data) > FILE_BYTES_MAX:
+        raise ValueError("it is larger")
+    return json.loads(data)
 
 
 def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
     """Signal a process group that may be gone."""
-    with contextlib.suppress(ProcessLookupError):
+    with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(pid, number)
+
+
+def kill_session(pid: int) -> None:
+    """Kill the session that ``pid`` leads or led, and the descendants of its members.
+
+    The process group is not all: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
+    """
+    found: set[psutil.Process] = set()
+    for other in psutil.pids():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getsid(other) == pid and (member := psutil.Process(other)) not in found:
+                found |= {member, *member.children(recursive=True)}
+    kill_group(pid)
+    for process in found:
+        with contextlib.suppress(psutil.Error):
+            process.kill()
 
 
 @dataclass(frozen=True, slots=True)
@@ -417,11 +442,14 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
     for directory in sorted(runs.glob("*.*")):
         end_leftover(directory)
         item = read_json(directory / ITEM_FILE)
-        # Only our own launcher writes the result last and durably; a program's may be half done.
-        whole = isinstance(item, dict) and item.get("entry_point") and (directory / RESULT_FILE).exists()
+        work_id, _, token = directory.name.rpartition(".")
+        # Only entry.py writes the result last and durably; a program's may be half done, also that of a child of an
+        # entry point. Items without "scratch" are of a release that wrote no exit file.
+        whole = isinstance(item, dict) and item.get("entry_point") and os.path.lexists(directory / RESULT_FILE)
+        whole = whole and token.isdecimal() and ("scratch" not in item or entry_point_code(directory) == 0)
         result = read_result(directory / RESULT_FILE) if whole else None
         if isinstance(result, Finished):
-            found.append(Leftover(item["work_id"], item["token"], result, directory))
+            found.append(Leftover(work_id, int(token), result, directory))
         else:
             remove_tree(directory)
     return found
@@ -430,23 +458,26 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
 def end_leftover(directory: Path) -> None:
     """Kill the process group recorded in a run's directory, if it still is the one recorded."""
     record = read_json(directory / PROCESS_FILE, os.geteuid())
-    if not isinstance(record, dict) or abs(record["boot_s"] - psutil.boot_time()) > 60:
-        return
-    pid, born_s = record["pid"], record["born_s"]
+    match record:
+        case {"pid": int(pid), "born_s": float(born_s), "boot_s": float(boot_s)} if 1 < pid < 2**31:
+            if abs(boot_s - psutil.boot_time()) > 60:
+                return
+        case _:
+            return
     try:
         same = abs(psutil.Process(pid).create_time() - born_s) < SAME_START_S
     except psutil.NoSuchProcess:
-        # Its number cannot be another's while its group lives, so members started later are its children.
+        # Its number cannot be another's while its session lives, so members started later are its children.
         same = any(_is_member(process, pid, born_s) for process in psutil.process_iter())
     if same:
         logger.warning(
             "ended what an older self left running action=leftover_killed run=%s pid=%d", directory.name, pid
         )
-        kill_group(pid)
+        kill_session(pid)
 
 
-def _is_member(process: psutil.Process, group: int, born_s: float) -> bool:
+def _is_member(process: psutil.Process, session: int, born_s: float) -> bool:
     try:
-        return os.getpgid(process.pid) == group and process.create_time() >= born_s - SAME_START_S
+        return os.getsid(process.pid) == session and process.create_time() >= born_s - SAME_START_S
     except (ProcessLookupError, psutil.NoSuchProcess):
         return False

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol, TypeVar
 
 from ringraft.client import ApiError, ClientError
+from ringraft.client.work import ERROR_CHARS_SURE, UNFIT
 from ringraft.clock import Clock
 from ringraft.trace import serving, traced_request
 from ringraft.worker.spool import Report, Spool, Spooled
@@ -32,10 +33,6 @@ SHOWN_MAX: Final = 20
 NOBODY: Final = frozenset({"no_leader", "no_quorum", "starting", "shutting_down", "disk_full"})
 """Refusals that say nothing about the report: the cluster takes none now."""
 CREDENTIAL: Final = frozenset({401, 403})
-UNFIT: Final = frozenset({400, 413, 422})
-"""The cluster does not take this result as it is: repeating it, or the run, would change nothing."""
-ERROR_CHARS_SURE: Final = 64
-"""An error text that any cluster takes: the least that ``queue.error_chars_max`` may be."""
 T = TypeVar("T")
 
 

@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 import ringraft
 from ringraft.client import ApiError, ClientError
+from ringraft.client.work import UNFIT
 from ringraft.clock import Clock, SystemClock
 from ringraft.data.courier import NotCarried
 from ringraft.data.files import Files
@@ -32,7 +33,7 @@ from ringraft.worker.health import Health, HealthConfig
 from ringraft.worker.logs import Logs
 from ringraft.worker.output import tidy
 from ringraft.worker.process import Leftover, Places, clear_leftovers, read_progress
-from ringraft.worker.reports import UNFIT, Cluster, Reports
+from ringraft.worker.reports import Cluster, Reports
 from ringraft.worker.run import Run
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.speeds import Speeds

@@ -1,29 +1,36 @@
-"""What an entry point is given: the item, where to write, and how to tell its progress."""
+"""What an entry point is given: the item, where to write, and how to tell its progress.
+
+Users' own interpreters import this module: it and all it imports need only the standard library of Python 3.10.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import json
+import os
+import sys
+import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.data.store import Store
+from ringraft.endings import ArgumentError as ArgumentError
+from ringraft.endings import Outcome as Outcome
+from ringraft.payload import storable_progress
 
 PAYLOAD_BYTES_MAX: Final = 65_536
 """Progress and result hold at most this; larger data is an artifact."""
 PROGRESS_FILE: Final = "progress.json"
 SURROUNDINGS_FILE: Final = "surroundings.json"
 HASH_CHUNK_BYTES: Final = 1 << 20
+_has_warned: Final = threading.Event()
+"""A training loop reports at every step, and one warning about its progress is enough."""
 
 
 class FileMissing(Exception):
     """A file that the item names is not on this node: another try may find it."""
-
-
-class ArgumentError(Exception):
-    """The item's ``config`` cannot be run anywhere: the item fails and is not tried again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,25 +111,22 @@ class Task:
         return found
 
     def progress(self, value: Mapping[str, Any]) -> None:
-        """Say how far it is; the cluster hears it with the next renewal of the lease."""
-        data = json.dumps(dict(value), allow_nan=False).encode()
-        if len(data) > PAYLOAD_BYTES_MAX:
-            raise ValueError(f"progress has {len(data)} bytes, the most is {PAYLOAD_BYTES_MAX}")
-        temporary = (self.run_dir or self.directory) / (PROGRESS_FILE + ".tmp")
-        temporary.write_bytes(data)
-        temporary.replace(temporary.with_name(PROGRESS_FILE))
+        """Report how far the task is; it is sent with the next renewal of the lease. Any thread may call this.
 
-
-@dataclass(frozen=True, slots=True)
-class Outcome:
-    """What an entry point returns. A plain dict stands for a result without artifacts."""
-
-    result: Mapping[str, Any]
-    artifacts: tuple[Mapping[str, Any], ...] = ()
-    spawn: tuple[Mapping[str, Any], ...] = ()
-    """Items that are added in the same log entry as the completion."""
-    then: Mapping[str, Any] | None = None
-    """An item that waits for all the spawned."""
+        It never raises: a field that cannot be stored is left out, with a warning on standard error.
+        """
+        kept, errors = storable_progress(value, PAYLOAD_BYTES_MAX)
+        if kept is not None:
+            path = (self.run_dir or self.directory) / PROGRESS_FILE
+            temporary = path.with_name(f"{PROGRESS_FILE}.{os.getpid()}.{threading.get_ident()}.tmp")
+            try:
+                temporary.write_text(json.dumps(kept))
+                temporary.replace(path)
+            except OSError as error:
+                errors.append(f"progress cannot be written: {error.strerror}")
+        if errors and not _has_warned.is_set():
+            _has_warned.set()
+            print(f"ringraft: warning: {'; '.join(errors)}", file=sys.stderr)
 
 
 def artifact(path: Path, name: str | None = None) -> dict[str, Any]:

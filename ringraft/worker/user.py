@@ -69,12 +69,6 @@ class User:
         for path in (*folder.iterdir(), folder):
             os.chown(path, self.uid, self.gid, follow_symlinks=False)
 
-    def become(self) -> None:
-        """Go on as this user, for good, with the groups that it has for devices."""
-        os.initgroups(self.name, self.gid)
-        os.setgid(self.gid)
-        os.setuid(self.uid)
-
 
 def owner(folder: Path) -> int | None:
     """Whose the files are that a program may leave in its own ``folder``; None where it runs as the worker itself."""

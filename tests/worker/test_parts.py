@@ -205,5 +205,5 @@ def test_progress_is_bounded_and_whole(tmp_path: Path) -> None:
     task.progress({"games": 1})
     task.progress({"games": 2})
     assert (tmp_path / "progress.json").read_text() == '{"games": 2}'
-    with pytest.raises(ValueError, match="the most is 65536"):
-        task.progress({"x": "y" * 70_000})
+    task.progress({"games": 3, "x": "y" * 70_000})
+    assert (tmp_path / "progress.json").read_text() == '{"games": 3}'

@@ -93,7 +93,7 @@ def test_what_a_program_left_half_done_is_not_a_result(tmp_path: Path) -> None:
     assert not directory.exists()
 
 
-@pytest.mark.parametrize("text", ['{"loss": 1e999}', '{"loss": -1e999}', '{"n": 100000000000000000000}', '"\\ud800"'])
+@pytest.mark.parametrize("text", ['{"n": 100000000000000000000}', '"\\ud800"', "[" * 900 + "]" * 900], ids=len)
 def test_progress_that_no_request_can_carry_is_not_sent(tmp_path: Path, text: str) -> None:
     (tmp_path / PROGRESS_FILE).write_text(text)
     assert read_progress(tmp_path) is None

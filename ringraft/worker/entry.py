@@ -1,0 +1,126 @@
+"""Calls an item's entry point: ``python -m ringraft.worker.entry`` with the arguments of ``launch.py``.
+
+The result or the error is left as a file. The process ends when the function does, whatever the function has started.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any, Final
+
+import ringraft
+from ringraft.endings import ArgumentError, completion, exit_code, raised
+from ringraft.payload import NotStorable, check_size
+from ringraft.worker.durable import write_durably
+from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, RESULT_FILE, enter
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
+
+EXIT_S: Final = 5
+"""How long ``atexit`` functions and the interpreter's own shutdown may take after the function has ended."""
+
+
+def main(arguments: list[str]) -> int:
+    """Run the item described in the directory; the exit code."""
+    directory, item = Path(arguments[0]), enter(arguments)
+    # Training code often calls ``parse_args()``, which must not see the launcher's arguments.
+    sys.argv = [item["entry_point"]]
+    # The packages beside ringraft may be in a directory that only the worker's own environment named.
+    beside = str(Path(ringraft.__file__).parent.parent)
+    if beside not in sys.path:
+        sys.path.append(beside)
+    try:
+        return run(item, directory)
+    finally:
+        stop_waiting()
+
+
+def run(item: dict[str, Any], directory: Path) -> int:
+    """Call the function and write what came of it; the exit code."""
+    pid = os.getpid()
+    try:
+        fields = {"artifacts": [], **completion(call(item["entry_point"], task_of(item, directory)))}
+        for name in ("result", "artifacts"):
+            check_size(fields[name], name, PAYLOAD_BYTES_MAX)
+    except BaseException as error:
+        if os.getpid() != pid:
+            raise  # in a child that the function has forked: only the item's own process reports
+        code = report_error(error, directory)
+    else:
+        if os.getpid() != pid:
+            return 0
+        write_durably(directory / RESULT_FILE, json.dumps(fields).encode())
+        code = 0
+    (directory / EXIT_FILE).write_text(str(code))
+    return code
+
+
+def task_of(item: dict[str, Any], directory: Path) -> Task:
+    """The function's argument, from the contents of the item file."""
+    return Task(
+        work_id=item["work_id"],
+        work_type=item["work_type"],
+        attempt=item["attempt"],
+        config=item["config"],
+        directory=Path(item["scratch"]),
+        run_dir=directory,
+        output_dir=Path(item["output_dir"]),
+        files=Path(item["files"]),
+        reported=item["reported"],
+        gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
+        campaign=item.get("campaign"),
+    )
+
+
+def call(entry_point: str, task: Task) -> Any:
+    """What the function ``module:name`` returns, which may be ``async``. None stands for an empty result."""
+    module_name, _, name = entry_point.partition(":")
+    value = getattr(importlib.import_module(module_name), name)(task)
+    if isinstance(value, Coroutine):
+        import asyncio  # slow to import, and few entry points need it
+
+        value = asyncio.run(value)
+    return {} if value is None else value
+
+
+def report_error(error: BaseException, directory: Path) -> int:
+    """Leave the reason why there is no result; the exit code."""
+    if isinstance(error, SystemExit):
+        # The function acts as a command does: the worker reads its result file, error file and last line.
+        if not isinstance(error.code, int | None):
+            print(error.code, file=sys.stderr)
+        return exit_code(error)
+    broken = raised(error)
+    write_durably(directory / ERROR_FILE, json.dumps({"error": broken.error, "retryable": broken.retryable}).encode())
+    if isinstance(error, ArgumentError | NotStorable):
+        print(broken.error, file=sys.stderr)
+    else:
+        traceback.print_exception(error)
+    return 1
+
+
+def stop_waiting() -> None:
+    """Let the interpreter exit without waiting for threads and children, and kill it after ``EXIT_S`` otherwise.
+
+    ``os._exit`` would skip ``atexit`` functions and lose the buffers of open files, such as a logger's last lines.
+    """
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGALRM})
+    signal.alarm(EXIT_S)
+    # The interpreter calls this function to join the threads that are not daemons.
+    threading._shutdown = lambda: None  # type: ignore[attr-defined]
+    multiprocessing = sys.modules.get("multiprocessing")
+    for child in multiprocessing.active_children() if multiprocessing is not None else ():
+        if not child.daemon:  # multiprocessing ends daemons itself, and waits for the others
+            child.kill()
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
