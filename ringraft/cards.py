@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from ringraft.state.matching import fold_gpu_name
+from ringraft.state.gpu_names import fold_gpu_name
 
 
 class Card(NamedTuple):

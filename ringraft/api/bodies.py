@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from ringraft.api import rfc3339
 from ringraft.schema import (
@@ -22,7 +23,9 @@ from ringraft.schema import (
     Nullable,
     Number,
     Object,
+    Predicate,
     String,
+    shown,
 )
 from ringraft.state.model import GANG_SIZE_MAX, Limits
 
@@ -62,10 +65,37 @@ ANY_OBJECT = Object({}, open=True)
 TIME = String(rfc3339.TEXT_CHARS_MAX, 1, what="a time as in RFC 3339", format="date-time", parse=rfc3339.wall_ms)
 AMOUNT = Number(0, AMOUNT_MAX)
 LABELS = Map(String(128), LABELS_MAX, NAME)
+
+
+@dataclass(frozen=True, slots=True)
+class GpuCount:
+    """A number of whole GPUs, or a fraction of one."""
+
+    def predicate(self) -> Predicate:
+        is_number = Number(0, GPUS_MAX, above=True).predicate()
+
+        def accepts(v: Any) -> bool:
+            return is_number(v) and (v < 1 or v == int(v))
+
+        return accepts
+
+    def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
+        if not self.predicate()(value):
+            allowed = f"a whole number from 1 to {GPUS_MAX}, or a fraction between 0 and 1 such as 0.25"
+            faults.append(Fault(pointer, f"is {shown(value)}, allowed is {allowed}"))
+
+    def json_schema(self) -> dict[str, Any]:
+        fraction = {"type": "number", "exclusiveMinimum": 0, "exclusiveMaximum": 1}
+        return {"anyOf": [Integer(1, GPUS_MAX).json_schema(), fraction]}
+
+
 GPU_NEED = Object(
     {
-        "names": Field(Nullable(Array(NAME, GPUS_MAX, 1)), "Any of these."),
-        "count": Field(Nullable(Integer(1, GPUS_MAX)), "How many; 1 when left out."),
+        "names": Field(
+            Nullable(Array(NAME, GPUS_MAX, 1)),
+            "Any of these. `A100` matches every A100, `A100-80GB` only those with 80 GB.",
+        ),
+        "count": Field(Nullable(GpuCount()), "How many, or a fraction of one that items share; 1 when left out."),
         "min_vram_gb": Field(Nullable(AMOUNT), "The least memory of each."),
     }
 )

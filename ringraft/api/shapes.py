@@ -80,7 +80,7 @@ HISTORY_ENTRY = shape(
         "at": TIME,
     }
 )
-LEASE = shape({"node_id": TEXT, "token": COUNT, "expires_at": TIME})
+LEASE = shape({"node_id": TEXT, "token": COUNT, "expires_at": TIME}, optional={"shared_gpu": COUNT})
 WORK_ITEM = shape(
     {
         "work_id": TEXT,

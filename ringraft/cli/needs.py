@@ -8,9 +8,18 @@ from typing import Any
 
 import click
 
+
+def _gpu_count(context: click.Context, option: click.Parameter, count: float | None) -> float | None:
+    if count is None or 0 < count < 1:
+        return count
+    if count < 1 or not count.is_integer():
+        raise click.BadParameter(f"{count:g} is neither a whole number from 1 nor a fraction between 0 and 1")
+    return int(count)
+
+
 OPTIONS = (
-    click.option("--gpu", help="Needs a GPU of this name, such as RTX_5090."),
-    click.option("--gpus", type=click.IntRange(1), help="Needs so many GPUs."),
+    click.option("--gpu", help="Needs a GPU of this model, such as A100, A100-80GB or RTX_5090."),
+    click.option("--gpus", type=float, callback=_gpu_count, help="Needs so many GPUs, or a part of one, such as 0.25."),
     click.option("--min-vram-gb", type=click.FloatRange(0, min_open=True), help="Of each of them."),
     click.option("--cpus", type=click.FloatRange(0, min_open=True), help="Needs so many CPUs."),
     click.option("--memory-gb", type=click.FloatRange(0, min_open=True), help="Needs so much memory."),
@@ -23,7 +32,7 @@ def needing(function: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(function)
     def run(
-        gpu: str | None, gpus: int | None, min_vram_gb: float | None, cpus: float | None,
+        gpu: str | None, gpus: float | None, min_vram_gb: float | None, cpus: float | None,
         memory_gb: float | None, labels: tuple[str, ...], **given: Any,
     ) -> Any:  # fmt: skip
         found: dict[str, Any] = {"cpus": cpus, "memory_gb": memory_gb}

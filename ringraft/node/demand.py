@@ -19,7 +19,9 @@ from typing import Final
 
 from ringraft.state.campaigns import able
 from ringraft.state.decide.drain import is_drained
-from ringraft.state.matching import fold_gpu_name, mismatch, unpack_map
+from ringraft.state.gpu_names import fold_gpu_name
+from ringraft.state.load import need_of
+from ringraft.state.matching import WHOLE_GPU, mismatch, unpack_map
 from ringraft.state.model import Applied
 from ringraft.state.policy import offered_classes
 from ringraft.state.records import Item
@@ -105,14 +107,21 @@ class GpuClass:
     busy: int = 0
     kept: int = 0
     """Busy with something that no target rate accounts for."""
-    leases: int = 0
+    leases: float = 0.0
+    """An item that asks for a fraction of a GPU counts as that fraction, here and in ``due`` and ``late``."""
     due: float = 0.0
     late: float = 0.0
 
     @property
     def at_once(self) -> float:
         """How many items one of them runs at once."""
-        return self.leases / self.busy if self.busy else 1.0
+        return max(1.0, self.leases / self.busy) if self.busy else 1.0
+
+    def size(self, need: Need) -> float:
+        """What one item of a need counts as here. A fraction counts for more where the busy workers do not fill a GPU,
+        for want of slots or CPUs."""
+        filled = min(1.0, self.leases / self.busy) if self.busy else 1.0
+        return min(1.0, _size(need.requirements) / filled)
 
     def refusals(self, need: Need) -> Iterator[str | None]:
         """Why each kind of its workers could not run it; None: it could."""
@@ -174,12 +183,14 @@ def wanted(found: Survey) -> dict[str, Wanted]:
     for need, fitting in choices:
         left = need.at_once
         for name in fitting:
-            count = min(left, classes[name].room(is_late=need.is_late))
-            classes[name].place(count, is_late=need.is_late)
+            size = classes[name].size(need)
+            count = min(left, classes[name].room(is_late=need.is_late) / size)
+            classes[name].place(count * size, is_late=need.is_late)
             left -= count
         asked = fitting[0] if fitting else _lacking(need, classes.values())
         if left > 0 and asked is not None:
-            classes.setdefault(asked, GpuClass(math.inf)).place(left, is_late=need.is_late)
+            more = classes.setdefault(asked, GpuClass(math.inf))
+            more.place(left * more.size(need), is_late=need.is_late)
     return {name: one.wanted() for name, one in sorted(classes.items())}
 
 
@@ -200,7 +211,7 @@ def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[st
         one.there += 1
         if held := tables.indexes.leases.get(node_id):
             one.busy += 1
-            one.leases += len(held)
+            one.leases += sum(_size(tables.items[work_id].spec.new.requirements) for work_id in held)
             one.kept += not rates or any(not _is_rated(tables.items[work_id], rates) for work_id in held)
     return classes
 
@@ -216,6 +227,12 @@ def gpu_of(capabilities: bytes) -> tuple[str, float]:
 
 def _short(name: str) -> str:
     return fold_gpu_name(name)[:NAME_CHARS_MAX]
+
+
+def _size(requirements: bytes) -> float:
+    """The part of a GPU that an item takes, where only so many fit on one: 0.5 for 0.4. 1 for all other items."""
+    fraction = need_of(requirements).fraction
+    return 1 / (WHOLE_GPU // fraction) if fraction else 1.0
 
 
 def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:

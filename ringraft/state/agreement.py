@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import fields, is_dataclass, replace
 from typing import Any
 
+from ringraft.state.load import need_of
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, requirements_fault
 from ringraft.state.model import Command, Rejected
 from ringraft.state.opcodes import COMMAND_VERSION, SINCE
 from ringraft.state.record import later_fields
@@ -56,8 +58,14 @@ def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:
             if field.name in later and later[field.name].version > version:
                 if part != field.default:
                     yield f"{kind.__name__}.{field.name}", later[field.name].version
+            elif field.name == "requirements" and version < GPU_FRACTIONS_SINCE and _has_gpu_fraction(part):
+                yield "a fraction in requirements.gpu.count", GPU_FRACTIONS_SINCE
             else:
                 yield from _newer_parts(part, version)
+
+
+def _has_gpu_fraction(requirements: bytes) -> bool:
+    return requirements_fault(requirements) is None and need_of(requirements).fraction > 0
 
 
 def _without_hints(value: Any, version: int) -> Any:

@@ -243,6 +243,8 @@ def pack_item(item: Item) -> bytes:
         ),
     )
     # Few items ever get another priority, fewer are a gang's, and the others need not say so.
+    if item.shared_gpus:
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus))
     if item.members:
         return _pack((*parts, item.set_priority, item.members))
     return _pack(parts if item.set_priority is None else (*parts, item.set_priority))

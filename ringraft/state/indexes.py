@@ -170,9 +170,9 @@ class Indexes:
         elif old is not None and new is not None and old.members is not new.members:
             if new.is_leased:
                 for node_id in set(old.holders()).difference(new.holders()):
-                    self._let_go(spec, node_id)
+                    self._let_go(old, node_id)
                 for node_id in set(new.holders()).difference(old.holders()):
-                    self._take_hold(spec, node_id)
+                    self._take_hold(new, node_id)
             self._follow_members(spec, old, new)
         elif now == READY and old is not None and new is not None and old.set_priority != new.set_priority:
             ready = self.shapes[spec.shape].ready
@@ -280,23 +280,25 @@ class Indexes:
         if is_leased and not was_leased:
             assert new is not None
             for node_id in new.holders():
-                self._take_hold(spec, node_id)
+                self._take_hold(new, node_id)
         elif was_leased and not is_leased:
             assert old is not None
             for node_id in old.holders():
-                self._let_go(spec, node_id)
+                self._let_go(old, node_id)
         if (old is not None and old.members) or (new is not None and new.members):
             self._follow_members(spec, old, new)
 
-    def _take_hold(self, spec: ItemSpec, node_id: str) -> None:
+    def _take_hold(self, item: Item, node_id: str) -> None:
+        spec = item.spec
         work_type = spec.new.work_type
         self.leases.setdefault(node_id, {})[spec.id] = None
         _count(self.leased_of, spec.submitter, 1)
         self.held_types[node_id, work_type] = self.held_types.get((node_id, work_type), 0) + 1
         if spec.new.requirements and any(need_of(spec.new.requirements)):
-            self.loads.setdefault(node_id, Load()).add(spec.new.requirements)
+            self.loads.setdefault(node_id, Load()).add(spec.new.requirements, 1, item.shared_gpu_on(node_id))
 
-    def _let_go(self, spec: ItemSpec, node_id: str) -> None:
+    def _let_go(self, item: Item, node_id: str) -> None:
+        spec = item.spec
         work_type = spec.new.work_type
         held = self.leases[node_id]
         del held[spec.id]
@@ -310,7 +312,7 @@ class Indexes:
             del self.held_types[node_id, work_type]
         if spec.new.requirements and any(need_of(spec.new.requirements)):
             load = self.loads[node_id]
-            load.add(spec.new.requirements, -1)
+            load.add(spec.new.requirements, -1, item.shared_gpu_on(node_id))
             if not load:
                 del self.loads[node_id]
 

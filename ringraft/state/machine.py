@@ -275,6 +275,9 @@ class StateMachine:
         version = agreed_version(tables.voters.values(), tables.version)
         if version != tables.version:
             tables.version = version
+            # The rules of matching depend on the version.
+            tables.satisfiable.clear()
+            tables.strength.clear()
             self._account("")  # Whose all is that was there before submitters had turns.
             if not tables.configured:
                 self._put("configured", tables.configured, "", ConfiguredRecord(at.index))

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
 import msgpack
 
-VENDOR_WORDS = ("nvidia", "geforce", "amd", "radeon", "tesla", "quadro", "instinct", "intel", "apple")
+from ringraft.state.gpu_names import fold_gpu_name, is_named
+from ringraft.state.opcodes import COMMAND_VERSION
 
+GPU_MODELS_SINCE = 6
+"""The version of the rules since which a model's name matches all its variants. Before, whole names were compared."""
 
-def fold_gpu_name(name: str) -> str:
-    """``NVIDIA GeForce RTX 5090``, ``RTX_5090`` and ``GeForceRTX5090`` are all ``rtx5090``."""
-    words = [word for word in re.split(r"[\W_]+", name.casefold()) if word and word not in VENDOR_WORDS]
-    folded = "".join(words)
-    while prefix := next((word for word in VENDOR_WORDS if folded.startswith(word)), None):
-        folded = folded[len(prefix) :]
-    return folded
+GPU_FRACTIONS_SINCE = 6
+"""The version of the rules since which items share a GPU."""
+
+WHOLE_GPU = 10**9
+"""Fractions are added as integers out of this, so that ten times 0.1 is exactly one GPU."""
 
 
 def unpack_map(packed: bytes) -> dict[str, Any]:
@@ -82,12 +82,12 @@ def _are_amounts(value: dict[str, Any], *names: str) -> bool:
 
 
 @lru_cache(maxsize=16384)
-def mismatch(requirements: bytes, capabilities: bytes) -> str | None:
+def mismatch(requirements: bytes, capabilities: bytes, version: int = COMMAND_VERSION) -> str | None:
     """The first requirement that the capabilities do not meet (gpu, cpus, memory_gb, labels), or None."""
     if not requirements:
         return None
     wanted, offered = unpack_map(requirements), unpack_map(capabilities)
-    if wanted.get("gpu") is not None and not _has_gpus(wanted["gpu"], offered.get("gpus") or []):
+    if wanted.get("gpu") is not None and not _has_gpus(wanted["gpu"], offered.get("gpus") or [], version):
         return "gpu"
     for amount in ("cpus", "memory_gb"):
         if wanted.get(amount) is not None and (offered.get(amount) or 0) < wanted[amount]:
@@ -98,15 +98,29 @@ def mismatch(requirements: bytes, capabilities: bytes) -> str | None:
     return None
 
 
-def _has_gpus(wanted: str | dict[str, Any], gpus: list[dict[str, Any]]) -> bool:
-    fitting = sum(1 for gpu in gpus if fits_gpu(wanted, gpu))
-    return fitting >= (1 if isinstance(wanted, str) else wanted.get("count") or 1)
+def _has_gpus(wanted: str | dict[str, Any], gpus: list[dict[str, Any]], version: int) -> bool:
+    return sum(1 for gpu in gpus if fits_gpu(wanted, gpu, version)) >= gpu_count(wanted)
 
 
-def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any]) -> bool:
+def gpu_count(wanted: str | Mapping[str, Any] | None) -> float:
+    """How many GPUs the ``gpu`` of requirements asks for."""
+    return 0 if wanted is None else 1 if isinstance(wanted, str) else wanted.get("count") or 1
+
+
+def gpu_fraction(wanted: str | Mapping[str, Any] | None) -> int:
+    """The part of one GPU that the ``gpu`` of requirements asks for, out of ``WHOLE_GPU``; 0 for whole GPUs or none."""
+    count = gpu_count(wanted)
+    # Rounded down, so that six times 1/6 fits.
+    return max(1, int(count * WHOLE_GPU)) if 0 < count < 1 else 0
+
+
+def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any], version: int = COMMAND_VERSION) -> bool:
     """Whether one GPU of the capabilities is one that the requirements ask for."""
     if isinstance(wanted, str):
         wanted = {"names": [wanted]}
-    names = {fold_gpu_name(name) for name in wanted.get("names") or ()}
-    is_named = not names or fold_gpu_name(gpu["name"]) in names
-    return is_named and (gpu.get("vram_gb") or 0) >= (wanted.get("min_vram_gb") or 0)
+    names, vram_gb = wanted.get("names"), gpu.get("vram_gb") or 0
+    if version >= GPU_MODELS_SINCE:
+        has_name = not names or any(is_named(name, gpu["name"], vram_gb) for name in names)
+    else:
+        has_name = not names or fold_gpu_name(gpu["name"]) in map(fold_gpu_name, names)
+    return has_name and vram_gb >= (wanted.get("min_vram_gb") or 0)

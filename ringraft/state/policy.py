@@ -6,8 +6,8 @@ import hashlib
 from collections.abc import Iterator
 
 from ringraft.state.indexes import ClassIndex, Shape, seq_at
-from ringraft.state.load import Load
-from ringraft.state.matching import mismatch
+from ringraft.state.load import Load, need_of
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, mismatch
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.records import (
     BIRTHS_PER_ENTRY,
@@ -56,7 +56,7 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
         return "target_node"
     if node_id in excluded:
         return "excluded_nodes"
-    return mismatch(requirements, capabilities)
+    return mismatch(requirements, capabilities, tables.version)
 
 
 def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
@@ -235,27 +235,38 @@ class Spare:
         """Whether what an item needs is free, if the idle node has it."""
         if not requirements or self._load is None:
             return True
-        return self._load.leaves_room(requirements, self.capabilities)
+        return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
 
     def fits(self, shape: ShapeKey) -> bool:
         """Whether an item that the idle node could run may be its next; a gang may, and waits until it is free."""
         return shape[5] > 0 or self.has(shape[2])
 
-    def give_back(self, requirements: bytes) -> None:
-        """The node is asked about without one of its leases."""
-        if requirements and self._load is not None:
+    def give_back(self, item: Item) -> None:
+        """The node is asked about without its lease on this item."""
+        if item.spec.new.requirements and self._load is not None:
             self._load = self._load.copy()
-            self._load.add(requirements, -1)
+            self._load.add(item.spec.new.requirements, -1, item.shared_gpu_on(self.node_id))
 
-    def take(self, requirements: bytes) -> None:
-        """The claim gives the node an item."""
+    def take(self, requirements: bytes, token: int | None = None) -> tuple[int, ...]:
+        """The claim gives the node an item. Returns the id of its shared GPU if it asks for a fraction, else nothing.
+
+        A new shared GPU's id is the ``token`` of its first lease. Without one the id is only good for counting.
+        """
         if not requirements or not self._does_count:
-            return
+            return ()
         if not self.has_shrunk:
             self._load = Load() if self._load is None else self._load.copy()
             self.has_shrunk = True
-        assert self._load is not None
-        self._load.add(requirements)
+        load, version = self._load, self._tables.version
+        assert load is not None
+        if not need_of(requirements).fraction or version < GPU_FRACTIONS_SINCE:
+            load.add(requirements)
+            return ()
+        shared_gpu = load.shared_gpu_for(requirements, self.capabilities, version)
+        if shared_gpu is None:
+            shared_gpu = max(load.shared, default=0) + 1 if token is None else token
+        load.add(requirements, 1, shared_gpu)
+        return (shared_gpu,)
 
 
 def share_of(tables: Tables, submitter: str, name: str) -> int | None:

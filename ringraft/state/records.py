@@ -153,6 +153,9 @@ class Item(NamedTuple):
     """Given to it since it was added; None: as submitted."""
     members: tuple[Member, ...] = ()
     """Of a gang that was granted: the newest grant's. They stay when it ends, because their tokens still count."""
+    shared_gpus: Annotated[tuple[int, ...], Since(6)] = ()
+    """Of a leased item that asks for a fraction of a GPU: the id of the shared GPU on its node; one for each member
+    of a gang. See ``load``."""
 
     @property
     def priority(self) -> int:
@@ -177,6 +180,13 @@ class Item(NamedTuple):
         if not self.members:
             return (self.grant.node_id.lower(),)
         return tuple(member.node_id.lower() for member in self.members if not member.is_done)
+
+    def shared_gpu_on(self, node_id: str) -> int | None:
+        """The id of the GPU that it shares on a node (lower-case id) that holds it; None when it shares none."""
+        if not self.shared_gpus:
+            return None
+        rank = next((rank for rank, member in enumerate(self.members) if member.node_id.lower() == node_id), 0)
+        return self.shared_gpus[rank]
 
     def due_log_ms(self) -> int | None:
         """The log time at which this item changes by itself. A final one may be kept longer by dependents."""

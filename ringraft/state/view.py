@@ -53,6 +53,8 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         if state in LEASED:
             expires_at = rfc3339(grant.expires_wall_ms)
             lease = {"node_id": grant.node_id, "token": grant.token, "expires_at": expires_at}
+            if one.shared_gpus:
+                lease["shared_gpu"] = one.shared_gpus[0]
         if grant.started_wall_ms is not None and (state is WorkState.RUNNING or state in FINAL):
             started_at = rfc3339(grant.started_wall_ms)
     not_before_ms = new.not_before_wall_ms if one.wake_wall_ms is None else one.wake_wall_ms
@@ -106,6 +108,8 @@ def _gang(one: Item, lease: dict[str, Any] | None, token: int | None) -> dict[st
             if member.token == token:
                 rank, expires_at = number, rfc3339(member.expires_wall_ms)
                 lease |= {"node_id": member.node_id, "token": member.token, "expires_at": expires_at}
+                if one.shared_gpus:
+                    lease["shared_gpu"] = one.shared_gpus[number]
     members = [{"rank": number, "node_id": member.node_id} for number, member in enumerate(one.members)]
     timeout_s = seconds(new.gang_timeout_ms)
     return {"size": new.gang_size, "timeout_s": timeout_s, "rank": rank, "members": members if lease else []}

@@ -1,48 +1,86 @@
-"""Which GPUs each running item has: of those that this worker was given, each is one item's at a time."""
+"""Assigns this worker's GPUs to the items that run here."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
-from ringraft.state.matching import fits_gpu
+from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
+
+Wanted = str | Mapping[str, Any] | None
+"""The ``gpu`` of an item's requirements."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """The cards of one lease."""
+
+    ids: tuple[str, ...]
+    part: int
+    """Of each card, out of ``WHOLE_GPU``."""
+    shared_gpu: int | None
 
 
 class Gpus:
-    """The GPUs of this worker, and who has them.
+    """The GPUs of this worker, and the leases that hold them.
 
-    The cluster grants no more than fits, so there is one for each item; only what a lease that was lost or cancelled
-    still runs on has to be waited for.
+    The cluster grants no more than fits, so each item finds its cards at once. It waits only while the process of a
+    lost or cancelled lease still runs on them.
     """
 
     def __init__(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str]) -> None:
         """``offered`` as the capabilities have them, ``ids`` as ``CUDA_VISIBLE_DEVICES`` names them, in one order."""
-        self._taken: dict[int, tuple[str, ...]] = {}
+        self._holds: dict[int, Hold] = {}
         self._freed = asyncio.Event()
         self.offer(offered, ids)
 
     def offer(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str]) -> None:
-        """These are there from now on, as when it was made. What runs keeps what it has."""
+        """Replace the GPUs that there are. Running items keep theirs."""
         self._offered = dict(zip(ids, offered, strict=False))
+        self._freed.set()
 
-    async def take(self, token: int, wanted: str | Mapping[str, Any] | None) -> tuple[str, ...]:
-        """Those that a lease's item asks for, the smallest that fit; it waits until they are free."""
-        count = 1 if wanted is None or isinstance(wanted, str) else wanted.get("count") or 1
-        while True:
-            fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
-            taken = {name for names in self._taken.values() for name in names}
-            free = [name for name in fitting if name not in taken]
-            if len(free) >= min(count, len(fitting)):
-                self._taken[token] = tuple(sorted(free, key=self._size)[:count])
-                return self._taken[token]
+    def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
+        """Assign a lease its cards unless it has them; False when they are not free yet.
+
+        Leases with the same ``shared_gpu`` get the same card. Otherwise the smallest cards that fit are chosen.
+        """
+        if token not in self._holds:
+            ids = self._choose(wanted, shared_gpu)
+            if ids is None:
+                return False
+            self._holds[token] = Hold(ids, gpu_fraction(wanted) or WHOLE_GPU, shared_gpu)
+        return True
+
+    async def take(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> tuple[str, ...]:
+        """The ids of a lease's cards; waits until they can be reserved."""
+        while not self.reserve(token, wanted, shared_gpu):
             self._freed.clear()
             await self._freed.wait()
+        return self._holds[token].ids
 
     def give_back(self, token: int) -> None:
         """The lease's process has ended."""
-        if self._taken.pop(token, None):
+        if self._holds.pop(token, None):
             self._freed.set()
+
+    def _choose(self, wanted: Wanted, shared_gpu: int | None) -> tuple[str, ...] | None:
+        fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
+        fitting.sort(key=self._size)
+        part = gpu_fraction(wanted) or WHOLE_GPU
+        used = {name: sum(hold.part for hold in self._holds.values() if name in hold.ids) for name in fitting}
+        if shared_gpu is None:
+            usable = sorted((name for name in fitting if used[name] + part <= WHOLE_GPU), key=lambda name: -used[name])
+        elif joined := [
+            name for hold in self._holds.values() if hold.shared_gpu == shared_gpu for name in hold.ids if name in used
+        ]:
+            usable = [name for name in joined if used[name] + part <= WHOLE_GPU]
+        else:
+            # Room on a card that others share is not enough: the cluster may fill both shared GPUs.
+            usable = [name for name in fitting if not used[name]]
+        count = min(max(1, int(gpu_count(wanted))), len(fitting))
+        return tuple(usable[:count]) if len(usable) >= count else None
 
     def _size(self, name: str) -> float:
         return float(self._offered[name].get("vram_gb") or 0)

@@ -272,7 +272,9 @@ class Run:
             resolved = await self._unless_stopped(self._resolve(cluster))
             if resolved.completion is not None:
                 return "complete", resolved.completion
-            gpus = await self._unless_stopped(self._gpus.take(self.token, wanted))
+            gpus = await self._unless_stopped(
+                self._gpus.take(self.token, wanted, self._item["lease"].get("shared_gpu"))
+            )
             await self._unless_stopped(self._bring(log))
             if self._stopped is not None or self._ending:
                 return self._stopped_ending()

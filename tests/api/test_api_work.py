@@ -151,6 +151,26 @@ async def test_cancel_and_retry_take_one_or_a_group(asker: Asker) -> None:
     assert await refused(asker, "/work/cancel", {"work_id": "nobody"}) == "not_found"
 
 
+async def test_items_share_a_gpu_by_fractions_and_why_says_when_it_is_full(asker: Asker) -> None:
+    offered = {"gpus": [{"name": "NVIDIA H100 80GB HBM3"}]}
+    await asker.post(
+        "/nodes/register", {"node_id": "w1", "incarnation": 1, "roles": ["worker"], "capabilities": offered}
+    )
+    for name in "abc":
+        needs = {"gpu": {"names": ["H100"], "count": 0.5}}
+        await asker.post("/work/add", {**SELFPLAY, "work_id": name, "requirements": needs})
+    _, body, _ = await asker.post("/work/claim", {"node_id": "w1", "max_items": 3})
+    assert [item["lease"]["shared_gpu"] for item in body["items"]] == [body["items"][0]["lease"]["token"]] * 2
+    assert (await asker.get("/work/why/c"))[1]["reasons"][0]["code"] == "WorkersBusy"
+
+
+@pytest.mark.parametrize("count", [0, -0.5, 1.5, 65, "0.5", True])
+async def test_a_gpu_count_is_whole_or_below_one(asker: Asker, count: object) -> None:
+    status, body, _ = await asker.post("/work/add", {**SELFPLAY, "requirements": {"gpu": {"count": count}}})
+    assert (status, body["code"]) == (422, "invalid_field")
+    assert "count" in body["detail"] and "fraction between 0 and 1" in body["detail"]
+
+
 async def test_an_empty_claim_says_why(asker: Asker) -> None:
     await asker.post("/work/add", {**SELFPLAY, "requirements": {"gpu": "H100"}})
     _, body, _ = await asker.post("/work/claim", {"node_id": "w1", "capabilities": {"cpus": 4}})

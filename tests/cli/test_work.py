@@ -49,6 +49,13 @@ def test_add_sends_config_and_prints_only_the_id(node: FakeNode, run: Any) -> No
     }
 
 
+def test_gpus_is_a_whole_number_or_a_fraction(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    assert run("add", "training", "--gpus", "0.25")[0] == 0
+    assert node.asked[-1][2]["requirements"] == {"gpu": {"count": 0.25}}
+    assert [run("add", "training", "--gpus", count)[0] for count in ("0", "1.5", "nan", "inf")] == [2] * 4
+
+
 def test_add_can_say_all_that_an_item_has(node: FakeNode, run: Any) -> None:
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
     assert run(

@@ -52,6 +52,27 @@ def test_a_queue_wants_as_many_as_get_through_it_in_time() -> None:
     assert asked(queue, run_s=3600) == {"rtx4090": Wanted(8, 1)}, "more than there are items would have nothing to do"
 
 
+@pytest.mark.parametrize(
+    ("count", "running", "workers"), [(0.25, 0, 2), (0.4, 0, 4), (0.6, 0, 8), (0.25, 4, 2), (0.25, 1, 8)]
+)
+def test_items_that_share_a_gpu_want_fewer_workers(count: float, running: int, workers: int) -> None:
+    queue = Queue(limits=LONG)
+    worker(queue, "w1")
+    add(queue, 8 + running, gpu={"count": count})
+    for _ in range(running):
+        queue.claim("w1")
+    assert asked(queue, run_s=600) == {"rtx4090": Wanted(workers, 1)}
+
+
+def test_a_worker_that_runs_four_quarters_does_not_run_four_whole_gpus() -> None:
+    queue = Queue(limits=LONG)
+    worker(queue, "w1")
+    add(queue, 4, gpu={"count": 0.25})
+    queue.done(ops.Claim("w1", None, 4, None, None))
+    add(queue, 4, gpu={"count": 1})
+    assert asked(queue, run_s=600) == {"rtx4090": Wanted(4, 1)}
+
+
 def test_a_worker_whose_machine_is_not_well_gets_through_nothing() -> None:
     queue = Queue(limits=LONG)
     worker(queue, "W1")

@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from fractions import Fraction
 from typing import Any
 
 import msgpack
@@ -63,6 +64,8 @@ class Grant:
     timeout_log_ms: int | None = None
     ended: str | None = None
     """How the lease ended; None while it lives."""
+    shared_gpu: int | None = None
+    """With a fraction of a GPU: the token of the first lease on that card."""
     is_spent: bool = False
     """The end of the lease has spent the attempt."""
     answers: dict[str, Done] = field(default_factory=dict)
@@ -159,9 +162,10 @@ class Refused(Exception):
         self.members = members
 
 
-def fold_gpu(name: str) -> str:
-    """``NVIDIA GeForce RTX 5090`` and ``RTX_5090`` are one: case, separators and vendor words do not count."""
-    return "".join(word for word in re.split(r"[^a-z0-9]+", name.casefold()) if word not in VENDOR_WORDS)
+def means(wanted: str, owned: str) -> bool:
+    """Whether a name in requirements means a GPU: the same model, and all else it says. For these tests' names."""
+    said, real = (set(re.split(r"[^a-z0-9]+", name.casefold())) - VENDOR_WORDS for name in (wanted, owned))
+    return said <= real and real - said <= {"sxm4", "pcie", "40gb", "80gb"}
 
 
 def matches(requirements: bytes, capabilities: dict[str, Any]) -> bool:
@@ -179,34 +183,74 @@ def matches(requirements: bytes, capabilities: dict[str, Any]) -> bool:
     gpu = wanted.get("gpu")
     if gpu is None:
         return True
-    names = {fold_gpu(name) for name in gpu.get("names") or ()}
+    names = gpu.get("names")
     fitting = [
         owned
         for owned in capabilities.get("gpus") or ()
-        if (not names or fold_gpu(owned["name"]) in names)
+        if (not names or any(means(name, owned["name"]) for name in names))
         and (owned.get("vram_gb") or 0) >= (gpu.get("min_vram_gb") or 0)
     ]
     return len(fitting) >= (gpu.get("count") or 1)
 
 
-def has_left(requirements: bytes, held: Sequence[bytes], capabilities: dict[str, Any]) -> bool:
+def has_left(requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any]) -> bool:
     """Whether an item that the idle node could run fits beside those it holds, on whichever GPUs they run."""
     if not requirements:
         return True
-    wanted, taken = msgpack.unpackb(requirements), [msgpack.unpackb(one) for one in held if one]
+    wanted = msgpack.unpackb(requirements)
+    taken = [msgpack.unpackb(item.new.requirements) for item in held if item.new.requirements]
     for amount in ("cpus", "memory_gb"):
         left = (capabilities.get(amount) or 0) - sum(one.get(amount) or 0 for one in taken)
         if wanted.get(amount) and left < wanted[amount]:
             return False
     if wanted.get("gpu") is None:
         return True
-    gpus = capabilities.get("gpus") or []
-    own = {place for place, gpu in enumerate(gpus) if matches(requirements, {**capabilities, "gpus": [gpu] * 9})}
-    others = [msgpack.packb({"gpu": one["gpu"]}) for one in taken if one.get("gpu") is not None]
-    could_be_theirs = [
-        {place for place, gpu in enumerate(gpus) if matches(one, {"gpus": [gpu] * 9})} & own for one in others
-    ]
+    if fraction_of(requirements) and shared_gpu_for(requirements, held, capabilities) is not None:
+        return True
+    own = places_for([requirements], capabilities)
+    users = [[item.new.requirements] for item in held if not fraction_of(item.new.requirements)]
+    could_be_theirs = [places_for(one, capabilities) & own for one in (*users, *sharers(held).values())]
     return len(own) - most_taken(could_be_theirs) >= (wanted["gpu"].get("count") or 1)
+
+
+def gpu_of(requirements: bytes) -> dict[str, Any] | None:
+    return msgpack.unpackb(requirements).get("gpu") if requirements else None
+
+
+def fraction_of(requirements: bytes) -> Fraction:
+    """The part of one GPU that is asked for; 0 for whole ones."""
+    return Fraction(str((gpu_of(requirements) or {}).get("count", 0))) % 1
+
+
+def places_for(together: Sequence[bytes], capabilities: dict[str, Any]) -> set[int]:
+    """The GPUs that all of these requirements may use."""
+    asked = [gpu_of(requirements) for requirements in together]
+    return {
+        place
+        for place, gpu in enumerate(capabilities.get("gpus") or [])
+        if all(one is not None and matches(msgpack.packb({"gpu": one}), {"gpus": [gpu] * 9}) for one in asked)
+    }
+
+
+def sharers(held: Sequence[Item]) -> dict[int, list[bytes]]:
+    """The requirements of the leases on each shared GPU."""
+    found: dict[int, list[bytes]] = {}
+    for item in held:
+        if item.grant is not None and item.grant.shared_gpu is not None:
+            found.setdefault(item.grant.shared_gpu, []).append(item.new.requirements)
+    return found
+
+
+def shared_gpu_for(requirements: bytes, held: Sequence[Item], capabilities: dict[str, Any]) -> int | None:
+    """The fullest shared GPU that has room and is sure to suit; the oldest among equals."""
+    own = places_for([requirements], capabilities)
+    able = [
+        (-used, shared_gpu)
+        for shared_gpu, others in sharers(held).items()
+        if (used := sum(map(fraction_of, others))) + fraction_of(requirements) <= 1
+        and set() < places_for(others, capabilities) <= own
+    ]
+    return min(able)[1] if able else None
 
 
 def most_taken(choices: Sequence[set[int]]) -> int:
@@ -699,11 +743,14 @@ class NaiveQueue:
 
     # -- claiming ----------------------------------------------------------------------------------------------
 
-    def claimable(self, op: ops.Claim) -> list[Item]:
-        """The ready items that this claim could have, whatever their order."""
+    def capabilities_of(self, op: ops.Claim) -> dict[str, Any]:
         node = self.nodes.get(op.node_id)
         packed = op.capabilities if op.capabilities is not None else node.capabilities if node else b""
-        capabilities = msgpack.unpackb(packed) if packed else {}
+        return msgpack.unpackb(packed) if packed else {}
+
+    def claimable(self, op: ops.Claim) -> list[Item]:
+        """The ready items that this claim could have, whatever their order."""
+        capabilities = self.capabilities_of(op)
         return [
             item
             for item in self.items.values()
@@ -715,9 +762,9 @@ class NaiveQueue:
             and has_left(item.new.requirements, self.held_by(op.node_id), capabilities)
         ]
 
-    def held_by(self, node_id: str) -> list[bytes]:
-        """The requirements of what a node holds."""
-        return [item.new.requirements for item in self.items.values() if item.is_leased and is_held_by(item, node_id)]
+    def held_by(self, node_id: str) -> list[Item]:
+        """What a node holds."""
+        return [item for item in self.items.values() if item.is_leased and is_held_by(item, node_id)]
 
     def room(self, op: ops.Claim) -> int:
         """How many more leases the claim may hand to its node."""
@@ -770,9 +817,7 @@ class NaiveQueue:
         """The campaigns that would make something for this claim."""
         if len(self.items) >= self.limits.items_max or self.has_more_than("", "leases", 1):
             return []
-        node = self.nodes.get(op.node_id)
-        packed = op.capabilities if op.capabilities is not None else node.capabilities if node else b""
-        capabilities = msgpack.unpackb(packed) if packed else {}
+        capabilities = self.capabilities_of(op)
         return [
             (name, one)
             for name, one in self.campaigns.items()
@@ -896,6 +941,9 @@ class NaiveQueue:
             token = self.index * TOKENS_PER_ENTRY + self.grants_in_entry
             self.grants_in_entry += 1
             best.grant = Grant(op.node_id, token, lease_ms, self.log_ms + lease_ms, self.wall_ms + lease_ms)
+            if fraction_of(best.new.requirements):
+                joined = shared_gpu_for(best.new.requirements, self.held_by(op.node_id), self.capabilities_of(op))
+                best.grant.shared_gpu = token if joined is None else joined
             best.state = WorkState.ASSIGNED
             best.ready = False
             best.started_wall_ms = None
@@ -962,8 +1010,7 @@ class NaiveQueue:
                 first.setdefault(shape, item)
         for low in sorted(running, key=lambda item: (item.priority, item.new.gang_size, -item.seq)):
             said = msgpack.unpackb(low.progress or b"\xc0")
-            others = self.held_by(node_id)
-            others.remove(low.new.requirements)
+            others = [item for item in self.held_by(node_id) if item is not low]
             for high in first.values() if isinstance(said, dict) else ():
                 is_expected = any(high is item for item, _ in self.places.values())
                 is_old = self.wall_ms - high.created_wall_ms >= preempt.PATIENCE_MS

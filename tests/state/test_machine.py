@@ -11,8 +11,8 @@ import pytest
 from ringraft.state import commands as ops
 from ringraft.state import invariants, machine, reasons
 from ringraft.state.decide import time
+from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.machine import StateMachine
-from ringraft.state.matching import fold_gpu_name
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Rejected
 from tests.state.newest import newest
 

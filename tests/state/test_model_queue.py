@@ -66,12 +66,16 @@ CAPABILITIES = [
     msgpack.packb({"cpus": 4, "gpus": [], "labels": {"zone": "a"}, "memory_gb": 8}),
     msgpack.packb({"cpus": 16, "gpus": [{"name": "NVIDIA GeForce RTX 5090", "vram_gb": 32}], "memory_gb": 64}),
     msgpack.packb({"cpus": 9, "gpus": [{"name": "RTX 5090", "vram_gb": 32}] * 2, "memory_gb": 64}),
+    msgpack.packb({"gpus": [{"name": "NVIDIA A100-SXM4-80GB", "vram_gb": 80}] * 2}),
 ]
 REQUIREMENTS = [
     msgpack.packb({"cpus": 8}),
     msgpack.packb({"gpu": {"names": ["RTX_5090"]}}),
     msgpack.packb({"gpu": {"count": 1, "min_vram_gb": 40}}),
     msgpack.packb({"labels": {"zone": "a"}}),
+    msgpack.packb({"gpu": {"count": 0.4}}),
+    msgpack.packb({"gpu": {"count": 0.6}}),
+    msgpack.packb({"gpu": {"count": 0.25, "names": ["A100"]}}),
 ]
 
 submitters = st.sampled_from(["", "", "a", "b"])
@@ -223,6 +227,7 @@ def item_view(item: Item) -> dict[str, Any]:
     lease = None
     if item.is_leased and grant is not None:
         lease = {"node_id": grant.node_id, "token": grant.token, "expires_at": at(grant.expires_wall_ms)}
+        lease |= {} if grant.shared_gpu is None else {"shared_gpu": grant.shared_gpu}
     view = {
         name: getattr(item.new, name)
         for name in (

@@ -66,6 +66,8 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
     turns = Turns(tables, op.work_types, spare, mint.join, lambda shape: may_muster(tables, shape))
     items: dict[str, Item | None] = {}
     news: list[News] = []
+    # ``turns`` counts each item against ``spare`` before the item has a token, which the id of a shared GPU needs.
+    granted = spare_of(tables, op)
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     while len(items) < count:
         name = turns.take()
@@ -79,7 +81,8 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
                 break
             return muster.offer(tables, item, op, spare, lease_ms, at)
         grant = Grant(op.node_id, token, lease_ms, at.log_ms + lease_ms, at.wall_ms + lease_ms)
-        items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress)
+        shared_gpus = granted.take(item.spec.new.requirements, token)
+        items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress, shared_gpus)
         if made is not None:
             news.append(("WORK_ADDED", news_of(item.spec)))
         news.append(("WORK_CLAIMED", lease_news(item.spec, grant)))
@@ -136,9 +139,11 @@ def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at:
     return None if name is None else muster.offer(tables, tables.items[name], op, spare, lease_ms, at)
 
 
-def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None) -> Item:
+def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, shared_gpus: tuple[int, ...]) -> Item:
     spec, attempt, error, history, priority = item.spec, item.attempt, item.error, item.history, item.set_priority
-    return Item(spec, state, attempt, None, None, grant, progress, error, history, None, priority, item.members)
+    return Item(
+        spec, state, attempt, None, None, grant, progress, error, history, None, priority, item.members, shared_gpus
+    )
 
 
 def _fault(tables: Tables, op: ops.Claim, lease_ms: int) -> Rejected | None:
@@ -246,7 +251,7 @@ def start(tables: Tables, op: ops.Start, at: At) -> Decision | Rejected:
     old = item.grant
     assert old is not None
     grant = Grant(old.node_id, old.token, old.lease_ms, old.expires_log_ms, old.expires_wall_ms, at.log_ms, at.wall_ms)
-    running = _leased(item, WorkState.RUNNING, grant, item.progress)
+    running = _leased(item, WorkState.RUNNING, grant, item.progress, item.shared_gpus)
     return Decision(
         Done({"status": "running"}), {item.spec.id: running}, (("WORK_STARTED", lease_news(item.spec, grant)),)
     )
@@ -291,7 +296,7 @@ def _renew_one(
     expires_wall_ms = at.wall_ms + item.grant.lease_ms
     grant = item.grant._replace(expires_log_ms=at.log_ms + item.grant.lease_ms, expires_wall_ms=expires_wall_ms)
     progress = item.progress if ref.progress is None else ref.progress
-    items[item.spec.id] = _leased(item, item.state, grant, progress)
+    items[item.spec.id] = _leased(item, item.state, grant, progress, item.shared_gpus)
     return {"work_id": ref.work_id, "ok": True, "expires_at_wall_ms": expires_wall_ms, "cancel": False}
 
 

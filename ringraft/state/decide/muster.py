@@ -65,7 +65,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
     free = [one for one in others if is_free(tables, one[0], item)]
     may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
     if may_have and spare.has(item.spec.new.requirements) and len(free) + 1 >= size:
-        return _granted_to_all(tables, item, (*free, own)[-size:], op, at)
+        return _granted_to_all(tables, item, (*free, own)[-size:], op, spare, at)
     busy = [one for one in others if one not in free]
     if busy and len(others) >= size:
         # Who is free takes the place of the newest that is not.
@@ -96,7 +96,9 @@ def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[New
     return (("GANG_GATHERING", {**news_of(item.spec), "size": size, "nodes": nodes}),)
 
 
-def _granted_to_all(tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, at: At) -> Decision:
+def _granted_to_all(
+    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: Spare, at: At
+) -> Decision:
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     members = tuple(
         Member(
@@ -109,7 +111,15 @@ def _granted_to_all(tables: Tables, item: Item, offers: tuple[Offer, ...], op: o
         )
         for rank, (node_id, lease_ms, _) in enumerate(offers)
     )
-    granted = with_members(item._replace(state=WorkState.ASSIGNED, error=item.error), members, Grant("", 0, 0, 0, 0))
+    shared_gpus: tuple[int, ...] = ()
+    for member in members:
+        name = member.node_id.lower()
+        node = tables.nodes.get(name)
+        left = spare if member.is_told else Spare(tables, name, b"" if node is None else node.capabilities)
+        shared_gpus += left.take(item.spec.new.requirements, member.token)
+    granted = with_members(
+        item._replace(state=WorkState.ASSIGNED, shared_gpus=shared_gpus), members, Grant("", 0, 0, 0, 0)
+    )
     [token] = [member.token for member in members if member.is_told]
     data = {**news_of(item.spec), "nodes": [member.node_id for member in members]}
     news: list[News] = [("GANG_FORMED", data)]

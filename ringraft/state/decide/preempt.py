@@ -73,7 +73,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
     if other.priority < one.priority + tables.limits.preempt_margin:
         return False
     spare = Spare(tables, node.node_id.lower(), node.capabilities)
-    spare.give_back(one.spec.new.requirements)
+    spare.give_back(one)
     has_type = other.spec.shape[0] == one.spec.shape[0] or has_room(tables, spare.node_id, other.spec.shape[0])
     return has_type and spare.has(other.spec.new.requirements)
 
@@ -219,7 +219,7 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: A
         records["submitter", submitter.name] = submitter
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
-        {item.spec.id: item._replace(state=WorkState.ASSIGNED, grant=grant)},
+        {item.spec.id: item._replace(state=WorkState.ASSIGNED, grant=grant, shared_gpus=spare.take(shape[2], token))},
         (("WORK_CLAIMED", lease_news(item.spec, grant)),),
         {turn.key: turn},
         nodes=still_there(tables, spare.node_id, at),
