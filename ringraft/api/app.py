@@ -38,7 +38,6 @@ from ringraft.api import (
     restraint,
     schedules,
     shares,
-    strictjson,
     swim,
     sync,
     tokens,
@@ -105,16 +104,10 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *dashboard.routes(),
     ]
     described = Answer(200, "This document.", MAP, {"openapi": "3.1.0"})
-    text = b""
-
-    def describe() -> bytes:
-        return strictjson.dump(openapi.document(table, timeout_s_max=timeout_s_max))
+    text = openapi.DocumentText(table, timeout_s_max=timeout_s_max)
 
     async def serve(call: Call) -> Reply:
-        # Half of what a start would take, for what few read.
-        nonlocal text
-        text = text or await asyncio.to_thread(describe)
-        return Reply(text, content_type=JSON_TYPE)
+        return Reply(await text.get(call.node.clock), content_type=JSON_TYPE)
 
     table.append(
         Route("GET", "/openapi.json", serve, (Role.READER,), "This document", "health", [described], is_local=True)

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import ringraft
+from ringraft.api import strictjson
 from ringraft.api.problems import KINDS, PROBLEM_TYPE
 from ringraft.api.route import JSON_TYPE, Answer, Route
 from ringraft.api.shapes import AT, COMPONENTS, ref
+from ringraft.clock import Clock
+from ringraft.rounds import in_slices
 from ringraft.schema import NAME, Array, Field, Number
 
 Doc = dict[str, Any]
+
+SLICE_MS = 2
 
 DESCRIPTION = """\
 Any node takes any request; a write that reaches a node that does not lead is forwarded once to the leader.
@@ -54,16 +60,67 @@ EVERYWHERE = ("timeout_s", "redirect")
 ON_EVERY_ANSWER = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 
 
+class DocumentText:
+    """The document as JSON, made once, at the first request for it.
+
+    That takes about 70 ms of processor, so it is done in slices. A thread would not do: it holds the interpreter's
+    lock, and the loop would wait for that lock after each system call.
+    """
+
+    def __init__(self, routes: Iterable[Route], *, timeout_s_max: float) -> None:
+        self._routes = routes
+        self._timeout_s_max = timeout_s_max
+        self._text = b""
+        self._making = asyncio.Lock()
+
+    async def get(self, clock: Clock) -> bytes:
+        """The text. Requests that come while it is being made wait for it."""
+        async with self._making:
+            if not self._text:
+                await in_slices(self._make(), clock, SLICE_MS)
+        return self._text
+
+    def _make(self) -> Iterator[None]:
+        made: Doc = {}
+        yield from _fill(made, self._routes, self._timeout_s_max)
+        pieces = []
+        for piece in _json_pieces(made, depth=2):
+            pieces.append(piece)
+            yield
+        self._text = b"".join(pieces)
+
+
+def _json_pieces(part: Any, depth: int) -> Iterator[bytes]:
+    """``part`` as JSON, with the members of its outer ``depth`` objects encoded one at a time."""
+    if not (depth and isinstance(part, dict)):
+        yield strictjson.dump(part)
+        return
+    yield b"{"
+    for number, (name, member) in enumerate(part.items()):
+        yield (b"," if number else b"") + strictjson.dump(name) + b":"
+        yield from _json_pieces(member, depth - 1)
+    yield b"}"
+
+
 def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
     """The document. WebSockets, which OpenAPI has no words for, stand under ``x-websockets``.
 
     ``timeout_s_max`` is how long a request may ask to wait for a leader.
     """
+    made: Doc = {}
+    for _ in _fill(made, routes, timeout_s_max):
+        pass
+    return made
+
+
+def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[None]:
+    """Write the document into ``made``, in steps of one route or path."""
     paths: Doc = {}
     shared: Doc = {}
     sockets: list[Doc] = []
     everywhere: Mapping[str, Field] = {}
     for route in routes:
+        yield
         if route.is_asset:
             continue
         if route.is_cluster:
@@ -72,8 +129,15 @@ def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
             sockets.append({"path": route.path, "summary": route.summary, "roles": [str(role) for role in route.roles]})
         else:
             paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared)
-    forms = _forms(paths)
-    return {
+    forms: dict[str, str] = {}
+    for operations in paths.values():
+        forms = _forms(operations) | forms
+        yield
+    names = {text: name for name, text in forms.items()}
+    for path, operations in paths.items():
+        paths[path] = _naming(operations, names)
+        yield
+    made |= {
         "openapi": "3.1.0",
         "info": {
             "title": "ringraft",
@@ -83,7 +147,7 @@ def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
         },
         "servers": [{"url": "/"}],
         "security": [{"bearer": []}],
-        "paths": _naming(paths, {text: name for name, text in forms.items()}),
+        "paths": paths,
         "components": {
             "schemas": COMPONENTS | {name: _inside(json.loads(text), forms) for name, text in forms.items()},
             "headers": HEADERS,

@@ -11,10 +11,12 @@ from typing import Any
 import jsonschema_rs
 import pytest
 
-from ringraft.api import events
+from ringraft.api import events, strictjson
 from ringraft.api.app import ROUTES
-from ringraft.api.openapi import document, problem_codes
+from ringraft.api.openapi import SLICE_MS, DocumentText, document, problem_codes
 from ringraft.api.problems import KINDS
+from ringraft.clock import TurnableClock
+from ringraft.rounds import others_first
 from tests.api.fake_node import Asker, FakeNode, one_node
 
 SELFPLAY = {"work_type": "selfplay"}
@@ -227,6 +229,26 @@ async def test_the_document_says_what_routes_have_in_common_once(asker: Asker) -
     ]
     assert len(refusals) > 100
     assert all(response.keys() == {"$ref"} for response in refusals)
+
+
+async def test_the_document_is_made_once_and_in_slices(node: FakeNode) -> None:
+    class SlowClock(TurnableClock):
+        """Every step seems to take a whole slice."""
+
+        def monotonic_s(self) -> float:
+            self.advance_ms(SLICE_MS + 1)
+            return super().monotonic_s()
+
+    routes = node.server.app[ROUTES]
+    text, turns = DocumentText(routes, timeout_s_max=30), 0
+    both = asyncio.gather(text.get(SlowClock()), text.get(SlowClock()))
+    while not both.done():
+        turns += 1
+        await others_first()
+    first, second = await both
+    assert turns > len(routes), "other tasks ran after each route"
+    assert first is second
+    assert first == strictjson.dump(document(routes, timeout_s_max=30))
 
 
 async def test_every_answer_has_a_schema_and_an_example_that_fits(node: FakeNode) -> None:
