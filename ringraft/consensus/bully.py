@@ -85,7 +85,10 @@ class Bully:
     @property
     def grant(self) -> Grant:
         """To whom this voter has granted the lease; an empty holder: to nobody."""
-        voter, now_ms = self._core.voter, self._now_ms()
+        return self._grant_at(self._now_ms())
+
+    def _grant_at(self, now_ms: int) -> Grant:
+        voter = self._core.voter
         left_ms = voter.left_ms(now_ms)
         return Grant(bool(left_ms), voter.kept.holder if left_ms else "", voter.kept.epoch, left_ms)
 
@@ -332,8 +335,9 @@ class Bully:
 
         Raises Unavailable.
         """
-        is_renewed = self._core.voter.renewed(self._now_ms(), self._view(), holder, epoch, lease_ms)
-        grant = replace(self.grant, is_granted=is_renewed)
+        now_ms = self._now_ms()
+        is_renewed = self._core.voter.renewed(now_ms, self._view(), holder, epoch, lease_ms)
+        grant = replace(self._grant_at(now_ms), is_granted=is_renewed)
         self._do(self._core.take_effects())
         await self._all_kept()
         return grant

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from pathlib import Path
 
 import pytest
@@ -155,6 +156,17 @@ async def test_a_grant_asked_for_again_says_how_long_it_stands_and_not_how_long_
         again = await bully(c, "n1").ask("n3", priority=None, epoch=0, lease_ms=3_600_000)
         assert again.is_granted
         assert again.left_ms == bully(c, "n1").grant.left_ms <= Times().lease_ms
+
+
+@virtual
+async def test_a_renewal_answers_the_time_asked_for_although_the_clock_moves() -> None:
+    async with cluster(3, mode="bully") as c:
+        await c.write("a")
+        await c.until(lambda: c.leader_now() == "n3" and bully(c, "n1").grant.is_granted)
+        voter, readings = bully(c, "n1"), itertools.count()
+        now_ms = voter._now_ms
+        voter._now_ms = lambda: now_ms() + next(readings)
+        assert (await voter.renew("n3", epoch=voter.grant.epoch, lease_ms=60_000)).left_ms == 60_000
 
 
 @virtual
