@@ -24,7 +24,10 @@ from tests.node.processes import ROOT, free_ports
 T = TypeVar("T")
 
 FAST = ("--set", "raft.heartbeat_ms=50", "--set", "raft.election_min_ms=200", "--set", "raft.election_max_ms=400")
-"""Timers that make a failover short without making a loaded machine elect for nothing."""
+"""For a test that waits for many election time-outs. A busy machine may elect with these at any moment."""
+STEADY = ("--set", "raft.heartbeat_ms=100", "--set", "raft.election_min_ms=1500", "--set", "raft.election_max_ms=2000")
+"""A busy machine starts no election with these. Founding, and the election after a leader's process has ended, do not
+wait for the time-out."""
 END_S = 30.0
 
 
@@ -224,7 +227,7 @@ class Cluster:
             name = f"n{i + 1}"
             self.nodes[name] = Process(
                 directory, "ringraft.cli.voter", name, "--node-id", name, "--bind", f"127.0.0.1:{port}",
-                "--data-dir", str(directory / name), "--peers", self.peers, *FAST, *flags, *own_flags(name),
+                "--data-dir", str(directory / name), "--peers", self.peers, *STEADY, *flags, *own_flags(name),
                 environment=environment,
             )  # fmt: skip
 
@@ -297,8 +300,11 @@ class Cluster:
 
 
 def eventually(look: Callable[[], T | None], timeout_s: float = 40.0) -> T:
-    """The first true answer of ``look()``; fails after ``timeout_s``."""
-    until_s = time.monotonic() + timeout_s
+    """The first true answer of ``look()``; fails after ``timeout_s``.
+
+    The pauses grow, or asking would take the processor from the nodes that it waits for.
+    """
+    until_s, pause_s = time.monotonic() + timeout_s, 0.005
     while True:
         try:
             found = look()
@@ -307,7 +313,8 @@ def eventually(look: Callable[[], T | None], timeout_s: float = 40.0) -> T:
         if found:
             return found
         assert time.monotonic() < until_s, "did not come true in time"
-        time.sleep(0.005)
+        time.sleep(pause_s)
+        pause_s = min(1.5 * pause_s, 0.1)
 
 
 @contextmanager

@@ -141,9 +141,10 @@ def test_a_node_that_dies_again_and_again_while_it_hands_in_adds_each_once(clust
 
 
 def test_workers_run_on_and_hand_in_when_the_majority_is_back(cluster: Cluster, tmp_path: Path) -> None:
-    played = tmp_path / "played"
+    played, majority_gone = tmp_path / "played", tmp_path / "majority-gone"
     script = (
-        "import json, os, time; time.sleep(0.3); item = json.load(open(os.environ['RINGRAFT_ITEM_FILE']));"
+        f"import json, os, time\nwhile not os.path.exists({str(majority_gone)!r}): time.sleep(0.05)\n"
+        "item = json.load(open(os.environ['RINGRAFT_ITEM_FILE']));"
         f"f = os.open({str(played)!r}, os.O_WRONLY | os.O_CREAT | os.O_APPEND);"
         "os.write(f, (item['work_id'] + '\\n').encode())"
     )
@@ -152,9 +153,10 @@ def test_workers_run_on_and_hand_in_when_the_majority_is_back(cluster: Cluster, 
     names = [cluster.add("n1", work_type=RUNS) for _ in range(8)]
     eventually(lambda: sum(cluster.item(name)["state"] == "RUNNING" for name in names) >= 2)
     cut_off(cluster, "n1")
+    majority_gone.touch()
     eventually(lambda: cluster.get("w1", "/status").ok()["worker"]["spooled"] >= 2)
     bring_back(cluster)
-    eventually(lambda: all(cluster.item(name)["state"] == "COMPLETED" for name in names), 30)
+    eventually(lambda: all(cluster.item(name)["state"] == "COMPLETED" for name in names))
     eventually(lambda: cluster.get("w1", "/status").ok()["worker"]["spooled"] == 0)
     for name in names:
         item = cluster.item(name)
