@@ -1,22 +1,41 @@
-"""Options for all tests, signals as a terminal would have them, and what tests would leave to those after them."""
+"""The tiers (``--quick``, ``--long``), and what keeps one test from affecting the next."""
 
 import gc
 import logging
+import multiprocessing.process
+import os
 import signal
+import subprocess
 from collections.abc import Generator, Iterator
 
 import pytest
 from aiohttp import web_app
+from hypothesis import HealthCheck, settings
+
+from tests import breadth
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite", action="store_true", help="accept what the traces and golden files show now; read the diff"
     )
-    parser.addoption("--long", action="store_true", help="run also the tests marked long")
+    parser.addoption("--long", action="store_true", help="also the tests marked long, and every example and seed")
+    parser.addoption("--quick", action="store_true", help="only the tests that start no process")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--long") and config.getoption("--quick"):
+        raise pytest.UsageError("--long and --quick exclude each other")
+    breadth.is_long = config.getoption("--long")
+    # No deadline and no check of speed: on a busy machine they fail tests that are right.
+    settings.register_profile(
+        "ringraft",
+        max_examples=breadth.examples(100),
+        derandomize=not breadth.is_long,
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
+    settings.load_profile("ringraft")
     # A shell lets what it starts in the background ignore Ctrl-C, and that would hold for every process of the tests.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -29,7 +48,29 @@ def pytest_collection() -> Generator[None, object, object]:
     try:
         return (yield)
     finally:
+        gc.freeze()
         gc.enable()
+
+
+def pytest_sessionfinish() -> None:
+    """pytest and the interpreter collect garbage several times as they end; that would walk all tests each time."""
+    gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """With ``--quick`` a test is skipped when it or one of its fixtures is about to start a process."""
+    if not item.config.getoption("--quick"):
+        return (yield)
+
+    def skip(*_arguments: object, **_options: object) -> None:
+        pytest.skip("starts a process: not with --quick")
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(subprocess.Popen, "__init__", skip)
+        patch.setattr(multiprocessing.process.BaseProcess, "start", skip)
+        patch.setattr(os, "fork", skip)
+        return (yield)
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -69,7 +110,7 @@ def logging_is_as_before() -> Iterator[None]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--long") or config.getoption("markexpr"):
         return
-    skip = pytest.mark.skip(reason="takes longer than a minute: --long")
+    skip = pytest.mark.skip(reason="breadth, or slow: run it with --long")
     for item in items:
         if "long" in item.keywords:
             item.add_marker(skip)

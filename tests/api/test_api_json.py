@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from ringraft.api import rfc3339, strictjson
 from tests.api.fake_node import Asker, FakeNode, one_node
+from tests.breadth import examples
 
 JSON_TYPE = {"Content-Type": "application/json"}
 DEEP = b'{"work_type":"x","config":' + b'{"a":' * 40 + b"1" + b"}" * 40 + b"}"
@@ -149,7 +150,7 @@ ANY_MSGPACK = st.recursive(
 )
 
 
-@settings(max_examples=1000, deadline=None, derandomize=True)
+@settings(max_examples=examples(1000), deadline=None, derandomize=True)
 @given(ANY_MSGPACK)
 def test_plain_msgpack_holds_nothing_that_json_cannot_say(value: object) -> None:
     if strictjson.is_plain(msgpack.packb(value)):

@@ -17,6 +17,7 @@ from chaos.checkers.item_model import Event, Spec, View
 from chaos.checkers.life import Life, UntoldGrants
 from chaos.checkers.linearizability import Model, Verdict, check
 from chaos.checkers.report import report
+from tests.breadth import examples
 from tests.chaos.play import Play
 
 
@@ -200,7 +201,7 @@ plays = st.builds(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(plays)
 def test_what_the_state_machine_did_is_accepted(play: Play) -> None:
     history = play.history()
@@ -221,7 +222,7 @@ def final_ops(history: History, rule: str) -> list[tuple[Op, Op]]:
     ]
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(st.integers(0, 2**32), st.data())
 def test_a_spoilt_history_is_refused(seed: int, data: st.DataObject) -> None:
     play = Play(seed, steps=80, loss=0.1)
@@ -364,7 +365,7 @@ def small_events(draw: st.DrawFn) -> list[Event]:
     return events
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=examples(400), deadline=None)
 @given(small_events(), st.sampled_from([Told(), Told().claim((0, 1), None), Told().claim_nothing((2, 3))]))
 def test_it_agrees_with_trying_every_order(events: list[Event], claims: Told) -> None:
     model = items.model_of(Life("a", Spec(may_retire=False)), UntoldGrants(claims.ops))

@@ -13,6 +13,7 @@ from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.raft_config import RaftConfig
 from ringraft.consensus.replog.codec import Append, Appended, ChunkTaken, RequestVote, Vote
 from ringraft.state.model import Done
+from tests.breadth import examples
 from tests.consensus.raft_kit import Cluster, cluster, note, run
 from tests.consensus.test_raft import virtual
 from tests.consensus.test_raft_faults import Watchdog
@@ -267,7 +268,7 @@ async def survive(count: int, seed: int, schedule: list[tuple[tuple[str, int], f
         assert len(notes) == len(set(notes))
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=examples(25), deadline=None)
 @given(
     count=st.sampled_from([1, 3, 5]),
     seed=st.integers(0, 2**32),

@@ -12,6 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from ringraft.consensus.replog.journal import STAND_IN, Journal
 from ringraft.consensus.replog.recovery import LogEntry, oldest_index
 from ringraft.consensus.replog.snapshot import SnapshotStore
+from tests.breadth import examples
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 
 JOURNAL, SNAPSHOTS = Path("/data/journal"), Path("/data/snapshots")
@@ -184,5 +185,5 @@ class JournalBesideList(RuleBasedStateMachine):
         assert self.snapshot <= journal.getRaftCommitIndex() <= max(1, self.commit)
 
 
-JournalBesideList.TestCase.settings = settings(max_examples=120, stateful_step_count=30, deadline=None)
+JournalBesideList.TestCase.settings = settings(max_examples=examples(120), stateful_step_count=30, deadline=None)
 TestJournalBesideList = JournalBesideList.TestCase

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from ringraft.data.catalog import ORDER_S, REMOVAL_S, Catalog, by_copies, files_of
 from ringraft.data.plan import Copy, Plan, Removal
+from tests.breadth import examples
 
 NODES = ("n1", "n2", "w1")
 
@@ -35,7 +36,7 @@ steps = st.lists(
 )
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=examples(200), deadline=None, derandomize=True)
 @given(steps)
 def test_it_knows_who_has_what_as_told_last(drawn: list[tuple[str, str, set[str], set[str]]]) -> None:
     catalog, truth = a_catalog(), dict[str, set[str]]()

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.data.plan import LASTING_MIN, File, Plan, Rules, Site, plan
+from tests.breadth import examples
 
 RULES = Rules(copies=3, retention_s=100, spare_bytes=10, link_bytes=50)
 NAMES = ["n1", "n2", "n3", "w1", "w2", "w3"]
@@ -103,7 +104,7 @@ files_drawn = st.dictionaries(
 rooms = st.fixed_dictionaries({name: st.integers(0, 300) for name in NAMES})
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=examples(150), deadline=None, derandomize=True)
 @given(files_drawn, rooms, st.integers(1, 5), st.sets(st.sampled_from("abcdefgh")))
 def test_carried_out_round_after_round_a_plan_keeps_its_word_and_comes_to_an_end(
     drawn: dict[str, tuple[int, float, set[str]]], room: dict[str, int], copies: int, kept: set[str]

@@ -24,6 +24,7 @@ from ringraft.gossip.wire import (
     dump,
     parse,
 )
+from tests.breadth import examples
 from tests.gossip.network import Network
 
 
@@ -82,7 +83,7 @@ STEPS = st.lists(
 )
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=examples(40), deadline=None)
 @given(
     steps=STEPS, seed=st.integers(0, 2**32), loss=st.sampled_from([0.0, 0.2, 0.5]), twice=st.sampled_from([0.0, 0.3])
 )
@@ -290,7 +291,7 @@ def test_a_bad_message_is_refused(body: Any) -> None:
         parse(body)
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=examples(150), deadline=None)
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.floats() | st.text(),

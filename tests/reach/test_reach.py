@@ -14,6 +14,7 @@ from ringraft.reach.backoff import CAP_S, LEAST_S, pause_s, retry_after_s
 from ringraft.reach.book import ADDRESSES_MAX, Book, bare
 from ringraft.reach.breaker import FAILURES_MAX, OPEN_MAX_S, OPEN_S, PROBE_S, Breaker, Circuit
 from ringraft.reach.reputation import HALF_LIFE_S, NEUTRAL, Reputation, quality
+from tests.breadth import examples
 
 
 class Turned:
@@ -129,7 +130,7 @@ class CircuitAgainstModel(RuleBasedStateMachine):
 
 
 TestCircuit = CircuitAgainstModel.TestCase
-TestCircuit.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestCircuit.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 
 
 def test_a_name_decays_to_neutral() -> None:

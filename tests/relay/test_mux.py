@@ -21,6 +21,7 @@ from ringraft.relay.wire import (
     Kind,
     parse,
 )
+from tests.breadth import examples
 
 ASKED = {"method": "GET", "target": "/health", "headers": {}, "principal": ["admin", "admin", None]}
 ANSWERED = {"status": 200, "headers": {"Content-Type": "text/plain"}}
@@ -237,7 +238,7 @@ def test_heads_are_bounded_before_they_travel() -> None:
         mux.open({**ASKED, "headers": {str(number): "" for number in range(65)}})
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=examples(60), deadline=None)
 @given(st.integers(0, 2**32), st.integers(1, 5))
 def test_whatever_the_order_every_body_arrives_whole_and_nothing_stays(seed: int, streams: int) -> None:
     rng = random.Random(seed)

@@ -29,6 +29,7 @@ from ringraft.state.opcodes import COMMAND_VERSION, OPS
 from ringraft.state.record import BASELINE
 from ringraft.state.records import VoterRecord
 from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from tests.breadth import examples
 from tests.state.drive import WALL_START_MS, commands, entries_of, steps
 
 GOLDEN = Path(__file__).parent.parent / "golden"
@@ -321,7 +322,7 @@ def test_a_snapshot_that_is_not_known_is_named() -> None:
             StateMachine.restore([image.replace(old, new)])
 
 
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=examples(200), deadline=None, derandomize=True)
 @given(commands)
 def test_a_command_survives_its_encoding(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
@@ -391,7 +392,7 @@ def test_what_is_unknown_is_named(value: object, told: str) -> None:
         decode_entry(msgpack.packb(value))
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=examples(300), deadline=None, derandomize=True)
 @given(st.binary(max_size=200))
 def test_garbage_is_refused_by_one_error(data: bytes) -> None:
     for read in (decode_entry, decode_command, lambda chunk: StateMachine.restore([chunk])):
@@ -399,7 +400,7 @@ def test_garbage_is_refused_by_one_error(data: bytes) -> None:
             read(data)
 
 
-@settings(max_examples=300, deadline=None, derandomize=True)
+@settings(max_examples=examples(300), deadline=None, derandomize=True)
 @given(st.data())
 def test_a_damaged_entry_is_refused_or_read(data: st.DataObject) -> None:
     encoded = bytearray(encode_entry(every_entry()))
@@ -410,7 +411,7 @@ def test_a_damaged_entry_is_refused_or_read(data: st.DataObject) -> None:
         pass
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(max_examples=examples(150), deadline=None, derandomize=True)
 @given(st.lists(steps, min_size=3, max_size=8).map(entries_of), st.data())
 def test_a_damaged_or_cut_snapshot_is_refused_or_says_the_same(log: list[Entry], data: st.DataObject) -> None:
     machine = StateMachine(strict=True)

@@ -17,6 +17,7 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.muster import GATHER_MS_MAX
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
+from tests.breadth import examples
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
@@ -209,4 +210,4 @@ class GangsBesideModel(RuleBasedStateMachine):
 
 
 TestGangs = pytest.mark.timeout(3600)(GangsBesideModel.TestCase)
-TestGangs.settings = settings(PROFILE, max_examples=150)
+TestGangs.settings = settings(PROFILE, max_examples=examples(150))

@@ -10,6 +10,7 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.preempt import PATIENCE_MS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
+from tests.breadth import examples
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3")
@@ -147,7 +148,7 @@ works = st.tuples(
 
 
 @given(st.lists(works, min_size=5, max_size=30))
-@settings(PROFILE, max_examples=100)
+@settings(PROFILE, max_examples=examples(100))
 def test_work_of_all_sizes_makes_room_and_loses_nothing(steps: list[tuple[str, int, int]]) -> None:
     """Whoever waits for a gang, is a part of it or makes room: a gang has all its workers or none, no attempt is lost,
     and nothing waits for long that lower work could make room for."""

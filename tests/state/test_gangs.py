@@ -16,6 +16,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.policy import rests_until
 from ringraft.state.record import BASELINE
+from tests.breadth import examples
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
@@ -116,7 +117,7 @@ def test_a_gang_has_all_its_workers_or_none(
     order=st.randoms(use_true_random=False),
     most=st.sampled_from([None, 4]),
 )
-@settings(PROFILE, max_examples=25)
+@settings(PROFILE, max_examples=examples(25))
 def test_gangs_come_together_beside_a_stream_of_other_work(sizes: list[int], order: Any, most: int | None) -> None:
     """Four workers that always ask for more, and more single items than they can run: each gang has its turn, also
     where all items are on one account that may have four leases."""

@@ -16,9 +16,10 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome, Rejected
+from tests.breadth import examples
 from tests.state.newest import newest
 
-settings.register_profile("properties-ci", max_examples=60, derandomize=True, deadline=None)
+settings.register_profile("properties-ci", max_examples=examples(60), derandomize=True, deadline=None)
 settings.register_profile("properties-long", max_examples=2000, deadline=None)
 PROFILE = settings.get_profile("properties-" + os.environ.get("HYPOTHESIS_PROFILE", "ci"))
 

@@ -41,12 +41,13 @@ from ringraft.state.model import (
 from ringraft.state.reasons import pending_by_reason
 from ringraft.state.records import VoterRecord
 from ringraft.state.standing import CampaignOrder
+from tests.breadth import examples
 from tests.state.naive import Item, NaiveQueue
 from tests.state.newest import newest
 
 settings.register_profile(
-    "ci",
-    max_examples=300,
+    "queue-ci",
+    max_examples=examples(300),
     stateful_step_count=50,
     derandomize=True,
     deadline=None,
@@ -54,9 +55,9 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
 )
 settings.register_profile(
-    "long", settings.get_profile("ci"), max_examples=3000, stateful_step_count=80, derandomize=False
+    "queue-long", settings.get_profile("queue-ci"), max_examples=3000, stateful_step_count=80, derandomize=False
 )
-PROFILE = settings.get_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci"))
+PROFILE = settings.get_profile("queue-" + os.environ.get("HYPOTHESIS_PROFILE", "ci"))
 
 WALL_START_MS = 1_800_000_000_000
 

@@ -10,6 +10,7 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.preempt import PATIENCE_MS, PLACE_MS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
+from tests.breadth import examples
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2")
@@ -97,7 +98,7 @@ steps = st.lists(
 
 
 @given(steps)
-@settings(PROFILE, max_examples=100)
+@settings(PROFILE, max_examples=examples(100))
 def test_no_attempt_and_no_checkpoint_is_lost_and_no_lease_is_doubled(todo: list[tuple[str, str, int, int]]) -> None:
     floor = Floor(20)
     floor.done(ops.AddBatch(tuple(new_item(f"first{n}", priority=30, requirements=GPU) for n in range(4))))

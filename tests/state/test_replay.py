@@ -14,11 +14,12 @@ from ringraft.state.codec import decode_entry, encode_entry
 from ringraft.state.image import SLICE_BYTES
 from ringraft.state.machine import Restoring, StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Key, NewItem
+from tests.breadth import examples
 from tests.state.drive import SHORT, WALL_START_MS, entries_of, held_tokens, steps
 from tests.state.newest import newest
 
 slow = settings(
-    max_examples=100,
+    max_examples=examples(100),
     deadline=None,
     derandomize=True,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],

@@ -17,6 +17,7 @@ from ringraft.state.model import Command, Limits, Rejected
 from ringraft.state.opcodes import COMMAND_VERSION, SINCE
 from ringraft.state.record import BASELINE
 from ringraft.state.records import VoterRecord
+from tests.breadth import examples
 from tests.state.drive import entries_of, held_tokens, steps
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
@@ -43,7 +44,7 @@ def test_a_flood_leaves_each_other_submitter_every_second_grant(how: str) -> Non
     chunks=st.lists(st.integers(1, 7), min_size=10, max_size=20),
     comes_an_item_at_a_time=st.booleans(),
 )
-@settings(PROFILE, max_examples=30)
+@settings(PROFILE, max_examples=examples(30))
 def test_nobody_waits_for_more_grants_of_another_than_their_weights_say(
     weights: tuple[int, int, int], chunks: list[int], comes_an_item_at_a_time: bool
 ) -> None:

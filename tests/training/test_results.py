@@ -19,6 +19,7 @@ from ringraft.node.sealed import Sealed
 from ringraft.training.boards import class_key
 from ringraft.training.ladder import Ladder
 from ringraft.training.results import GameResult, identity, model_of, result_of
+from tests.breadth import examples
 from tests.node.fakes import sealed
 
 MODEL = "ab" * 32
@@ -70,7 +71,7 @@ async def told(path: Path, batches: list[list[Sealed]]) -> tuple[str, list[GameR
     return digest, history, boards
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=examples(25), deadline=None)
 @given(known=st.lists(items(), max_size=12), chance=st.randoms(use_true_random=False))
 def test_neither_order_nor_repeats_nor_restarts_matter(
     known: list[dict[str, Any]], chance: random.Random, tmp_path_factory: pytest.TempPathFactory

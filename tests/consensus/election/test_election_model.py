@@ -9,6 +9,7 @@ from ringraft.consensus.election.contender import Times
 from ringraft.consensus.election.messages import Ask, Granted, Refused
 from ringraft.consensus.election.voter import Ground, Kept, LogView, Voter
 from ringraft.consensus.replog.filter import quorum_size
+from tests.breadth import examples
 from tests.consensus.election.kit import START_US, World
 
 TIMES = Times(lease_ms=2_000, renew_ms=400, election_ms=200, settle_ms=300, drift_max=0.05)
@@ -121,7 +122,7 @@ def disorder(seed: int, voters: int, drift: float, *, is_log_mute: bool = False)
     drift=st.sampled_from([0.0, 0.02, 0.05]),
     mute=st.booleans(),
 )
-@settings(max_examples=50, deadline=None)
+@settings(max_examples=examples(50), deadline=None)
 def test_one_holder_an_epoch_and_none_by_time_alone_beside_another(
     seed: int, voters: int, drift: float, mute: bool
 ) -> None:
@@ -129,7 +130,7 @@ def test_one_holder_an_epoch_and_none_by_time_alone_beside_another(
 
 
 @given(seed=st.integers(0, 2**32), voters=st.sampled_from([3, 5]), drift=st.sampled_from([0.2, 0.5]))
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=examples(20), deadline=None)
 def test_beyond_the_drift_bound_epochs_still_have_one_holder_each(seed: int, voters: int, drift: float) -> None:
     disorder(seed, voters, drift)
 

@@ -1,0 +1,34 @@
+"""How many examples, seeds and modes a test tries: a sample by default, all of them with ``--long``."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, TypeVar
+
+import pytest
+
+T = TypeVar("T")
+
+SHARE = 5
+"""Without ``--long`` a property gets one in so many of its examples."""
+EXAMPLES_MIN = 10
+
+is_long = False
+"""Set by ``conftest.py`` before any test is imported."""
+
+
+def by_tier(usual: T, *, long: T) -> T:
+    """``long`` with ``--long``, else ``usual``."""
+    return long if is_long else usual
+
+
+def examples(count: int) -> int:
+    """The ``max_examples`` of a Hypothesis test that tries ``count`` with ``--long``."""
+    return by_tier(max(count // SHARE, min(count, EXAMPLES_MIN)), long=count)
+
+
+def sampled(cases: Iterable[T], *, usual: Collection[T]) -> list[Any]:
+    """Cases for ``parametrize`` with one argument. Those not in ``usual`` are marked ``long``."""
+    cases = list(cases)
+    assert usual and all(case in cases for case in usual), f"{usual} is no sample of {cases}"
+    return [pytest.param(case, marks=() if case in usual else pytest.mark.long) for case in cases]
