@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web_app
 from hypothesis import HealthCheck, settings
 
-from tests import breadth
+from tests import breadth, forking
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,6 +27,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--long") and config.getoption("--quick"):
         raise pytest.UsageError("--long and --quick exclude each other")
     breadth.is_long = config.getoption("--long")
+    forking.is_enabled = not breadth.is_long
     # No deadline and no check of speed: on a busy machine they fail tests that are right.
     settings.register_profile(
         "ringraft",

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
 import signal
 import ssl
 import subprocess
-import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -19,6 +17,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from tests import forking
+from tests.forking import clean_environment
 from tests.node.processes import ROOT, free_ports
 
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class Process:
         """A directory with the ``ringraft`` to run."""
         self._environment = clean_environment() | dict(environment or {})
         self._directory = directory
-        self._popen: subprocess.Popen[str] | None = None
+        self._popen: forking.Forked | subprocess.Popen[str] | None = None
 
     @property
     def alive(self) -> bool:
@@ -136,14 +136,7 @@ class Process:
 
     def start(self) -> Process:
         with self._errors.open("a") as errors:
-            self._popen = subprocess.Popen(
-                [sys.executable, "-m", *self.command],
-                cwd=self.build,
-                env=self._environment,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                text=True,
-            )
+            self._popen = forking.start(self.command, errors, cwd=self.build, environment=self._environment)
         return self
 
     def wait_ready(self) -> Process:
@@ -181,23 +174,9 @@ class Process:
         return self._errors.read_text()[-4000:] if self._errors.exists() else ""
 
 
-def clean_environment() -> dict[str, str]:
-    """This environment without anything that a node would read from it, or that has it compile itself at each start."""
-    ours = ("RINGRAFT_", "RINGRIFT_", "P2P_", "WORK_POLL", "HEARTBEAT_", "PEER_TIMEOUT", "PYTHONDONTWRITEBYTECODE")
-    return {name: value for name, value in os.environ.items() if not name.startswith(ours)}
-
-
 def refused_start(module: str, *arguments: str, environment: Mapping[str, str] | None = None) -> str:
     """Run a node that must not start: exit 2, nothing on stdout; what it says."""
-    found = subprocess.run(
-        [sys.executable, "-m", module, *arguments],
-        cwd=ROOT,
-        env=clean_environment() | dict(environment or {}),
-        capture_output=True,
-        text=True,
-        timeout=END_S,
-        check=False,
-    )
+    found = forking.run(module, *arguments, environment=clean_environment() | dict(environment or {}), timeout_s=END_S)
     assert found.returncode == 2, (found.returncode, found.stdout, found.stderr)
     assert not found.stdout
     assert "Traceback" not in found.stderr

@@ -5,20 +5,17 @@ from __future__ import annotations
 import json
 import stat
 import subprocess
-import sys
 import threading
 from pathlib import Path
 from typing import Any
 
-from tests.integration.cluster import FAST, Cluster, Process, clean_environment, eventually, fresh
-from tests.node.processes import ROOT, free_ports
+from tests import forking
+from tests.integration.cluster import FAST, Cluster, Process, eventually, fresh
+from tests.node.processes import free_ports
 
 
 def ringraft(*words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
-    done = subprocess.run(
-        [sys.executable, "-m", "ringraft", *words],
-        cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+    done = forking.run("ringraft", *words)
     assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
     assert "Traceback" not in done.stderr
     return done

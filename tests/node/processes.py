@@ -9,13 +9,14 @@ import random
 import signal
 import socket
 import subprocess
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import aiohttp
+
+from tests import forking
 
 ROOT = Path(__file__).parents[2]
 
@@ -46,21 +47,13 @@ class VoterProcess:
         self._arguments = ["--node-id", node_id, "--bind", bind, "--data-dir", str(self.data_dir), *flags]
         if peers is not None:
             self._arguments += ["--peers", peers]
-        self.process: subprocess.Popen[str] | None = None
+        self.process: forking.Forked | subprocess.Popen[str] | None = None
         self.ready: dict[str, Any] = {}
         self.url = f"http://{bind}"
 
     def start(self) -> None:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGRAFT_", "P2P_"))}
         with self._errors.open("a") as errors:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "ringraft.cli.voter", *self._arguments],
-                cwd=ROOT,
-                env=environment,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                text=True,
-            )
+            self.process = forking.start(["ringraft.cli.voter", *self._arguments], errors)
 
     def wait_ready(self) -> None:
         """Read the ready line; the process's own words when there is none."""
@@ -81,14 +74,7 @@ class VoterProcess:
 
     def run(self) -> tuple[int, str, str]:
         """Run it to its end: exit code, stdout, stderr. For starts that are refused."""
-        found = subprocess.run(
-            [sys.executable, "-m", "ringraft.cli.voter", *self._arguments],
-            cwd=ROOT,
-            capture_output=True,
-            text=True,
-            timeout=READY_S,
-            check=False,
-        )
+        found = forking.run("ringraft.cli.voter", *self._arguments, timeout_s=READY_S)
         return found.returncode, found.stdout, found.stderr
 
     def errors(self) -> str:

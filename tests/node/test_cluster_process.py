@@ -11,6 +11,7 @@ import aiohttp
 import psutil
 import pytest
 
+from tests import forking
 from tests.node.processes import Cluster, VoterProcess, eventually_some, free_ports
 
 ITEM = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "num_games": 10}
@@ -303,7 +304,8 @@ async def _all(cluster, node_id, wanted):
 
 @pytest.fixture(autouse=True)
 def nothing_left_running():
-    """Each process a test starts is a child of this one, so it can be counted."""
-    before = set(psutil.Process().children())
+    """Each process a test starts descends from this one, so it can be counted. The fork server stays."""
+    forking.server()
+    before = set(psutil.Process().children(recursive=True))
     yield
-    assert not set(psutil.Process().children()) - before
+    assert not set(psutil.Process().children(recursive=True)) - before

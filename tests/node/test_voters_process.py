@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import sys
 from pathlib import Path
 
+from tests import forking
 from tests.node.processes import Cluster, VoterProcess, eventually_some, free_ports
 from tests.node.test_cluster_process import add, held
 
 
 async def cli(*words: str) -> tuple[int, str, str]:
     """``ringraft …``: its exit code and what it said."""
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "ringraft", *words, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
-    )
-    out, err = await process.communicate()
-    assert process.returncode is not None
-    return process.returncode, out.decode(), err.decode()
+    done = await asyncio.to_thread(forking.run, "ringraft", *words)
+    return done.returncode, done.stdout, done.stderr
 
 
 async def agree(cluster: Cluster) -> None:

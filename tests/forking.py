@@ -1,0 +1,199 @@
+"""Starts ``python -m ringraft…`` by forking a process that has imported the package already.
+
+Imports are most of what a node costs in a short test. A forked node is a real process with its own descriptors,
+signals and exit code. It differs in three ways: its hash seed is that of its siblings, ``/proc`` shows the server's
+command line and environment, and its parent is the server. So a new interpreter is started instead with ``--long``,
+and for a test that gives the node another environment or working directory.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import functools
+import gc
+import importlib
+import json
+import os
+import runpy
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import IO
+
+ROOT = Path(__file__).parents[1]
+MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker")
+"""What may be forked."""
+IMPORTED = ("ringraft.cli.main", "ringraft.cli.node", "ringraft.node.run")
+ORDER_BYTES_MAX = 200_000
+
+is_enabled = True
+"""Set by ``conftest.py``."""
+
+
+def clean_environment() -> dict[str, str]:
+    """This environment without anything that a node would read from it, or that has it compile itself at each start."""
+    ours = ("RINGRAFT_", "RINGRIFT_", "P2P_", "WORK_POLL", "HEARTBEAT_", "PEER_TIMEOUT", "PYTHONDONTWRITEBYTECODE")
+    return {name: value for name, value in os.environ.items() if not name.startswith((*ours, "PYTEST_"))}
+
+
+_ENVIRONMENT = clean_environment()
+"""The server's: as it was before any test could change it."""
+
+
+class Forked:
+    """The part of ``subprocess.Popen`` that tests use, for a child of the server."""
+
+    def __init__(self, command: Sequence[str], stderr: IO[str]) -> None:
+        orders = server()
+        self.args = list(command)
+        self.returncode: int | None = None
+        self._reading = threading.Lock()
+        (out, out_end), (self._status, status_end) = os.pipe(), os.pipe()
+        socket.send_fds(orders, [json.dumps(self.args).encode()], [out_end, stderr.fileno(), status_end])
+        os.close(out_end)
+        os.close(status_end)
+        self.stdout = open(out)
+        self.pid = self._read_number()
+
+    def poll(self) -> int | None:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.wait(0)
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        if self.returncode is None:
+            ended = select.poll()
+            ended.register(self._status, select.POLLIN)
+            if not ended.poll(None if timeout is None else timeout * 1000):
+                raise subprocess.TimeoutExpired(self.args, timeout)
+        with self._reading:
+            if self.returncode is None:
+                self.returncode = self._read_number()
+                os.close(self._status)
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+    def _read_number(self) -> int:
+        raw = os.read(self._status, 4)
+        assert raw, "the fork server has ended"
+        return int.from_bytes(raw, signed=True)
+
+
+def start(
+    command: Sequence[str], stderr: IO[str], *, cwd: Path = ROOT, environment: Mapping[str, str] | None = None
+) -> Forked | subprocess.Popen[str]:
+    """Start ``python -m`` with ``command``, its standard output in a pipe."""
+    environment = clean_environment() if environment is None else environment
+    if is_enabled and command[0] in MODULES and cwd == ROOT and environment == _ENVIRONMENT:
+        return Forked(command, stderr)
+    return subprocess.Popen(
+        [sys.executable, "-m", *command], cwd=cwd, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True
+    )
+
+
+def run(
+    *command: str, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
+) -> subprocess.CompletedProcess[str]:
+    """Run ``python -m`` with ``command`` to its end, and keep what it printed."""
+    with tempfile.TemporaryFile("w+") as errors:
+        process = start(command, errors, environment=environment)
+        timer = threading.Timer(timeout_s, process.kill)
+        timer.start()
+        try:
+            out = process.stdout.read()
+            code = process.wait()
+            assert not timer.finished.is_set(), f"{command} did not end within {timeout_s} s"
+        finally:
+            timer.cancel()
+            process.kill()
+            process.wait()
+            process.stdout.close()
+        errors.seek(0)
+        return subprocess.CompletedProcess(command, code, out, errors.read())
+
+
+@functools.cache
+def server() -> socket.socket:
+    """The connection to this process's fork server, which starts at the first use."""
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    try:
+        with theirs:
+            command = [sys.executable, "-m", "tests.forking"]
+            process = subprocess.Popen(command, cwd=ROOT, env=_ENVIRONMENT, stdin=theirs, stdout=subprocess.DEVNULL)
+    except BaseException:
+        ours.close()
+        raise
+    atexit.register(process.wait)
+    atexit.register(ours.close)
+    return ours
+
+
+def _serve() -> list[str]:
+    """Fork for each order on stdin, and kill what is left when stdin ends. Returns only in a child: its command."""
+    orders = socket.socket(fileno=0)
+    wakes, woken = os.pipe()
+    os.set_blocking(woken, False)
+    signal.set_wakeup_fd(woken)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    statuses: dict[int, int] = {}
+    while True:
+        if wakes in select.select([orders, wakes], [], [])[0]:
+            os.read(wakes, 4096)
+            while statuses and (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                _write_number(statuses[ended[0]], os.waitstatus_to_exitcode(ended[1]))
+                os.close(statuses.pop(ended[0]))
+            continue
+        order, descriptors, _, _ = socket.recv_fds(orders, ORDER_BYTES_MAX, 3)
+        if not order:
+            for pid in statuses:
+                os.kill(pid, signal.SIGKILL)
+            sys.exit()
+        out, errors, status = descriptors
+        if pid := os.fork():
+            statuses[pid] = status
+            _write_number(status, pid)
+            os.close(out)
+            os.close(errors)
+            continue
+        signal.set_wakeup_fd(-1)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        orders.detach()
+        null = os.open(os.devnull, os.O_RDONLY)
+        for source, target in ((null, 0), (out, 1), (errors, 2)):
+            os.dup2(source, target)
+        for descriptor in (null, wakes, woken, *descriptors, *statuses.values()):
+            os.close(descriptor)
+        return json.loads(order)
+
+
+def _write_number(descriptor: int, number: int) -> None:
+    with contextlib.suppress(BrokenPipeError):
+        os.write(descriptor, number.to_bytes(4, signed=True))
+
+
+if __name__ == "__main__":
+    for name in IMPORTED:
+        importlib.import_module(name)
+    gc.collect()
+    gc.freeze()
+    sys.argv = _serve()
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
