@@ -38,7 +38,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
     "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
     "training": {"client", "data", "games", "worker", "schema", "config"},
-    "games": {"data", "worker", "schema", "config", "settings"},
+    "games": {"data", "worker", "payload", "schema", "config", "settings"},
     "worker": {"endings", "payload", "trace", "client", "data", "config", "settings", "schema", "clock", "cards"},
     "data": {"client", "config", "settings", "schema", "clock", "tls"},
     "cli": {"client", "data", "games", "credentials", "config", "settings", "rescue", "fleet", "tls"},

@@ -310,6 +310,9 @@ class _Reader:
                 elif name in LISTS and argument != f"{{{name}}}":
                     self.fault(field, f"{{{name}}} becomes several arguments; take it out of {shown(argument)}")
                 used.add(name)
+        if command and commands.PLACEHOLDER.search(command[0].replace("{{", "")):
+            # Whoever may only submit work sets the values, and must not choose what runs.
+            self.fault(field, f"the program {shown(command[0])} has a placeholder; use them only in its arguments")
         return frozenset(used)
 
     def weights(self, value: Value) -> tuple[float, ...]:

@@ -118,6 +118,7 @@ def test_a_value_fills_its_argument_and_is_not_read_again():
         ("{num_games}", "{simulations}", ["did you mean {params.simulations}"]),
         ("{num_games}", "{params.depth}", ["{params.depth}", "default under params"]),
         ("{num_games}", "{num_games", ["'{num_games'", "{{"]),
+        ("python3, train.py", "'{params.simulations}'", ["train.command", "only in its arguments"]),
         ('"{files}"', '"--data={files}"', ["train.command", "several arguments"]),
         ("[sh, setup.sh]", "make && make install", ["setup:", "'&&'", "script"]),
         ("[sh, setup.sh]", "make >log", ["setup:", "'>'"]),

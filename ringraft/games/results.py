@@ -1,0 +1,191 @@
+"""Reads what a stage's command has left, and checks it against the contract in docs/games.md."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
+from ringraft.payload import MEMBERS_MAX, NotStorable, storable
+from ringraft.schema import shown
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, ArgumentError, artifact
+
+GAMES_MAX: Final = 1_000_000_000
+"""As many as the ratings take from one result."""
+NAMES_SHOWN: Final = 5
+COUNTS: Final = ("wins", "draws", "losses")
+CONTRACT_KEYS: Final = frozenset({
+    "board_type", "num_players", "seed", "games", "model", "model_name", "files_missing", "candidate", "opponent",
+    *COUNTS, "errors", "seats", "match", "points", "fitness",
+})  # fmt: skip
+"""The keys of an item's result that planners and ratings read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """One finished run of a stage's command. Each method raises ArgumentError when the run breaks the contract."""
+
+    stage: str
+    directory: Path
+    """Its working directory."""
+    out: Path
+    result_file: Path
+    output: Output
+
+    def selfplay(self, num_games: int) -> dict[str, Any]:
+        """The result with ``games``."""
+        expected = "one or more files of games in {out}"
+        result = self._result(expected) or {}
+        if not self._files():
+            raise self._wrong("left no file in {out}", expected)
+        games = num_games if result.get("games") is None else _count(result["games"])
+        if not games:
+            raise self._wrong(f"reported games = {shown(result['games'])}", "a whole number above 0, or no such key")
+        # To the planners, sha256 names the only file to train on.
+        return {key: value for key, value in result.items() if key != "sha256"} | {"games": games}
+
+    def model(self) -> dict[str, Any]:
+        """The result with ``model`` as a SHA-256, and ``model_name``."""
+        expected = 'the model as the only file in {out}, or a result such as {"model": "best.pt"} that names one there'
+        result, files = self._result(expected) or {}, self._files()
+        named = result.get("model")
+        if not files:
+            raise self._wrong("left no file in {out}", expected)
+        listed = ", ".join(map(shown, files[:NAMES_SHOWN])) + (", …" if len(files) > NAMES_SHOWN else "")
+        if named is None and len(files) > 1:
+            raise self._wrong(f"left {len(files)} files in {{out}} ({listed}) and named none as the model", expected)
+        name = files[0] if named is None else self._name_in_out(named)
+        if name is None:
+            raise self._wrong(f"named the model {shown(named)}, but {{out}} holds {listed}", expected)
+        return result | {"model": artifact(self.out / name)["sha256"], "model_name": name}
+
+    def counts(self, num_games: int | None) -> dict[str, Any]:
+        """The result with ``wins``, ``draws``, ``losses`` and ``games``, which must be any given ``num_games``."""
+        expected = 'the candidate\'s games as whole numbers, such as {"wins": 3, "draws": 0, "losses": 1}'
+        result = self._required(COUNTS, expected)
+        counts: dict[str, int] = {}
+        for key in COUNTS:
+            if (count := _count(result[key])) is None:
+                raise self._wrong(f"reported {key} = {shown(result[key])}", expected)
+            counts[key] = count
+        games = sum(counts.values())
+        if games == 0 or num_games not in (None, games):
+            wanted = "at least 1" if num_games is None else f"{{num_games}}, which is {num_games}"
+            raise self._wrong(f"reported {json.dumps(counts)}, which is {games} games", f"them to add up to {wanted}")
+        return result | counts | {"games": games}
+
+    def points(self, seats: int) -> dict[str, Any]:
+        """The result with ``points``: 1 for the best seat, shared when several are best."""
+        expected = (
+            f"one number for each of the {seats} seats, such as {json.dumps({'points': [1] + [0] * (seats - 1)})}"
+        )
+        result = self._required(("points",), expected)
+        points = result["points"]
+        if not isinstance(points, list) or len(points) != seats or not all(map(_is_number, points)):
+            raise self._wrong(f"reported points = {shown(points)}", expected)
+        return result | {"points": winners_share(points)}
+
+    def fitness(self) -> dict[str, Any]:
+        """The result with ``fitness``."""
+        expected = 'a finite number, such as {"fitness": 0.5}'
+        result = self._required(("fitness",), expected)
+        if not _is_number(result["fitness"]):
+            raise self._wrong(f"reported fitness = {shown(result['fitness'])}", expected)
+        return result | {"fitness": float(result["fitness"])}
+
+    def _wrong(self, what: str, expected: str) -> ArgumentError:
+        return ArgumentError(f"{self.stage} {what}; expected {expected}")
+
+    def _required(self, keys: tuple[str, ...], expected: str) -> dict[str, Any]:
+        result = self._result(expected)
+        if result is None:
+            last = (
+                f"its last line was {shown(self.output.last_line)}" if self.output.last_line else "it printed nothing"
+            )
+            raise self._wrong(f"gave no result ({last})", f"{expected}, as one line of JSON on standard output")
+        if missing := [key for key in keys if key not in result]:
+            raise self._wrong(f"gave the result {shown(result)}, which lacks {', '.join(missing)}", expected)
+        return result
+
+    def _result(self, expected: str) -> dict[str, Any] | None:
+        """The object in the result file, or else the last one on standard output."""
+        if self.result_file.is_file() and (result := self._from_file()) is not None:
+            return result
+        if self.output.stdout.is_object_too_long:
+            raise self._wrong(f"printed a JSON line of more than {LINE_BYTES_MAX} bytes", expected)
+        return self.output.stdout.json_object
+
+    def _from_file(self) -> dict[str, Any] | None:
+        expected = f'{{"result": {{…}}}} of at most {LINE_BYTES_MAX} bytes'
+        with self.result_file.open("rb") as file:
+            data = file.read(LINE_BYTES_MAX)
+        try:
+            content = parse_json(data)
+        except ValueError as error:
+            raise self._wrong(f"wrote no JSON to RINGRAFT_RESULT_FILE ({error})", expected) from None
+        is_known = isinstance(content, dict) and content.keys() <= {"result", "artifacts"}
+        if not is_known or not isinstance(result := content.get("result"), dict | None):
+            raise self._wrong(f"wrote {shown(content)} to RINGRAFT_RESULT_FILE", expected)
+        listed = content.get("artifacts") or []
+        for each in listed if isinstance(listed, list) else [listed]:
+            path = each.get("path") if isinstance(each, Mapping) else each
+            if self._name_in_out(path) is None:
+                raise self._wrong(f"listed the artifact {shown(path)}", "it in {out}, whose files are all stored")
+        return result
+
+    def _files(self) -> list[str]:
+        """The regular files in ``out`` and below, by their relative names."""
+        paths = (path for path in self.out.rglob("*") if path.is_file() and not path.is_symlink())
+        return sorted(path.relative_to(self.out).as_posix() for path in paths)
+
+    def _name_in_out(self, path: object) -> str | None:
+        """The name in ``out`` of a file whose path is absolute, or relative to ``out`` or to the working directory."""
+        if not isinstance(path, str) or not path.isprintable():
+            return None
+        out = self.out.resolve()
+        for base in (out, self.directory):
+            found = Path(os.path.realpath(base / path))
+            if found.is_relative_to(out) and os.path.isfile(found):
+                return found.relative_to(out).as_posix()
+        return None
+
+
+def storable_keys(result: Mapping[str, Any]) -> dict[str, Any]:
+    """The keys of ``result`` that the cluster can store, the smallest first as far as there is room.
+
+    A program's last line may be a whole game record or hold a 64-bit seed, which must not fail finished work.
+    """
+    sizes: dict[str, int] = {}
+    values: dict[str, Any] = {}
+    for key, value in result.items():
+        with contextlib.suppress(NotStorable):
+            member = storable({key: value}, "result")
+            values |= member
+            sizes[key] = max(len(json.dumps(member)), len(msgpack.packb(member)))
+    order = sorted(sizes, key=lambda key: (key not in CONTRACT_KEYS, sizes[key]))[:MEMBERS_MAX]
+    totals = itertools.accumulate(sizes[key] for key in order)
+    kept = {key for key, total in zip(order, totals, strict=True) if total <= PAYLOAD_BYTES_MAX}
+    return {key: value for key, value in values.items() if key in kept}
+
+
+def winners_share(scores: list[float]) -> list[float]:
+    """One point, divided among the seats with the highest score."""
+    best = max(scores)
+    return [(score == best) / scores.count(best) for score in scores]
+
+
+def _is_number(value: Any) -> bool:
+    return type(value) in (int, float) and abs(value) <= sys.float_info.max
+
+
+def _count(value: Any) -> int | None:
+    return int(value) if _is_number(value) and value == int(value) and 0 <= value <= GAMES_MAX else None

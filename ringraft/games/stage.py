@@ -1,0 +1,283 @@
+"""The entry point for a work item of a registered game: runs the matching stage of its game.yaml."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import re
+import tempfile
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft import schema
+from ringraft.games import child, command, manifest
+from ringraft.games.child import Host
+from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
+from ringraft.games.results import COUNTS, GAMES_MAX, Run, storable_keys, winners_share
+from ringraft.schema import Array, Field, Integer, Nullable, Number, String
+from ringraft.worker.executors import Setup
+from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task
+
+STAGE_OF: Final = {
+    "selfplay": "selfplay",
+    "training": "train",
+    "evaluation": "match",
+    "tournament": "match",
+    "cmaes": "tune",
+}
+"""The stage that each work type runs."""
+DEFAULT_GAMES: Final = {"selfplay": 100, "evaluation": 20, "cmaes": 40}
+SEED_LIMIT: Final = 2**31
+"""Seeds are below this, so that they fit a C ``int``."""
+LIST_ITEMS_MAX: Final = 100_000
+"""More than fit into the config of an item."""
+MISSING_SHOWN: Final = 100
+MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
+
+_SHA256: Final = String(64, 64, r"^[0-9a-fA-F]{64}$", "a SHA-256")
+_PLAYER: Final = String(128, 1, what="a model's SHA-256 or an agent's name")
+_COUNT: Final = Field(Nullable(Integer()))
+_GAMES: Final = Field(Nullable(Integer(1, GAMES_MAX)))
+_COMMON: Final = {
+    "num_players": _COUNT,
+    "seed": _COUNT,
+    "params": Field(Nullable(schema.Map(schema.Anything(), LIST_ITEMS_MAX))),
+}
+_OWN: Final = {
+    "selfplay": {"num_games": _GAMES, "model": Field(Nullable(_SHA256))},
+    "training": {"files": Field(Array(_SHA256, LIST_ITEMS_MAX, 1), required=True), "model": Field(Nullable(_SHA256))},
+    "evaluation": {
+        "candidate": Field(_PLAYER, required=True),
+        "opponent": Field(_PLAYER, required=True),
+        "num_games": _GAMES,
+        "first_game": _COUNT,
+    },
+    "tournament": {"seats": Field(Array(_PLAYER, manifest.PLAYERS_MAX, 2), required=True), "match": _COUNT},
+    "cmaes": {
+        "weights": Field(Array(Number(-float(schema.INTEGER_MAX)), LIST_ITEMS_MAX, 1), required=True),
+        "num_games": _GAMES,
+        "candidate": _COUNT,
+    },
+}
+CONFIGS: Final = {work_type: schema.Object({**_COMMON, **own}, open=True) for work_type, own in _OWN.items()}
+"""The fields that each work type reads from its config. Others are ignored."""
+
+
+def setup_of(directory: Path) -> Setup | None:
+    """The setup command of the game that is unpacked in ``directory``. Raises ManifestError."""
+    game = manifest.load(directory)
+    return None if game.setup is None else Setup(game.setup, game.env)
+
+
+def run(task: Task, host: Host | None = None) -> Outcome:
+    """Run the item's stage. Raises ArgumentError if no attempt can succeed, otherwise FileMissing or ProgramFailed."""
+    if task.bundle is None:
+        raise ArgumentError("the item has no bundle; register its game with 'ringraft game add DIR'")
+    try:
+        game = manifest.load(task.bundle)
+    except ManifestError as error:
+        raise ArgumentError("; ".join(error.faults)) from None
+    name = STAGE_OF.get(task.work_type)
+    if name is None:
+        raise ArgumentError(f"a game runs the work types {', '.join(STAGE_OF)}, not {task.work_type}")
+    if name not in game.stages:
+        raise ArgumentError(f"{task.work_type} needs the stage {name}; add it to the {FILE_NAME} of {game.name}")
+    if faults := schema.Checker(CONFIGS[task.work_type]).faults(dict(task.config), "/config"):
+        raise ArgumentError("; ".join(f"{fault.pointer}: {fault.message}" for fault in faults))
+    config = {key: value for key, value in task.config.items() if value is not None}
+    players = config.get("num_players", game.players[0])
+    if players not in game.players:
+        raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
+    with tempfile.TemporaryDirectory(dir=task.run_dir or task.directory, ignore_cleanup_errors=True) as scratch:
+        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host())
+        for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
+            item.host.stderr(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored\n".encode())
+        result = _RUNNERS[task.work_type](item)
+    kept = storable_keys(result | {"board_type": game.name, "num_players": players, "seed": item.seed})
+    if dropped := sorted(result.keys() - kept.keys()):
+        warning = f"warning: the result is stored without {schema.shown(dropped)}; write such data to {{out}}\n"
+        item.host.stderr(warning.encode())
+    return Outcome(kept)
+
+
+@dataclass(frozen=True, slots=True)
+class _Item:
+    """One attempt, with its checked config."""
+
+    task: Task
+    directory: Path
+    config: Mapping[str, Any]
+    game: Manifest
+    name: str
+    players: int
+    scratch: Path
+    host: Host
+
+    @property
+    def stage(self) -> Stage:
+        return self.game.stages[self.name]
+
+    @property
+    def num_games(self) -> int:
+        return int(self.config.get("num_games", DEFAULT_GAMES.get(self.task.work_type, 1)))
+
+    @property
+    def seed(self) -> int:
+        """The items of one match or tournament share their config's seed, so each derives its own from it."""
+        seed: int | None = self.config.get("seed")
+        if seed is None:
+            return _derived(self.task.work_id)
+        if self.name != "match":
+            return seed if seed < SEED_LIMIT else _derived(seed)
+        if seed < SEED_LIMIT and not self.config.keys() & {"first_game", "match"}:
+            return seed
+        return _derived(seed, *map(self.config.get, ("first_game", "match", "candidate", "opponent", "seats")))
+
+    def file(self, sha256: str) -> str:
+        """The path of an input file. Raises FileMissing."""
+        if (path := self.task.inputs.get(sha256.lower())) is None:
+            raise FileMissing(f"file {sha256} is not on this node")
+        return str(path)
+
+    def model(self) -> str:
+        return self.file(self.config["model"]) if "model" in self.config else ""
+
+    def player(self, name: str) -> str:
+        """The path of a model, or the name of an agent."""
+        if model := MODEL.fullmatch(name):
+            return self.file(model[1])
+        if name not in self.game.agents:
+            near = schema.nearest(name, self.game.agents)
+            fix = f"did you mean {near!r}?" if near else f"its agents are {', '.join(self.game.agents)}"
+            raise ArgumentError(f"{name!r} is neither a model's SHA-256 nor an agent of {self.game.name}; {fix}")
+        return name
+
+    def call(self, values: Mapping[str, str | Sequence[str]], out: Path | None = None) -> Run:
+        """Run the stage's command once. ``values`` fill the placeholders, over those that every stage has."""
+        out = (out or self.task.output_dir).absolute()
+        params = {**self.game.params, **self.config.get("params", {})}
+        common = {"num_games": self.num_games, "num_players": self.players, "seed": self.seed, "out": str(out)}
+        common |= {f"params.{name}": value for name, value in params.items()}
+        arguments = command.fill(self.stage.command, {**{key: _text(each) for key, each in common.items()}, **values})
+        if any("\0" in argument for argument in arguments):
+            raise ArgumentError("/config/params: a value has a NUL character, which no argument can hold")
+        result_file = self.scratch / "result.json"
+        result_file.unlink(missing_ok=True)
+        variables = {**self.game.env, **self.stage.env}
+        variables |= {"RINGRAFT_RESULT_FILE": str(result_file), "RINGRAFT_OUTPUT_DIR": str(out)}
+        output = child.run(self.name, arguments, self.directory, variables, self.host)
+        return Run(self.name, self.directory, out, result_file, output)
+
+    def match(self, candidate: str, opponent: str, games: int) -> dict[str, Any]:
+        """Run a command that seats the two players itself."""
+        run = self.call({"candidate": candidate, "opponent": opponent, "num_games": str(games)})
+        return run.counts(games if "num_games" in self.stage.placeholders else None)
+
+    def game_of(self, seats: Sequence[str], own_seat: int, seed: int, out: Path | None = None) -> dict[str, Any]:
+        """Run a command that takes ``{agents}`` and plays one game."""
+        pair = {"candidate": seats[own_seat], "opponent": seats[own_seat - 1]}
+        return self.call({"agents": seats, "num_games": "1", "seed": str(seed), **pair}, out).points(len(seats))
+
+
+def _selfplay(item: _Item) -> dict[str, Any]:
+    return item.call({"model": item.model()}).selfplay(item.num_games)
+
+
+def _training(item: _Item) -> dict[str, Any]:
+    wanted = dict.fromkeys(sha256.lower() for sha256 in item.config["files"])
+    files = [item.task.inputs[sha256] for sha256 in wanted if sha256 in item.task.inputs]
+    if not files:
+        raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
+    files_dir = item.scratch / "files"
+    if "files_dir" in item.stage.placeholders:
+        _link_all(files, files_dir)
+    run = item.call({"model": item.model(), "files": [str(path) for path in files], "files_dir": str(files_dir)})
+    missing = [sha256 for sha256 in wanted if sha256 not in item.task.inputs]
+    return run.model() | {"files_missing": missing[:MISSING_SHOWN]}
+
+
+def _evaluation(item: _Item) -> dict[str, Any]:
+    names = {key: item.config[key] for key in ("candidate", "opponent")}
+    candidate, opponent = map(item.player, names.values())
+    if "agents" in item.stage.placeholders:
+        result = _rotate_seats(item, candidate, opponent)
+    else:
+        result = item.match(candidate, opponent, item.num_games)
+    return result | names | {"errors": 0}
+
+
+def _rotate_seats(item: _Item, candidate: str, opponent: str) -> dict[str, Any]:
+    """Play one game at a time, with the opponent in all other seats. A shared first place is a draw."""
+    counts, first = dict.fromkeys(COUNTS, 0), item.config.get("first_game", 0)
+    result: dict[str, Any] = {}
+    for number in range(first, first + item.num_games):
+        own_seat = number % item.players
+        seats = [candidate if seat == own_seat else opponent for seat in range(item.players)]
+        out = item.task.output_dir / f"game-{number}"  # Or each game would overwrite the files of the one before.
+        out.mkdir()
+        result = item.game_of(seats, own_seat, (item.seed + number - first) % SEED_LIMIT, out)
+        share = result.pop("points")[own_seat]
+        counts["wins" if share == 1 else "draws" if share else "losses"] += 1
+        with contextlib.suppress(OSError):
+            out.rmdir()
+        item.task.progress({"games": number - first + 1, "of": item.num_games})
+    return result | counts | {"games": item.num_games}
+
+
+def _tournament(item: _Item) -> dict[str, Any]:
+    names = list(item.config["seats"])
+    if len(names) != item.players:
+        raise ArgumentError(f"/config/seats: has {len(names)} names for {item.players} players")
+    seats = [item.player(name) for name in names]
+    if "agents" in item.stage.placeholders:
+        result = item.game_of(seats, 0, item.seed)
+    elif len(seats) == 2:
+        result = item.match(seats[0], seats[1], 1)
+        result["points"] = winners_share([result["wins"], result["losses"]])
+    else:
+        raise ArgumentError(f"a tournament of {len(seats)} players needs {{agents}} in match.command of {FILE_NAME}")
+    return result | {"seats": names, "match": item.config.get("match", 0)}
+
+
+def _cmaes(item: _Item) -> dict[str, Any]:
+    result = item.call({"weights": _text(item.config["weights"])}).fitness()
+    return result | {"candidate": item.config.get("candidate", 0)}
+
+
+_RUNNERS: Final[Mapping[str, Callable[[_Item], dict[str, Any]]]] = {
+    "selfplay": _selfplay,
+    "training": _training,
+    "evaluation": _evaluation,
+    "tournament": _tournament,
+    "cmaes": _cmaes,
+}
+
+
+def _text(value: Any) -> str:
+    """A value as an argument: text as it is, null as an empty argument, anything else as JSON."""
+    if isinstance(value, str):
+        return value
+    return "" if value is None else json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+
+
+def _derived(*parts: object) -> int:
+    return int(hashlib.sha256(json.dumps(parts).encode()).hexdigest(), 16) % SEED_LIMIT
+
+
+def _link_all(files: Iterable[Path], directory: Path) -> None:
+    """Put ``files`` into one new directory. Of several ``games.bin.gz``, the second becomes ``games-2.bin.gz``."""
+    directory.mkdir()
+    numbers: dict[str, int] = {}
+    for path in files:
+        name, dot = path.name, (path.name + ".").index(".", 1)
+        while os.path.lexists(directory / name):
+            numbers[path.name] = numbers.get(path.name, 1) + 1
+            name = f"{path.name[:dot]}-{numbers[path.name]}{path.name[dot:]}"
+        try:
+            os.link(path.resolve(), directory / name)
+        except OSError:  # Another file system, or another user's file.
+            (directory / name).symlink_to(path.absolute())

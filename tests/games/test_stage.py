@@ -1,0 +1,291 @@
+"""The stage runner, with real child processes."""
+
+import contextlib
+import hashlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+from ringraft.games import stage
+from ringraft.games.child import LINE_BYTES_MAX, Lines, ProgramFailed
+from ringraft.games.results import winners_share
+from ringraft.training.pairing import points_of
+from ringraft.worker.task import ArgumentError, FileMissing, Task
+
+A, B, C = "a" * 64, "b" * 64, "c" * 64
+PAIR = {"candidate": "greedy", "opponent": "random"}
+CONFIGS = {"training": {"files": [A]}, "evaluation": PAIR | {"num_games": 4}, "cmaes": {"weights": [1]}}
+
+
+@pytest.fixture
+def task(tmp_path_factory):
+    """Makes a task whose stage is a shell script with these arguments. A and B are inputs of the same name."""
+
+    def make(work_type, script, *arguments, config=None, work_id="w1", **fields):
+        root = tmp_path_factory.mktemp("item")
+        for name in ("bundle", "out", A, B):
+            (root / name).mkdir()
+        inputs = {sha256: root / sha256 / "games.bin.gz" for sha256 in (A, B)}
+        for sha256, path in inputs.items():
+            path.write_text(sha256[0])
+        game = {"name": "g", "agents": ["random", "greedy"], **fields}
+        game.setdefault(stage.STAGE_OF[work_type], {}).setdefault("command", ["sh", "run.sh", *arguments])
+        (root / "bundle" / "game.yaml").write_text(json.dumps(game))
+        (root / "bundle" / "run.sh").write_text(f'out="$RINGRAFT_OUTPUT_DIR"\n{script}\n')
+        config = {"board_type": "g", **(CONFIGS.get(work_type, {}) if config is None else config)}
+        return Task(work_id, work_type, 1, config, root, root / "out", bundle=root / "bundle", inputs=inputs)
+
+    return make
+
+
+def lines(made, name="args"):
+    return (made.output_dir / name).read_text().splitlines()
+
+
+RECORD = 'printf "%s\\n" "$@" > "$out/args"'
+
+
+def test_placeholders_fill_one_argument_each_and_pass_through_no_shell(task):
+    arguments = ("{model}", "{num_games}", "{num_players}", "{seed}", "{out}/x", "{params.a}", "-b={params.b}", "{{}}")
+    config = {"seed": 7, "params": {"a": "$(id) {seed}; x"}, "simulations": 3}
+    made = task("selfplay", RECORD, *arguments, config=config, players=[3, 2], params={"a": 1, "b": [1, 2]})
+    outcome = stage.run(made)
+    assert lines(made) == ["", "100", "3", "7", f"{made.output_dir}/x", "$(id) {seed}; x", "-b=[1,2]", "{}"]
+    assert (outcome.result["games"], outcome.artifacts) == (100, ())
+
+
+def test_the_command_has_the_variables_and_no_input_and_its_output_is_passed_on(task, capfd, monkeypatch):
+    monkeypatch.setenv("OWN", "own")
+    monkeypatch.setenv("RINGRAFT_RESULT_FILE", "the-item's")
+    script = 'echo "$OWN $X $Y $(cat)."; echo "$RINGRAFT_RESULT_FILE" >&2; touch "$out/a"'
+    made = task("selfplay", script, env={"X": "game", "Y": "game"}, selfplay={"env": {"Y": "stage"}}, setup=["make"])
+    stage.run(made)
+    out, err = capfd.readouterr()
+    assert out == "own game stage .\n" and err.endswith("/result.json\n")
+    setup = stage.setup_of(made.bundle)
+    assert (setup.command, setup.environment) == (("make",), {"X": "game", "Y": "game"})
+    assert stage.setup_of(task("selfplay", "").bundle) is None
+
+
+def test_the_result_is_the_file_or_else_the_last_json_object_on_stdout(task):
+    printed = """touch "$out/a"; echo '{"games": 1}'; printf '50%%\\r{"games": 2, "loss": NaN}\\r\\n[3]\\n{done'
+    echo '{"games": 4}' >&2"""
+    result = stage.run(task("selfplay", printed)).result
+    assert (result["games"], result["loss"]) == (2, "NaN")
+    written = printed + """; echo '{"result": {"games": 5}}' > "$RINGRAFT_RESULT_FILE" """
+    assert stage.run(task("selfplay", written)).result["games"] == 5
+
+
+def test_keys_that_cannot_be_stored_do_not_fail_the_item(task, capfd):
+    printed = json.dumps({"moves": [0.5] * 10_000, "rng": 2**64, "plies": 9})
+    result = stage.run(task("selfplay", f"touch $out/a; echo '{printed}'")).result
+    assert (result["games"], result["plies"]) == (100, 9) and not result.keys() & {"moves", "rng"}
+    assert "stored without ['moves', 'rng']" in capfd.readouterr().err
+
+
+def test_an_overlong_line_is_not_replaced_by_an_earlier_result():
+    kept = Lines()
+    for data in (b'{"wins"', b': 1}\n{"a": "', b"x" * LINE_BYTES_MAX, b'"}', b""):
+        kept.feed(data)
+    assert (kept.json_object, kept.is_object_too_long) == (None, True)
+
+
+def test_training_gets_the_files_that_are_here_under_their_names(task):
+    script = f'{RECORD}; (cd "$1"; grep . *) > "$out/dir"; mkdir "$out/m"; printf net > "$out/m/net.pt"\n'
+    script += """echo '{"model": "m/net.pt", "loss": 0.5}'"""
+    made = task("training", script, "{files_dir}", "{model}", "{files}", config={"files": [A, C, B, A], "model": B})
+    result = stage.run(made).result
+    assert lines(made)[1:] == [str(made.inputs[sha256]) for sha256 in (B, A, B)]
+    assert sorted(lines(made, "dir")) == ["games-2.bin.gz:b", "games.bin.gz:a"]
+    assert result["model"] == hashlib.sha256(b"net").hexdigest()
+    assert (result["model_name"], result["files_missing"], result["loss"]) == ("m/net.pt", [C], 0.5)
+
+
+@pytest.mark.parametrize("more", ["", 'touch "$out/log"; echo "{\\"model\\": \\"$out/net\\"}"'])
+def test_the_model_is_the_only_file_or_is_named_by_its_path(task, more):
+    assert stage.run(task("training", f'echo 1 > "$out/net"; {more}')).result["model_name"] == "net"
+
+
+@pytest.mark.parametrize(("work_type", "config"), [("training", {"files": [C]}), ("selfplay", {"model": C})])
+def test_a_file_that_is_not_here_is_left_to_another_attempt(task, work_type, config):
+    with pytest.raises(FileMissing):
+        stage.run(task(work_type, "", config=config))
+
+
+def test_an_evaluation_passes_paths_and_names(task):
+    script = f"""{RECORD}; echo '{{"wins": 12, "draws": 3.0, "losses": 5, "plies": 9}}'"""
+    config = {"candidate": f"{A}@50", "opponent": "random"}
+    made = task("evaluation", script, "{candidate}", "{opponent}", "{num_games}", config=config)
+    result = stage.run(made).result
+    assert lines(made) == [str(made.inputs[A]), "random", "20"]
+    assert (
+        result.items() >= (config | {"games": 20, "wins": 12, "draws": 3, "losses": 5, "errors": 0, "plies": 9}).items()
+    )
+
+
+def test_with_agents_the_candidate_rotates_through_the_seats(task):
+    script = f"""{RECORD}; if [ "$2" = greedy ]; then p=9,2,1; else p=5,5,1; fi; echo "{{\\"points\\": [$p]}}" """
+    made = task("evaluation", script, "{seed}", "{agents}", config=PAIR | {"num_games": 4, "first_game": 5}, players=3)
+    result = stage.run(made).result
+    games = [lines(made, f"game-{number}/args") for number in range(5, 9)]
+    assert [each[1:].index("greedy") for each in games] == [2, 0, 1, 2]
+    assert len({each[0] for each in games}) == 4
+    assert [result[key] for key in ("games", "wins", "draws", "losses")] == [4, 1, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "printed", "points"),
+    [
+        (["{agents}"], {"points": [-1, 30, 30]}, [0, 0.5, 0.5]),
+        (["{candidate}", "{opponent}"], {"wins": 0, "draws": 0, "losses": 1}, [0, 1]),
+        (["{candidate}", "{opponent}"], {"wins": 0, "draws": 1, "losses": 0}, [0.5, 0.5]),
+    ],
+)
+def test_a_tournament_game_gives_one_point(task, arguments, printed, points):
+    seats = ["greedy", "random", "random"][: len(points)]
+    script = f"{RECORD}; echo '{json.dumps(printed)}'"
+    made = task("tournament", script, *arguments, config={"seats": seats}, players=len(seats))
+    result = stage.run(made).result
+    assert (lines(made), result["seats"], result["points"]) == (seats, seats, points)
+    assert winners_share(points) == list(points_of(points))
+
+
+def test_weights_are_one_json_array(task):
+    script = f"""{RECORD}; echo '{{"fitness": -3}}'"""
+    made = task("cmaes", script, "{weights}", "{num_games}", config={"weights": [-0.5, 2, 1e-9]})
+    assert stage.run(made).result["fitness"] == -3
+    assert lines(made) == ["[-0.5,2,1e-09]", "40"]
+
+
+def test_seeds_fit_31_bits_differ_between_items_and_repeat_between_attempts(task):
+    def seed(work_type, config, work_id="w1"):
+        script = f"""{RECORD}; echo '{{"wins": 1, "draws": 0, "losses": 0}}'"""
+        made = task(work_type, script, "{seed}", config=config, work_id=work_id)
+        stage.run(made)
+        return int(lines(made)[0])
+
+    assert seed("evaluation", PAIR | {"seed": 5}) == 5
+    items = [
+        ("selfplay", {}),
+        ("selfplay", {}, "w2"),
+        ("selfplay", {"seed": 2**31}),
+        ("selfplay", {"seed": 2**32}),
+        ("evaluation", PAIR | {"seed": 5, "first_game": 0}),
+        ("evaluation", PAIR | {"seed": 5, "first_game": 20}),
+        ("evaluation", PAIR | {"seed": 5, "first_game": 20, "opponent": A}),
+        ("tournament", {"seed": 5, "seats": [A, B], "match": 0}),
+        ("tournament", {"seed": 5, "seats": [A, B], "match": 1}),
+    ]
+    seeds = [seed(*item) for item in items]
+    assert len(set(seeds)) == len(items) and all(0 <= each < 2**31 for each in seeds)
+    assert [seed(*item) for item in items] == seeds
+
+
+@pytest.mark.parametrize(
+    ("work_type", "argument", "script", "words"),
+    [
+        ("selfplay", "", "touch games.db", "selfplay left no file in {out}"),
+        ("selfplay", "", """touch "$out/a"; echo '{"games": "x"}'""", "games = 'x'"),
+        ("training", "", "", "train left no file"),
+        ("training", "", 'touch "$out/a" "$out/b"', "2 files in {out} ('a', 'b')"),
+        ("training", "", """touch "$out/a"; echo '{"model": "run.sh"}'""", "named the model 'run.sh'"),
+        ("evaluation", "", "", "it printed nothing"),
+        ("evaluation", "", "echo \"{'wins': 4}\"", "its last line was \"{'wins': 4}\""),
+        ("evaluation", "", """echo '{"wins": 4}'""", "lacks draws, losses"),
+        ("evaluation", "", """echo '{"wins": 0.75, "draws": 0, "losses": 0.25}'""", "wins = 0.75"),
+        ("evaluation", "", """echo '{"wins": 5, "draws": -1, "losses": 0}'""", "draws = -1"),
+        ("evaluation", "", """echo '{"wins": 0, "draws": 0, "losses": 0}'""", "at least 1"),
+        ("evaluation", "{num_games}", """echo '{"wins": 8, "draws": 0, "losses": 0}'""", "{num_games}, which is 4"),
+        ("evaluation", "{agents}", """echo '{"points": [1]}'""", "each of the 2 seats"),
+        ("cmaes", "", """echo '{"fitness": NaN}'""", "finite number"),
+        ("cmaes", "", """echo '{"fitness": 1e999}'""", "finite number"),
+        ("cmaes", "", """echo '{"fitness": true}'""", "finite number"),
+        ("cmaes", "", """echo '{"fitness": 1}' > "$RINGRAFT_RESULT_FILE" """, '{"result": {…}}'),
+        ("cmaes", "", """echo '{' > "$RINGRAFT_RESULT_FILE" """, "no JSON"),
+        ("cmaes", "", """echo '{"artifacts": [{"path": "run.sh"}]}' > "$RINGRAFT_RESULT_FILE" """, "artifact 'run.sh'"),
+    ],
+)
+def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_type, argument, script, words):
+    with pytest.raises(ArgumentError, match="; expected ") as caught:
+        stage.run(task(work_type, script, argument))
+    assert words in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("work_type", "config", "words"),
+    [
+        ("selfplay", {"num_games": 0}, "/config/num_games"),
+        ("selfplay", {"num_players": 4}, "has players: [3]"),
+        ("selfplay", {"params": {"a": "\0"}}, "NUL"),
+        ("training", {}, "/config/files: is missing"),
+        ("evaluation", PAIR | {"opponent": "randon"}, "did you mean 'random'"),
+        ("tournament", {"seats": [A, B]}, "2 names for 3 players"),
+        ("tournament", {"seats": [A, B, "random"]}, "needs {agents}"),
+    ],
+)
+def test_a_wrong_config_fails_for_good(task, work_type, config, words):
+    with pytest.raises(ArgumentError) as caught:
+        stage.run(task(work_type, "", "{params.a}", config=config, players=3, params={"a": 1}))
+    assert words in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        (["sh", "-c", "echo start; echo out of memory >&2; exit 3"], "selfplay failed with exit code 3: out of memory"),
+        (["sh", "-c", "kill -9 $$"], "signal 9"),
+        (["no-such-program"], "cannot start 'no-such-program': there is no such program"),
+        (["run.sh"], "write ./run.sh"),
+        (["./run.sh"], "chmod +x"),
+    ],
+)
+def test_a_failing_command_may_be_tried_again(task, command, words):
+    with pytest.raises(ProgramFailed) as caught:
+        stage.run(task("selfplay", "", selfplay={"command": command}))
+    assert words in str(caught.value)
+
+
+def test_a_background_process_that_holds_the_pipes_does_not_hold_the_item(task):
+    made = task("selfplay", 'sleep 300 & echo $! > "$out/pid"')
+    stage.run(made)
+    os.kill(int(lines(made, "pid")[0]), signal.SIGKILL)  # Raises if the item has waited for its end.
+
+
+def start(made):
+    """The runner in a process group of its own, as on a worker."""
+    code = (
+        "import sys; from pathlib import Path; from ringraft.games import stage; root = Path(sys.argv[1]);"
+        "stage.run(stage.Task('w', 'selfplay', 1, {}, root, root / 'out', bundle=root / 'bundle'))"
+    )
+    return subprocess.Popen(
+        [sys.executable, "-c", code, made.directory], cwd=Path(__file__).parents[2],
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True,
+    )  # fmt: skip
+
+
+def test_sigterm_leaves_the_command_time_to_save_and_its_part_does_not_count(task):
+    script = """trap 'sleep 0.3; echo saved; touch "$out/a"; exit 0' TERM; echo ready; while :; do sleep 0.1; done"""
+    with start(task("selfplay", script)) as runner:
+        assert runner.stdout.readline() == "ready\n"
+        os.killpg(runner.pid, signal.SIGTERM)
+        rest = runner.stdout.read().splitlines()
+    assert rest.count("saved") == 1 and "selfplay was stopped by SIGTERM" in rest[-1]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
+def test_the_command_dies_with_the_runner(task):
+    with start(task("selfplay", "echo $$; exec sleep 300")) as runner:
+        command = psutil.Process(int(runner.stdout.readline()))
+        runner.kill()
+    deadline = time.monotonic() + 60
+    with contextlib.suppress(psutil.NoSuchProcess):
+        while command.status() != psutil.STATUS_ZOMBIE:
+            assert time.monotonic() < deadline
+            time.sleep(0.02)
