@@ -34,6 +34,7 @@ LAZY = {
     "gossip": "ringraft.cli.gossip:gossip",
     "swim": "ringraft.cli.gossip:swim",
     "relay": "ringraft.cli.relay:relay",
+    "game": "ringraft.cli.game:game",
     "gauntlet": "ringraft.cli.plans:gauntlet",
     "tournament": "ringraft.cli.plans:tournament",
     "cmaes": "ringraft.cli.plans:cmaes",

@@ -1,0 +1,268 @@
+"""A trial of a game on this machine: packs it, runs its setup and its stages as a worker would, and reports."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from ringraft.config import inherited_environment
+from ringraft.data import bundle
+from ringraft.games import child, manifest, stage
+from ringraft.games.child import Host, ProgramFailed
+from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
+from ringraft.worker import environment
+from ringraft.worker.task import ArgumentError, Task, artifact
+
+GAMES: Final = 4
+"""Games of each run: enough for both seats twice."""
+GUESSED_WEIGHTS: Final = (0.0,) * 8
+"""What ``tune`` is tried with when game.yaml gives no weights."""
+_PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
+
+_USES: Final = (
+    ("selfplay", {"seed"}, "items may all play the same games"),
+    ("selfplay", {"num_games"}, "each item counts as its num_games unless the result has games"),
+    ("train", {"files", "files_dir"}, "it cannot read the games"),
+    ("match", {"candidate", "agents"}, "it does not know who plays"),
+    ("match", {"opponent", "agents"}, "it does not know whom the candidate plays"),
+    ("match", {"num_games", "agents"}, "it plays as many games as it likes"),
+    ("tune", {"weights"}, "it does not know what to score"),
+)
+"""A stage should use one of these placeholders, and what follows if it does not."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One thing that was tried."""
+
+    name: str
+    state: Literal["ok", "failed", "skipped"]
+    detail: str
+    seconds: float = 0.0
+    result: Mapping[str, Any] | None = None
+
+
+@dataclass(slots=True)
+class Report:
+    """What a check has found."""
+
+    game: str | None = None
+    steps: list[Step] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+    @property
+    def ok(self) -> bool:
+        return all(step.state != "failed" for step in self.steps)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """How to run a check."""
+
+    on_step: Callable[[str], None]
+    """Called with the name of each step as it starts."""
+    on_output: Callable[[bytes], None]
+    num_games: int = GAMES
+    params: Mapping[str, Any] = field(default_factory=dict)
+
+
+def check(source: Path, options: Options) -> Report:
+    """Try the game in ``source``, which is not written to."""
+    report = Report()
+    with tempfile.TemporaryDirectory(prefix="game-", ignore_cleanup_errors=True) as temporary:
+        root = Path(temporary)
+        try:
+            game = manifest.load(source)
+            report.game = game.name
+            report.steps.append(Step(FILE_NAME, "ok", f"{game.name}, with {', '.join(game.stages)}"))
+            packed = bundle.pack(source, root / "bundle.tar")
+            bundle.read_member(root / "bundle.tar", FILE_NAME, manifest.BYTES_MAX)
+            bundle.unpack(root / "bundle.tar", root / "bundle")
+        except ManifestError as error:
+            report.steps += [Step(FILE_NAME, "failed", one.removeprefix(f"{FILE_NAME}: ")) for one in error.faults]
+            return report
+        except (bundle.BundleError, OSError) as error:
+            report.steps.append(Step("bundle", "failed", str(error)))
+            return report
+        report.steps.append(Step("bundle", "ok", f"{packed.files} files, {packed.size_bytes} bytes"))
+        report.warnings += _unused_placeholders(game)
+        trial = _Trial(source, root, game, options, report)
+        if trial.setup():
+            for players in game.players:
+                trial.stages(players)
+    report.warnings = list(dict.fromkeys(report.warnings))
+    return report
+
+
+def _unused_placeholders(game: Manifest) -> Iterator[str]:
+    uses = list(_USES)
+    if "train" in game.stages:
+        uses.append(("selfplay", {"model"}, "no trained model ever plays"))
+    if max(game.players) > 2:
+        uses.append(("match", {"agents"}, "tournaments of more than two players fail"))
+    if len(game.players) > 1:
+        uses += [(name, {"num_players", "agents"}, "it does not know how many play") for name in ("selfplay", "match")]
+    for name, wanted, effect in uses:
+        if name in game.stages and not wanted & game.stages[name].placeholders:
+            names = " or ".join(f"{{{each}}}" for each in manifest.PLACEHOLDERS[name] if each in wanted)
+            yield f"{name}.command has no {names}, so {effect}"
+
+
+class _Trial:
+    """Runs the commands of an unpacked game. What one run leaves in ``{out}`` is an input of the later ones."""
+
+    def __init__(self, source: Path, root: Path, game: Manifest, options: Options, report: Report) -> None:
+        self._source, self._root, self._game, self._options, self._report = source, root, game, options, report
+        self._bundle = root / "bundle"
+        self._inputs: dict[str, Path] = {}
+        self._players = game.players[0]
+
+    def setup(self) -> bool:
+        """Run the setup command, if there is one; whether the stages can run."""
+        setup = stage.setup_of(self._bundle)
+        if setup is None:
+            return True
+        self._options.on_step("setup")
+        started = time.monotonic()
+        try:
+            child.run("setup", setup.command, self._bundle, setup.environment, self._host(None))
+        except ProgramFailed as error:
+            step = Step("setup", "failed", self._explained(error, setup.command))
+        else:
+            step = Step("setup", "ok", " ".join(setup.command))
+        self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
+        return step.state == "ok"
+
+    def stages(self, players: int) -> None:
+        """Run every stage, in the order of a training loop."""
+        self._players = players
+        stages, agents = self._game.stages, self._game.agents
+        files = self._selfplay("selfplay", {}) if "selfplay" in stages else []
+        model = None
+        if "train" in stages and not files:
+            self._report.steps.append(Step(self._named("train"), "skipped", "there are no games from selfplay"))
+        elif "train" in stages and (trained := self._run("train", "training", {"files": files})):
+            model = trained["model"]
+            more = self._selfplay("selfplay with a model", {"model": model})
+            if more == files:
+                self._report.warnings.append("selfplay wrote the same bytes with another {seed} and a {model}")
+            if more and "model" in stages["train"].placeholders:
+                self._run("train from a model", "training", {"files": files + more, "model": model})
+        if "match" in stages:
+            candidate = model or agents[-1]
+            for agent in agents:
+                self._run(f"match against {agent}", "evaluation", {"candidate": candidate, "opponent": agent})
+            if players == 2 or "agents" in stages["match"].placeholders:
+                seats = [agents[0]] * (players - 1) + [candidate]
+                self._run("match of one game", "tournament", {"seats": seats})
+        if "tune" in stages:
+            self._run("tune", "cmaes", {"weights": list(stages["tune"].weights or GUESSED_WEIGHTS)})
+
+    def _selfplay(self, name: str, config: Mapping[str, Any]) -> list[str]:
+        """The SHA-256 of each file that the run has written."""
+        out = self._directory() / "out"
+        return self._keep(name, out) if self._run(name, "selfplay", config) else []
+
+    def _directory(self) -> Path:
+        """The directory of the next step."""
+        return self._root / str(len(self._report.steps))
+
+    def _named(self, name: str) -> str:
+        return f"{name} ({self._players} players)" if len(self._game.players) > 1 else name
+
+    def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
+        """Run one item and record its step; its result, or None when it has failed."""
+        name, directory, stage_name = self._named(name), self._directory(), stage.STAGE_OF[work_type]
+        declared, work, out = self._game.stages[stage_name], directory / "work", directory / "out"
+        work.mkdir(parents=True)
+        out.mkdir()
+        for entry in self._bundle.iterdir():
+            (work / entry.name).symlink_to(entry)
+        common = {
+            "num_players": self._players,
+            "num_games": self._options.num_games,
+            "params": dict(self._options.params),
+        }
+        task = Task(name, work_type, 1, {**common, **config}, directory, out, bundle=work, inputs=self._inputs)
+        self._options.on_step(name)
+        started = time.monotonic()
+        try:
+            result = stage.run(task, self._host(declared)).result
+        except (ArgumentError, ProgramFailed) as error:
+            step = Step(name, "failed", self._explained(error, declared.command))
+            if stage_name == "tune" and declared.weights is None and isinstance(error, ProgramFailed):
+                guess = (
+                    f"it was given {len(GUESSED_WEIGHTS)} zeros, so set tune.weights to a vector of the right length"
+                )
+                step = Step(name, "skipped", f"{step.detail}; {guess}")
+        else:
+            step = Step(name, "ok", _summary(work_type, result), result=result)
+            if work_type == "training":
+                self._keep(name, out)
+        self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
+        return step.result
+
+    def _keep(self, name: str, out: Path) -> list[str]:
+        """Make the files in ``out`` read-only inputs; their hashes."""
+        hashes = []
+        for path in sorted(out.rglob("*")):
+            if path.is_file() and not path.is_symlink():
+                found = artifact(path)
+                if found["bytes"] == 0:
+                    self._report.warnings.append(f"{name} left the empty file {path.name}")
+                path.chmod(0o444)
+                self._inputs[found["sha256"]] = path
+                hashes.append(found["sha256"])
+        return hashes
+
+    def _host(self, declared: manifest.Stage | None) -> Host:
+        """The variables that a worker would give the stage, or the setup for None."""
+        needs = (declared.requirements if declared else None) or {}
+        variables = {
+            **environment.inherited(),
+            **environment.thread_counts(needs.get("cpus")),
+            "PATH": environment.search_path(),
+            "PYTHONPATH": environment.python_path({}),
+            "HOME": str(environment.writable_home(None) or self._root),
+            **dict.fromkeys(("USER", "LOGNAME"), environment.user_name(None)),
+            "LANG": "C.UTF-8",
+            "TMPDIR": str(self._root),
+            "PYTHONUNBUFFERED": "1",
+            "PYTHONHASHSEED": "0",
+        }
+        gpus = inherited_environment().get("CUDA_VISIBLE_DEVICES") if declared is None or "gpu" in needs else ""
+        if gpus is not None:
+            variables["CUDA_VISIBLE_DEVICES"] = gpus
+        write = self._options.on_output
+        return Host(variables, write, write, is_supervised=False, timeout_s=declared.timeout_s if declared else None)
+
+    def _explained(self, error: Exception, command: tuple[str, ...]) -> str:
+        """The message, and the files that it or the command names which the bundle has left out."""
+        text = re.sub(rf"{re.escape(str(self._root))}/(bundle|\d+/work)/", "", str(error))
+        words = {word.rstrip(".") for word in _PATH_LIKE.findall(" ".join((text, *command)))}
+        names = {name for word in words for name in (word, f"{word}.py") if ".." not in name}
+        left_out = [
+            n for n in sorted(names) if os.path.exists(self._source / n) and not os.path.exists(self._bundle / n)
+        ]
+        if not left_out:
+            return text
+        return (
+            f"{text}. The bundle leaves out {', '.join(left_out)}: "
+            "bring an ignored file back with a line !NAME in .ringraftignore, or have setup make it"
+        )
+
+
+def _summary(work_type: str, result: Mapping[str, Any]) -> str:
+    return {
+        "selfplay": "{games} games",
+        "training": "the model is {model_name}",
+        "evaluation": "{wins} won, {draws} drawn, {losses} lost",
+        "tournament": "points {points}",
+        "cmaes": "fitness {fitness:g}",
+    }[work_type].format_map(result)

@@ -1,0 +1,30 @@
+# Try it with "ringraft game check DIR". Every field is described in docs/games.md.
+name: nim
+players: 2
+# setup: [sh, setup.sh]   # runs once on each worker, for example to make a venv
+
+# Defaults for {params.NAME}. A request or a campaign can override them.
+params:
+  explore: 0.3
+  sweeps: 6
+
+# Plays games and writes them to files in {out}. {model} is empty until there is a model.
+selfplay:
+  command: [python3, nim.py, selfplay, --model, "{model}", --games, "{num_games}", --seed, "{seed}",
+            --explore, "{params.explore}", --out, "{out}/games.jsonl"]
+  # requirements: {gpu: {count: 0.25}}   # a stage that asks for no GPU sees none
+
+# Learns from the files of selfplay and writes one file to {out}: the model.
+train:
+  command: [python3, nim.py, train, --model, "{model}", --sweeps, "{params.sweeps}",
+            --out, "{out}/model.json", "{files}"]
+
+# Prints {"wins": 3, "draws": 0, "losses": 1} for the candidate. A player is a model's path or one of the agents.
+match:
+  command: [python3, nim.py, match, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}"]
+agents: [random, greedy, perfect]
+
+# Optional, for "ringraft cmaes": prints {"fitness": 0.5} for {weights}, a JSON array.
+tune:
+  command: [python3, nim.py, tune, "{weights}", --games, "{num_games}", --seed, "{seed}"]
+  weights: [0, 0, 0, 0]

@@ -1,0 +1,115 @@
+"""Nim with one pile: two players take 1 to 3 stones in turn, and whoever takes the last stone wins.
+
+A model is a table with the value of each pile size for the player to move, from -1 (lost) to 1 (won).
+A player is a function that gives this value; it moves to the pile that is worst for its opponent.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+SMALLEST_PILE, LARGEST_PILE = 40, 60
+TAKE_MAX = 3
+
+AGENTS: dict[str, Callable[[int], float]] = {
+    "random": lambda pile: 0,
+    "greedy": lambda pile: -1 if pile == 0 else 0,
+    "perfect": lambda pile: -1 if pile % (TAKE_MAX + 1) == 0 else 1,
+}
+
+
+def load_table(path: str) -> list[float]:
+    """The model in a file, or one that knows nothing if the path is empty."""
+    return list(json.loads(Path(path).read_text())) if path else [0.0] * (LARGEST_PILE + 1)
+
+
+def load_player(name: str) -> Callable[[int], float]:
+    return AGENTS[name] if name in AGENTS else load_table(name).__getitem__
+
+
+def play(seats: Sequence[Callable[[int], float]], rng: random.Random, explore: float = 0) -> list[int]:
+    """One game, as the size of the pile at the start and after each move."""
+    piles = [rng.randint(SMALLEST_PILE, LARGEST_PILE)]
+    while piles[-1] > 0:
+        choices = list(range(max(0, piles[-1] - TAKE_MAX), piles[-1]))
+        rng.shuffle(choices)
+        value = seats[(len(piles) - 1) % 2]
+        piles.append(choices[0] if rng.random() < explore else min(choices, key=value))
+    return piles
+
+
+def count_wins(candidate: Callable[[int], float], opponent: Callable[[int], float], games: int, seed: int) -> int:
+    """The candidate's wins in games with alternating seats."""
+    rng = random.Random(seed)
+    wins = 0
+    for number in range(games):
+        seat = number % 2
+        piles = play([opponent, candidate] if seat else [candidate, opponent], rng)
+        wins += len(piles) % 2 == seat
+    return wins
+
+
+def selfplay(args: argparse.Namespace) -> None:
+    player, rng = load_player(args.model), random.Random(args.seed)
+    games = [play([player, player], rng, args.explore) for _ in range(args.games)]
+    args.out.write_text("".join(json.dumps(piles) + "\n" for piles in games))
+    print(f"played {len(games)} games")
+
+
+def train(args: argparse.Namespace) -> None:
+    """Value iteration over the moves that were played. Each sweep looks one move further from the end."""
+    moves: dict[int, set[int]] = {}
+    for path in args.files:
+        for line in path.read_text().splitlines():
+            piles = json.loads(line)
+            for index in range(len(piles) - 1):
+                moves.setdefault(piles[index], set()).add(piles[index + 1])
+    table = load_table(args.model)
+    table[0] = -1
+    for _ in range(args.sweeps):
+        table = [max((-table[left] for left in moves.get(pile, ())), default=old) for pile, old in enumerate(table)]
+    args.out.write_text(json.dumps(table))
+    print(json.dumps({"solved_piles": sum(value != 0 for value in table)}))
+
+
+def match(args: argparse.Namespace) -> None:
+    wins = count_wins(load_player(args.candidate), load_player(args.opponent), args.games, args.seed)
+    print(json.dumps({"wins": wins, "draws": 0, "losses": args.games - wins}))
+
+
+def tune(args: argparse.Namespace) -> None:
+    """Score a player whose weights are the values of piles by their remainder, against the greedy agent."""
+    weights = json.loads(args.weights)
+    wins = count_wins(lambda pile: weights[pile % len(weights)], AGENTS["greedy"], args.games, args.seed)
+    print(json.dumps({"fitness": wins / args.games}))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    parsers = {}
+    for function in (selfplay, train, match, tune):
+        parsers[function] = commands.add_parser(function.__name__)
+        parsers[function].set_defaults(run=function)
+    for function in (selfplay, match, tune):
+        parsers[function].add_argument("--games", type=int, default=20)
+        parsers[function].add_argument("--seed", type=int, default=0)
+    for function in (selfplay, train):
+        parsers[function].add_argument("--model", default="")
+        parsers[function].add_argument("--out", type=Path, required=True)
+    parsers[selfplay].add_argument("--explore", type=float, default=0.3, help="the share of random moves")
+    parsers[train].add_argument("--sweeps", type=int, default=6)
+    parsers[train].add_argument("files", type=Path, nargs="+")
+    parsers[match].add_argument("candidate")
+    parsers[match].add_argument("opponent")
+    parsers[tune].add_argument("weights", help="a JSON array")
+    args = parser.parse_args()
+    args.run(args)
+
+
+if __name__ == "__main__":
+    main()
