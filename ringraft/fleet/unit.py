@@ -14,10 +14,8 @@ ProtectSystem=strict
 ProtectHome=yes
 PrivateTmp=yes
 ProtectProc=invisible
-ProtectClock=yes
 ProtectHostname=yes
 ProtectKernelLogs=yes
-ProtectKernelModules=yes
 ProtectKernelTunables=yes
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX AF_NETLINK
 RestrictNamespaces=yes
@@ -28,24 +26,46 @@ CapabilityBoundingSet=
 AmbientCapabilities=
 SystemCallArchitectures=native
 SystemCallFilter=@system-service
-SystemCallFilter=~@privileged
 SystemCallErrorNumber=EPERM
 UMask=0077
 """
 VOTER_ONLY = """\
+ProtectClock=yes
+ProtectKernelModules=yes
 ProtectControlGroups=yes
 PrivateDevices=yes
 DevicePolicy=closed
 MemoryDenyWriteExecute=yes
-SystemCallFilter=~@resources
+SystemCallFilter=~@privileged @resources
 ProcSubset=all
 OOMScoreAdjust=-500
 """
-"""A worker's programs use GPUs, compile code while they run, and get priorities and limits."""
-WORKS = """\
-Delegate=yes
+"""A worker's programs use GPUs, compile code while they run, and get priorities and limits.
+
+``ProtectClock`` implies a list of allowed devices up to systemd 252, which denies ``/dev/nvidia*``. ``@privileged``
+includes ``setresuid``, without which GNU make starts no command. A worker has no capabilities and only the calls of
+``@system-service``, so it can neither set the clock nor load a module.
 """
-"""The control group of this service is the worker's to divide: each item has one of its own."""
+HOME = "/var/cache/ringraft"
+LOAD_DRIVER = (
+    "command -v nvidia-smi >/dev/null || exit 0; unset HOME; "
+    "timeout 60 nvidia-smi -L; modprobe nvidia-uvm; nvidia-modprobe -u -c 0"
+)
+WORKS = f"""\
+# Each item gets a control group below this service's, with its own limit on processes.
+Delegate=yes
+TasksMax=infinity
+# CUDA loads nvidia-uvm and makes /dev/nvidia* through a setuid helper, which cannot work in here. Root does it first.
+ExecStartPre=-+/bin/sh -c "{LOAD_DRIVER}"
+SupplementaryGroups=video
+LimitMEMLOCK=infinity
+# A dynamic user has no home, and PyTorch, Triton and pip keep their caches there.
+CacheDirectory=ringraft
+CacheDirectoryMode=0700
+Environment=HOME={HOME}
+# From systemd 257 on, a dynamic user's directories are mounted noexec. Programs and compiled kernels are kept there.
+ExecPaths={STATE_DIRECTORY} {HOME}
+"""
 
 
 def unit_text(

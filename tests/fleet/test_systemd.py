@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -140,3 +141,33 @@ def test_the_unit_runs_under_systemd(booted: Booted) -> None:
     assert outcome(said)["n1"]["detail"].startswith("rolled back to 7.0.1-")
     (seen,) = json.loads(booted.fleet("status", "--json").stdout)["hosts"]
     assert (seen["advice"], seen["health"]["body"]["version"]) == ("OK", "7.0.1")
+
+
+NVIDIA_TOOL = (
+    '#!/bin/sh\necho "${0##*/} $* uid=$(id -u) $(grep NoNewPrivs /proc/self/status)" >>/var/log/nvidia-calls\n'
+)
+PROGRAM = """
+set -e
+mkdir -p "$HOME/.cache" && cp /bin/true "$HOME/.cache/kernel" && "$HOME/.cache/kernel"
+printf 'all:\\n\\techo built\\n' | make -s -f -
+echo "home $HOME"
+"""
+
+
+def test_a_workers_unit_prepares_the_driver_as_root_and_runs_ordinary_programs(booted: Booted) -> None:
+    """NVIDIA's tools are stand-ins that note how they were called."""
+    for name in ("nvidia-smi", "nvidia-modprobe", "modprobe"):
+        tool = f"/usr/local/sbin/{name}"
+        booted.shell("n1", f"printf %s {shlex.quote(NVIDIA_TOOL)} >{tool} && chmod +x {tool}")
+    executors = {"build": {"command": ["sh", "-c", PROGRAM]}}
+    booted.write_hosts(["n1"], {"node": {"roles": ["voter", "worker"]}, "worker": {"executors": executors}})
+    said = booted.fleet("deploy", "--wheel", str(make_wheel(booted.directory, "7.0.0")), *release_options(booted))
+    assert said.returncode == 0, said
+    assert booted.shell("n1", "cat", "/var/log/nvidia-calls").splitlines() == [
+        f"{call} uid=0 NoNewPrivs:\t0" for call in ("nvidia-smi -L", "modprobe nvidia-uvm", "nvidia-modprobe -u -c 0")
+    ]
+    work = [sys.executable, "-m", "ringraft", "work"]
+    cluster = ["--addr", f"{booted.address('n1')}:8770", "--ca-file", "tls/ca.pem", "--token-file", "secret"]
+    added = booted.as_operator(*work, "add", "build", "--id", "first", "--wait", *cluster)
+    output = booted.as_operator(*work, "logs", "first", *cluster).stdout
+    assert (added.returncode, output.splitlines()) == (0, ["built", "home /var/cache/ringraft"]), added

@@ -44,3 +44,13 @@ def test_the_secret_is_a_credential_and_only_where_there_is_one() -> None:
     assert "--set auth.secret_file=${CREDENTIALS_DIRECTORY}/secret" in text
     assert "CREDENTIALS_DIRECTORY" not in unit_text("/opt/ringraft", only_votes=True, has_secret=False)
     assert "--set auth.token_file=$" in unit_text("/opt/ringraft", only_votes=False, has_secret=True, has_token=True)
+
+
+def test_a_workers_unit_has_nothing_that_keeps_it_from_its_gpus() -> None:
+    """These settings imply a list of allowed devices, in some version of systemd or in all."""
+    lines = unit_text("/opt/ringraft", only_votes=False, has_secret=True).splitlines()
+    names = {line.partition("=")[0] for line in lines}
+    assert names & {"ProtectClock", "PrivateDevices", "DevicePolicy", "DeviceAllow"} == set()
+    (before,) = [line for line in lines if line.startswith("ExecStartPre=-+")]
+    assert "modprobe nvidia-uvm" in before
+    assert "ExecStartPre" not in unit_text("/opt/ringraft", only_votes=True, has_secret=True)
