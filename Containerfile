@@ -23,7 +23,7 @@ EXPOSE 8770
 STOPSIGNAL SIGTERM
 # With certificates: RINGRAFT_TLS__CERT_FILE, RINGRAFT_TLS__KEY_FILE and RINGRAFT_TLS__CA_FILE in the environment.
 HEALTHCHECK --interval=10s --timeout=3s CMD ["/opt/ringraft/bin/python", "-c", \
-  "import os, ssl, urllib.request; ca = os.environ.get('RINGRAFT_TLS__CA_FILE'); urllib.request.urlopen(('https' if ca else 'http') + '://127.0.0.1:8770/livez', timeout=2, context=ssl.create_default_context(cafile=ca) if ca else None)"]
+  "import os, ssl, urllib.request; ca = os.environ.get('RINGRAFT_TLS__CA_FILE'); urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca) if ca else None)).open(('https' if ca else 'http') + '://127.0.0.1:8770/livez', timeout=2)"]
 ENV RINGRAFT_NODE__DATA_DIR=/var/lib/ringraft/data
 ENTRYPOINT ["/opt/ringraft/bin/python", "-m", "ringraft"]
 CMD ["node", "--help"]

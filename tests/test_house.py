@@ -192,6 +192,16 @@ def test_nothing_dangerous_is_called() -> None:
     assert wrong == []
 
 
+def test_no_http_client_follows_proxy_variables() -> None:
+    wrong = [
+        f"{path}:{call.lineno}"
+        for path, tree in TREES.items()
+        for call in calls(tree)
+        if dotted(call.func).endswith("urlopen") or any(keyword.arg == "trust_env" for keyword in call.keywords)
+    ]
+    assert wrong == []
+
+
 def test_only_config_reads_the_environment() -> None:
     wrong = [
         f"{path}:{node.lineno}"

@@ -9,6 +9,7 @@ import resource
 import socket
 import stat
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from http.client import HTTPException
@@ -149,7 +150,14 @@ def _who_answers(host: str, port: str, ca_file: Path | None) -> str | None:
     try:
         context = trusting(ca_file) if ca_file is not None else None
         url = f"{'http' if context is None else 'https'}://{asked}:{port}/health"
-        with urllib.request.urlopen(url, timeout=ASK_S, context=context) as answer:
+        direct = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
+        try:
+            answer = direct.open(url, timeout=ASK_S)
+        except urllib.error.HTTPError as refusal:
+            answer = refusal  # A node that is not well answers 503, and names itself all the same.
+        with answer:
             return str(json.load(answer)["node_id"])
     except (OSError, ValueError, KeyError, TypeError, HTTPException):
         return None

@@ -12,6 +12,7 @@ import threading
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
+import requests
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -54,13 +55,20 @@ class ToldSpan(Span):
             self._span.end()
 
 
+class DirectSession(requests.Session):
+    """Ignores ``http_proxy`` and its relatives, as every HTTP client of ringraft does."""
+
+    def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        return super().send(request, **{**options, "proxies": {}})
+
+
 class Collector(Tracer):
     """The collector at ``endpoint``, or where ``OTEL_EXPORTER_OTLP_ENDPOINT`` says. ValueError for odd ``OTEL_*``."""
 
     def __init__(self, endpoint: str | None, node_id: str) -> None:
         own = {"service.name": "ringraft", "service.version": ringraft.__version__, "service.instance.id": node_id}
         resource = Resource.create(own).merge(OTELResourceDetector().detect())
-        exporter = OTLPSpanExporter(None if endpoint is None else endpoint.rstrip("/") + PATH)
+        exporter = OTLPSpanExporter(None if endpoint is None else endpoint.rstrip("/") + PATH, session=DirectSession())
         self._provider = TracerProvider(resource=resource, shutdown_on_exit=False)
         self._provider.add_span_processor(BatchSpanProcessor(cast(SpanExporter, Exporter(exporter))))
         self._tracer = self._provider.get_tracer("ringraft", ringraft.__version__)

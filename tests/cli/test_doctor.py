@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from ringraft.cli.clusterchecks import _groups, _secrets, cluster_findings, secrets_finding
 from ringraft.cli.debug import _without_secrets, hide, nodes
+from ringraft.cli.nodechecks import port_finding
 from ringraft.client import Client
+from ringraft.config import load_settings
 from tests.cli.fake_node import FakeNode
+from tests.node.processes import free_ports
 
 TOKEN = "an-administrators-token"
 
@@ -119,3 +125,18 @@ def test_members_with_secret_names_are_hidden_and_fencing_tokens_are_not() -> No
         "secret_file": "***",
         "items": [{"a": 1}],
     }
+
+
+@pytest.mark.parametrize("status", [200, 503])
+async def test_the_port_of_a_node_is_its_own_whatever_the_proxy_variables_say(monkeypatch, status):
+    async def health(_):
+        return web.json_response({"node_id": "n1"}, status=status)
+
+    application = web.Application()
+    application.router.add_get("/health", health)
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
+    async with TestServer(application) as server:
+        found = await asyncio.to_thread(port_finding, load_settings({"node.port": str(server.port)}, env={}))
+    assert "node n1 listens" in repr(found)

@@ -13,6 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from tests.node.collector import Collector, Taken
+from tests.node.processes import free_ports
 
 from ringraft.node import spans  # isort: skip - needs the extra, without which the line before skips
 
@@ -58,6 +59,17 @@ async def test_a_span_arrives_with_its_parent_and_its_facts() -> None:
     facts = {"http.route": "/work/add", "http.response.status_code": 503}
     assert answered == Taken("n1", "POST /work/add", TRACE, own, CALLER, 2, True, facts)
     assert (proposed.parent, proposed.facts) == (own, {"ringraft.outcome": "TimeoutError"})
+
+
+async def test_proxy_variables_are_ignored(monkeypatch):
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    async with Collector() as collector:
+        monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
+        tracer = spans.Collector(collector.url, "n1")
+        tracer.begin("direct", "SERVER", {}, within="", place="").end({})
+        assert len(await collector.until(lambda taken: len(taken) == 1)) == 1
+        await asyncio.to_thread(tracer.close)
 
 
 async def test_what_is_left_is_sent_at_the_end_unless_the_caller_records_nothing(
