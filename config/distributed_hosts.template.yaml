@@ -1,6 +1,8 @@
 # Copy to config/distributed_hosts.yaml and put your machines in. It is read when no --config is given.
 # Voters keep the log and elect the leader: take an odd number of stable machines, three or five.
-# A voter is reached at its host, port 8770 (or its api_port); "port" is the port of its SSH daemon.
+# "port" is a machine's SSH port; without it, ~/.ssh/config or 22 applies. Its node listens on 8770 (or its api_port).
+# Providers of containers (RunPod, Vast) forward another public port to it: expose TCP port 8770 there, and put the
+# number that they show into public_port. A voter must be reachable; a worker that is not connects through a voter.
 
 # Voter nodes (stable, for quorum)
 voters:
@@ -19,7 +21,8 @@ nodes:
 
   runpod-h100:
     host: 198.51.100.171
-    port: 30178
+    port: 30178          # the provider forwards this to port 22
+    public_port: 30180   # and this to port 8770
     provider: runpod
     gpu: H100
     gpu_vram_gb: 80
@@ -27,6 +30,7 @@ nodes:
   runpod-a100-1:
     host: 198.51.100.172
     port: 30179
+    public_port: 30181
     provider: runpod
     gpu: A100
     gpu_vram_gb: 80

@@ -129,8 +129,12 @@ def test_only_the_modules_of_an_extra_need_it(installed):
     """The node, the API and the commands import parts of ``training``; those parts must do without NumPy too."""
     failed = json.loads(installed.output("python", "-c", EVERY_IMPORT))
     others = {module: needs for module, needs in failed.items() if not module.startswith("ringraft.training.")}
-    assert others == {"ringraft.fleet.ssh": "asyncssh", "ringraft.node.spans": "opentelemetry"}
-    assert set(failed.values()) <= {"asyncssh", "opentelemetry", "numpy", "pyspiel", "open_spiel", "cmaes", "torch"}
+    assert others == {
+        "ringraft.fleet.login": "asyncssh",
+        "ringraft.fleet.ssh": "asyncssh",
+        "ringraft.node.spans": "requests",
+    }
+    assert set(failed.values()) <= {"asyncssh", "requests", "numpy", "pyspiel", "open_spiel", "cmaes", "torch"}
     assert "numpy" in failed.values()
 
 

@@ -17,8 +17,11 @@ from ringraft.settings.tree import NodeEntry
 
 HOSTS_MAX = 1000
 """Machines in one list."""
-NOT_FOR_NODES = ("user", "key_file")
-"""What only the operator's machine needs to know of an entry."""
+NOT_FOR_NODES = ("user", "key_file", "is_port_given", "public_port", "public_swim_port")
+"""The fields of an entry that are not sent to nodes.
+
+Public ports reach the nodes as addresses, which an earlier release can still read after a rollback.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +33,9 @@ class Host:
     is_voter: bool
 
     @property
-    def ssh_address(self) -> str:
-        return f"{self.entry.host}:{self.entry.port}"
-
-    @property
     def api_address(self) -> str:
-        return f"{self.entry.host}:{self.entry.api_port}"
+        """Where other machines reach its node."""
+        return self.entry.public_address
 
     @property
     def bind(self) -> str:
@@ -102,6 +102,12 @@ def read_cluster(path: Path) -> Cluster:
         voters = {}
     if not faults:
         faults = [f"{path}: {fault}" for fault in _contradictions(entries, voters)]
+        if values.get("membership.mode") == "swim":
+            faults += [f"{path}: {fault}" for fault in _unmapped_swim(entries)]
+        elif values.get("membership.mode") == "hybrid":
+            # In this mode only the voters have the secret and take part in SWIM; heartbeats go on beside it.
+            unmapped = _unmapped_swim({name: entry for name, entry in entries.items() if name in voters})
+            document.warnings += [f"{path}: {warning}" for warning in unmapped]
         if values.get("auth.secret") is not None:
             faults.append(f"{path}: auth.secret does not belong into a list of hosts; give it with --secret-file")
     if faults:
@@ -122,11 +128,23 @@ def _contradictions(entries: Mapping[str, NodeEntry], voters: Mapping[str, str])
         faults.append(f"{len(entries)} machines, at most {HOSTS_MAX}")
     seen: dict[str, str] = {}
     for name, entry in entries.items():
-        address = f"{entry.host}:{entry.api_port}"
-        if address in seen:
-            faults.append(f"{name} and {seen[address]} are both at {address}")
-        seen[address] = name
+        for address in filter(None, (entry.public_address, entry.public_swim_address)):
+            if address in seen:
+                faults.append(
+                    f"{name} and {seen[address]} are both at {address}; each needs its own api_port or, where the "
+                    "provider maps ports, its own public_port and public_swim_port"
+                )
+            seen[address] = name
     return faults
+
+
+def _unmapped_swim(entries: Mapping[str, NodeEntry]) -> list[str]:
+    return [
+        f"{name} has a public_port and no public_swim_port, so the others cannot reach its SWIM port; have the "
+        "provider map that port for UDP and TCP and name it, or set membership.mode to http"
+        for name, entry in entries.items()
+        if entry.public_port not in (None, entry.api_port) and entry.public_swim_port is None
+    ]
 
 
 def has_worker(settings: Mapping[str, Any]) -> bool:
@@ -148,7 +166,9 @@ def cluster_file(cluster: Cluster) -> str:
         }
         for host in cluster.hosts
     }
-    content = {"voters": [host.name for host in cluster.voters], "nodes": listed, **sections}
+    is_mapped = any(host.entry.public_port is not None for host in cluster.voters)
+    voters = {host.name: host.api_address for host in cluster.voters}
+    content = {"voters": voters if is_mapped else list(voters), "nodes": listed, **sections}
     return str(yaml.safe_dump(content, sort_keys=False))
 
 
@@ -177,6 +197,8 @@ def node_file(
     if host.bind != host.api_address:
         node["advertise"] = host.api_address
     content: dict[str, Any] = {"node": node}
+    if host.entry.public_swim_address is not None:
+        content["membership"] = {"swim_advertise": host.entry.public_swim_address}
     if tls is None:
         content["auth"] = {"insecure_transport": True}
     elif tls:

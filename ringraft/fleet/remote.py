@@ -18,6 +18,7 @@ class Kind(StrEnum):
     TIMEOUT = "timeout"
     HOST_KEY = "host_key"
     DENIED = "denied"
+    SSH_CONFIG = "ssh_config"
     PYTHON = "python"
     DISK_FULL = "disk_full"
     UNHEALTHY = "unhealthy"

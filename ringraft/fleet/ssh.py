@@ -10,8 +10,9 @@ import hashlib
 import io
 import json
 import os
+import secrets
 import shlex
-import socket
+import tempfile
 import zipfile
 from importlib.resources import files as package_files
 from pathlib import Path
@@ -20,11 +21,9 @@ from typing import Any
 import asyncssh
 
 from ringraft.fleet.hosts import Host
+from ringraft.fleet.login import CONFIG, Login, resolve
 from ringraft.fleet.remote import Access, HostFailed, Kind
 
-KEEPALIVE_S = 15
-KEEPALIVES_MISSED = 3
-"""A connection on which nothing is heard for 45 s is given up."""
 COPY_BYTES_PER_S_MIN = 256 * 1024
 """Slower than this a copy counts as hanging."""
 DETAIL_CHARS = 2000
@@ -37,36 +36,21 @@ COPY = (
     'umask 077; mkdir -p "$(dirname "$1")" && cat >"$1.$$" && [ "$(wc -c <"$1.$$")" -eq "$2" ] && mv "$1.$$" "$1" '
     '|| { rm -f "$1.$$"; exit 4; }'
 )
+FRAMED = "mark() {{ printf %s%s {0} {1}; printf %s%s {0} {1} >&2; }}; mark; ({script}); code=$?; mark; exit $code"
+"""Puts a marker before and after a script's output, to tell it from what the login shell's own files print.
+
+The marker is written in two halves, so that a shell which echoes its commands does not print it.
+"""
 MAIN = "import sys\nfrom ringraft.fleet.onhost.verbs import main\nsys.exit(main())\n"
 
 
 async def connect(host: Host, access: Access) -> SshHost:
     """Enter a machine and put the program there. Raises HostFailed."""
-    if not access.known_hosts.is_file():
-        raise HostFailed(Kind.HOST_KEY, f"there is no {access.known_hosts}; {_how_to_know(host, access)}")
-    options = _login(host, access)
+    with tempfile.TemporaryDirectory(prefix="ringraft-ssh-") as scratch:
+        login = await asyncio.to_thread(resolve, host, access, Path(scratch))
+        connection = await _log_in(login, access)
     try:
-        async with asyncio.timeout(access.connect_s):
-            connection = await asyncssh.connect(
-                host.entry.host, host.entry.port, keepalive_interval=KEEPALIVE_S,
-                keepalive_count_max=KEEPALIVES_MISSED, **options,
-            )  # fmt: skip
-    except asyncssh.HostKeyNotVerifiable as error:
-        said = f"its host key is not the one in {access.known_hosts} ({error.reason}); {_how_to_know(host, access)}"
-        raise HostFailed(Kind.HOST_KEY, said) from None
-    except asyncssh.PermissionDenied as error:
-        raise HostFailed(Kind.DENIED, f"login refused: {error.reason}; check user and key_file") from None
-    except ConnectionRefusedError:
-        raise HostFailed(Kind.REFUSED, f"nothing listens at {host.ssh_address}; port is the SSH port") from None
-    except TimeoutError:
-        said = f"{host.ssh_address} gave no answer within {access.connect_s:g} s"
-        raise HostFailed(Kind.TIMEOUT, said) from None
-    except (OSError, socket.gaierror) as error:
-        raise HostFailed(Kind.UNREACHABLE, f"{host.ssh_address}: {error.strerror or error}") from None
-    except (asyncssh.Error, asyncssh.KeyImportError) as error:
-        raise HostFailed(Kind.FAILED, f"SSH to {host.ssh_address}: {error}") from None
-    try:
-        made = SshHost(host, connection, access)
+        made = SshHost(login.address, connection, access)
         await made.prepare()
     except BaseException:
         connection.abort()
@@ -74,22 +58,36 @@ async def connect(host: Host, access: Access) -> SshHost:
     return made
 
 
-def _login(host: Host, access: Access) -> dict[str, Any]:
-    """Who enters, with which key; what is left out is as the user's SSH configuration has it."""
-    options: dict[str, Any] = {"known_hosts": str(access.known_hosts)}
-    user = host.entry.user or access.user
-    if user is not None:
-        options["username"] = user
-    if host.entry.key_file is not None:
-        options["client_keys"] = [os.path.expanduser(host.entry.key_file)]
-    return options
-
-
-def _how_to_know(host: Host, access: Access) -> str:
-    return (
+async def _log_in(login: Login, access: Access) -> asyncssh.SSHClientConnection:
+    how_to_know = (
         f"ask its provider for the fingerprint, compare, and add it: "
-        f"ssh-keyscan -p {host.entry.port} {host.entry.host} >> {access.known_hosts}"
+        f"ssh-keyscan -p {login.port} {login.hostname} >> {access.known_hosts}"
     )
+    if not access.known_hosts.is_file():
+        raise HostFailed(Kind.HOST_KEY, f"there is no {access.known_hosts}; {how_to_know}")
+    try:
+        async with asyncio.timeout(access.connect_s):
+            return await asyncssh.connect(**login.arguments)
+    except asyncssh.HostKeyNotVerifiable as error:
+        said = f"its host key is not the one in {access.known_hosts} ({error.reason}); {how_to_know}"
+        raise HostFailed(Kind.HOST_KEY, said) from None
+    except asyncssh.PermissionDenied as error:
+        unused = f"; key files not used: {', '.join(login.unused_keys)}" if login.unused_keys else ""
+        said = f"login refused: {error.reason}{unused}; check user and key_file, or User and IdentityFile in {CONFIG}"
+        raise HostFailed(Kind.DENIED, said) from None
+    except ConnectionRefusedError:
+        raise HostFailed(Kind.REFUSED, f"nothing listens at {login.address}; port is the SSH port") from None
+    except TimeoutError:
+        raise HostFailed(Kind.TIMEOUT, f"{login.address} gave no answer within {access.connect_s:g} s") from None
+    except OSError as error:
+        if error.filename is not None:
+            said = f"{error.filename}: {error.strerror}; correct the line of {CONFIG} that names it"
+            raise HostFailed(Kind.SSH_CONFIG, said) from None
+        raise HostFailed(Kind.UNREACHABLE, f"{login.address}: {error.strerror or error}") from None
+    except asyncssh.Error as error:
+        raise HostFailed(Kind.FAILED, f"SSH to {login.address}: {error}") from None
+    except ValueError as error:
+        raise HostFailed(Kind.SSH_CONFIG, f"{error}; check {CONFIG} and {access.known_hosts}") from None
 
 
 def program() -> bytes:
@@ -109,8 +107,8 @@ def program() -> bytes:
 class SshHost:
     """A machine that was entered."""
 
-    def __init__(self, host: Host, connection: asyncssh.SSHClientConnection, access: Access) -> None:
-        self._host = host
+    def __init__(self, ssh_address: str, connection: asyncssh.SSHClientConnection, access: Access) -> None:
+        self._ssh_address = ssh_address
         self._connection = connection
         self._access = access
         self._python = ""
@@ -127,7 +125,7 @@ class SshHost:
         candidates = (self._access.python,) if self._access.python else PYTHONS
         find = FIND_PYTHON.format(candidates=" ".join(shlex.quote(name) for name in candidates))
         code, said, _ = await self._run(find, (), b"", self._access.connect_s)
-        self._python = said.decode("utf-8", "replace").strip()
+        self._python = _last_line(said)
         if code or not self._python:
             tried = ", ".join(candidates)
             raise HostFailed(
@@ -143,7 +141,7 @@ class SshHost:
         script = 'exec "$1" -I "$2" "$3" "$SSH_CONNECTION"'
         code, said, errors = await self._run(script, (self._python, self._program, verb), sent, timeout_s)
         try:
-            answer: dict[str, Any] = json.loads(said)
+            answer: dict[str, Any] = json.loads(_last_line(said))
         except ValueError:
             raise HostFailed(Kind.FAILED, f"{verb} ended with {code}: {errors or 'nothing said'}") from None
         if answer["ok"]:
@@ -174,17 +172,33 @@ class SshHost:
         self, script: str, arguments: tuple[str, ...], given: bytes | Path, timeout_s: float
     ) -> tuple[int | None, bytes, str]:
         """A script of ours under ``sh``, whatever the login shell is; exit code, stdout, the end of stderr."""
-        command = " ".join(shlex.quote(word) for word in ("sh", "-c", script, "sh", *arguments))
+        halves = ("ringraft-", secrets.token_hex(8))
+        command = shlex.join(("sh", "-c", FRAMED.format(*halves, script=script), "sh", *arguments))
         feed = {"input": given} if isinstance(given, bytes) else {"stdin": str(given)}
         try:
             async with asyncio.timeout(timeout_s):
                 done = await self._connection.run(command, encoding=None, **feed)
         except TimeoutError:
-            raise HostFailed(
-                Kind.TIMEOUT, f"{self._host.ssh_address} did not finish within {timeout_s:.0f} s"
-            ) from None
+            raise HostFailed(Kind.TIMEOUT, f"{self._ssh_address} did not finish within {timeout_s:.0f} s") from None
         except (asyncssh.Error, OSError) as error:
-            raise HostFailed(Kind.UNREACHABLE, f"the connection to {self._host.ssh_address} broke: {error}") from None
+            raise HostFailed(Kind.UNREACHABLE, f"the connection to {self._ssh_address} broke: {error}") from None
         said, errors = done.stdout, done.stderr
         assert isinstance(said, bytes) and isinstance(errors, bytes), "asked for without an encoding"
-        return done.exit_status, said, errors.decode("utf-8", "replace").strip()[-DETAIL_CHARS:]
+        marker = "".join(halves).encode()
+        if marker not in said:
+            raise HostFailed(
+                Kind.FAILED,
+                f"the login shell at {self._ssh_address} ended with {done.exit_status} before it ran the command: "
+                f"{_tail(said + errors) or 'nothing said'}; check the user, and that its shell's start-up files "
+                "(.bashrc) neither exit nor start another program when there is no terminal",
+            )
+        return done.exit_status, said.split(marker)[1], _tail(errors.split(marker)[1] if marker in errors else errors)
+
+
+def _tail(output: bytes) -> str:
+    return output.decode("utf-8", "replace").strip()[-DETAIL_CHARS:]
+
+
+def _last_line(output: bytes) -> str:
+    """The answer of a script. A wrapper around the host's Python may print lines before it."""
+    return output.decode("utf-8", "replace").strip().rpartition("\n")[2]

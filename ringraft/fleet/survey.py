@@ -16,6 +16,12 @@ ASK_S = 10.0
 DISK_FULL_PERCENT = 90.0
 DISK_HIGH_PERCENT = 80.0
 SECRET = "etc/secret"
+ADVICE_BY_KIND: Mapping[str, str] = {
+    Kind.DISK_FULL: "DISK FULL",
+    Kind.HOST_KEY: "CHECK KEY",
+    Kind.DENIED: "CHECK LOGIN",
+    Kind.SSH_CONFIG: "CHECK LOGIN",
+}
 
 
 async def survey(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
@@ -51,9 +57,7 @@ def advice(result: Result, usual: str | None) -> str:
     """One word or two on what to do about a host, the most urgent first."""
     facts = result.facts
     if not result.is_ok:
-        return {Kind.DISK_FULL.value: "DISK FULL", Kind.HOST_KEY.value: "CHECK KEY"}.get(
-            str(result.kind), "UNREACHABLE"
-        )
+        return ADVICE_BY_KIND.get(str(result.kind), "UNREACHABLE")
     if facts["disk_percent"] > DISK_FULL_PERCENT:
         return "DISK FULL"
     if facts["current"] is None:

@@ -15,6 +15,8 @@ from ringraft.data.announcer import Announcer
 from ringraft.data.courier import Courier
 from ringraft.data.download import Place
 from ringraft.membership.base import MemberState
+from ringraft.node.relaying import listening_at
+from ringraft.settings.address import split_address
 
 if TYPE_CHECKING:
     from ringraft.node.app import Node
@@ -24,6 +26,11 @@ def open_client(node: Node) -> Client:
     """How this node asks its cluster for what any client may."""
     credential = node.settings.auth.credential()
     own = [node.url] if node.voter is not None else []
+    bind, advertise = node.settings.node.bind, node.settings.node.advertise
+    port = split_address(bind)[1]
+    if own and advertise is not None and port not in (0, split_address(advertise)[1]):
+        # Behind a port mapping, a machine often cannot reach its own public address.
+        own.insert(0, node.channel.url(listening_at(bind, port)))
     return Client(
         [*own, *node.settings.cluster.join, *node.voter_addresses().values()],
         token=credential.reveal if credential is not None else None,

@@ -21,7 +21,7 @@ from ringraft.node.identity import Identity, StartRefused
 from ringraft.reach.book import Book
 from ringraft.settings.address import PORT_MAX, is_loopback, split_address
 from ringraft.settings.derive import SWIM_PORT_OFFSET
-from ringraft.settings.tree import Settings
+from ringraft.settings.tree import NodeEntry, Settings
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -102,7 +102,7 @@ def build_detection(
         raise StartRefused(str(fault)) from fault
 
     def seeds() -> Mapping[str, str]:
-        return {**_presumed_seeds(at.voters), **membership.swim_seeds()}
+        return {**_presumed_seeds(at.voters, at.settings.cluster.nodes), **membership.swim_seeds()}
 
     def make() -> Swim | None:
         place = _place(at.settings, at.own.addresses[0])
@@ -134,13 +134,16 @@ def _timers(settings: Settings) -> Timers:
         raise StartRefused(str(fault)) from fault
 
 
-def _presumed_seeds(voters: Mapping[str, str]) -> Mapping[str, str]:
-    """Where a voter's SWIM listens that said nothing yet: at its REST port + 1000."""
+def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry]) -> Mapping[str, str]:
+    """Where a voter's SWIM listens that said nothing yet: at its REST port + 1000.
+
+    Nothing is presumed behind a port mapping, where that port may belong to another customer of the provider.
+    """
     split = {node_id: split_address(address) for node_id, address in voters.items()}
     return {
         node_id: f"{host}:{port + SWIM_PORT_OFFSET}"
         for node_id, (host, port) in split.items()
-        if 0 < port <= PORT_MAX - SWIM_PORT_OFFSET
+        if 0 < port <= PORT_MAX - SWIM_PORT_OFFSET and (node_id not in entries or entries[node_id].api_port == port)
     }
 
 

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import msgpack
 
 from ringraft.credentials import CredentialError, parse_value
-from ringraft.settings.address import split_address
+from ringraft.settings.address import PORT_MAX, split_address
 from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_names
@@ -274,7 +274,7 @@ def _nodes(raw: Any) -> dict[str, NodeEntry]:
 
 def node_entry(name: str, raw: Any) -> NodeEntry:
     """One machine of the ``nodes`` map. Fault names the node and the field."""
-    hints = get_type_hints(NodeEntry)
+    hints = {name: hint for name, hint in get_type_hints(NodeEntry).items() if name != "is_port_given"}
     values: dict[str, Any] = {}
     try:
         given = _mapping(raw)
@@ -290,7 +290,10 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
     missing = [f.name for f in fields(NodeEntry) if f.default is MISSING and f.name not in values]
     if missing:
         raise Fault(f"entry {name} lacks {', '.join(missing)}")
-    return NodeEntry(**values)
+    for field in ("port", "api_port", "public_port", "public_swim_port"):
+        if values.get(field) is not None and not 1 <= values[field] <= PORT_MAX:
+            raise Fault(f"entry {name}: {field} must be between 1 and {PORT_MAX}, not {values[field]}")
+    return NodeEntry(**values, is_port_given="port" in values)
 
 
 def _capabilities(raw: Any) -> dict[str, Any]:

@@ -143,8 +143,13 @@ def _derive_bind(values: Values) -> None:
         return
     own = values.by_key["cluster.voters"].get(node_id)
     if own is not None and values.is_default("node.bind"):
-        bind = own if is_loopback(own) else f"{host}:{split_address(own)[1]}"
-        values.derive("node.bind", bind, "its entry in cluster.voters")
+        own_host, own_port = split_address(own)
+        entry = values.by_key["cluster.nodes"].get(node_id)
+        if entry is not None and own_port == entry.public_port:
+            own_port = entry.api_port
+        values.derive(
+            "node.bind", f"{own_host if is_loopback(own) else host}:{own_port}", "its entry in cluster.voters"
+        )
 
 
 def _derive_roles(values: Values) -> None:
@@ -187,6 +192,13 @@ def _derive_from_entry(values: Values) -> None:
         values.derive("worker.capabilities", entry.capabilities(), "its entry in cluster.nodes")
     if values.is_default("node.priority") and entry.priority:
         values.derive("node.priority", entry.priority, "its entry in cluster.nodes")
+    # The provider's mapping leads to api_port, so it says nothing about a node that listens elsewhere.
+    if split_address(values.by_key["node.bind"])[1] != entry.api_port:
+        return
+    if values.by_key["node.advertise"] is None and entry.public_port is not None:
+        values.derive("node.advertise", entry.public_address, "its entry in cluster.nodes")
+    if values.by_key["membership.swim_advertise"] is None and entry.public_swim_address is not None:
+        values.derive("membership.swim_advertise", entry.public_swim_address, "its entry in cluster.nodes")
 
 
 def _derive_times(values: Values) -> None:

@@ -138,7 +138,7 @@ def _voter_addresses(voters: list[Any], nodes: Mapping[str, NodeEntry], document
         elif voter in addresses:
             document.faults.append(f"voters names {voter} twice")
         elif voter in nodes:
-            addresses[voter] = f"{nodes[voter].host}:{nodes[voter].api_port}"
+            addresses[voter] = nodes[voter].public_address
         else:
             addresses[voter] = f"{voter}:{API_PORT}"
             document.warnings.append(

@@ -7,7 +7,7 @@ reads the layers and builds this tree; parts of the program are handed the secti
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any
@@ -73,12 +73,19 @@ class NodeSettings:
         return NodeRole.WORKER in self.roles
 
 
+SSH_PORT = 22
+
+
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """What the configuration knows of one machine. ``port`` is its SSH port, as in the seed's file."""
+    """What the configuration knows of one machine. ``port`` is its SSH port, as in the seed's file.
+
+    Its node listens on ``api_port``. Where a provider maps ports, others reach that port as ``public_port``, and the
+    SWIM port as ``public_swim_port``.
+    """
 
     host: str
-    port: int = 22
+    port: int = SSH_PORT
     api_port: int = 8770
     user: str | None = None
     key_file: str | None = None
@@ -90,6 +97,25 @@ class NodeEntry:
     memory_gb: float | None = None
     labels: Mapping[str, str] | None = None
     priority: int = 0
+    public_port: int | None = None
+    public_swim_port: int | None = None
+    is_port_given: bool = field(default=False, compare=False, repr=False)
+    """Whether the file names ``port``. It is no field of the file."""
+
+    @property
+    def ssh_port(self) -> int | None:
+        """``port``, or None where the file leaves the port to the SSH configuration."""
+        return self.port if self.is_port_given or self.port != SSH_PORT else None
+
+    @property
+    def public_address(self) -> str:
+        """``host:port`` at which other machines reach the node."""
+        return f"{self.host}:{self.public_port or self.api_port}"
+
+    @property
+    def public_swim_address(self) -> str | None:
+        """``host:port`` at which other machines reach the SWIM port, if that is mapped."""
+        return None if self.public_swim_port is None else f"{self.host}:{self.public_swim_port}"
 
     def capabilities(self) -> dict[str, Any]:
         """What a worker on this machine offers, in the API's form; only what the file says."""
@@ -447,5 +473,7 @@ def _plain(value: Any) -> Any:
         case list() | tuple():
             return [_plain(v) for v in value]
     if hasattr(value, "__dataclass_fields__"):
-        return {f.name: _plain(getattr(value, f.name)) for f in fields(value) if f.name != "token"}
+        return {
+            f.name: _plain(getattr(value, f.name)) for f in fields(value) if f.name not in ("token", "is_port_given")
+        }
     return value

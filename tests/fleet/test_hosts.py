@@ -23,8 +23,8 @@ def test_the_template_is_read_and_its_port_is_for_ssh() -> None:
     cluster = read_cluster(TEMPLATE)
     by_name = {host.name: host for host in cluster.hosts}
     assert [host.name for host in cluster.voters] == ["nebius-backbone-1", "runpod-h100", "runpod-a100-1"]
-    assert by_name["runpod-h100"].ssh_address == "198.51.100.171:30178"
-    assert by_name["runpod-h100"].api_address == "198.51.100.171:8770"
+    assert by_name["runpod-h100"].entry.ssh_port == 30178
+    assert by_name["runpod-h100"].api_address == "198.51.100.171:30180"
     assert by_name["runpod-h100"].bind == "0.0.0.0:8770"
     assert not by_name["vast-5090-1"].is_voter
 
@@ -66,6 +66,35 @@ def test_a_voter_that_joins_asks_the_others_instead_of_founding(tmp_path: Path) 
     assert [str(address) for address in settings.cluster.join] == join
 
 
+MAPPED = """
+voters: [a]
+nodes:
+  a: {host: 192.0.2.1, port: 40022, public_port: 40001, public_swim_port: 40002}
+  b: {host: 192.0.2.1, port: 41022, public_port: 41001, public_swim_port: 41002}
+"""
+"""Two containers at one public address."""
+
+
+@pytest.mark.parametrize("is_deployed", [True, False])
+@pytest.mark.parametrize(("name", "port"), [("a", 40001), ("b", 41001)])
+def test_a_node_listens_on_its_own_port_and_advertises_the_public_one(tmp_path, name, port, is_deployed):
+    """Both with the files that a deployment writes, and with the list itself as the settings file."""
+    files, flags = [write(tmp_path, MAPPED)], {"node.node_id": name}
+    if is_deployed:
+        cluster = read_cluster(files[0])
+        (host,) = cluster.choose([name])
+        files = [tmp_path / "cluster.yaml", tmp_path / "node.yaml"]
+        files[0].write_text(cluster_file(cluster))
+        files[1].write_text(node_file(host, data_dir="data", log_dir=None, secret_file=None, given={}))
+        assert "public_" not in files[0].read_text(), "an earlier release would refuse it after a rollback"
+        flags["auth.secret"] = "x" * 40
+    settings = load_settings(flags, env={}, files=files)
+    assert settings.node.bind.endswith(":8770") and settings.membership.swim_bind.endswith(":9770")
+    assert settings.node.advertise == f"192.0.2.1:{port}"
+    assert settings.membership.swim_advertise == f"192.0.2.1:{port + 1}"
+    assert settings.cluster.voters == {"a": "192.0.2.1:40001"}
+
+
 def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
     path = write(tmp_path, "voters: [a]\nnodes: {a: {host: 192.0.2.1, user: root, key_file: ~/.ssh/id}}\n")
     text = cluster_file(read_cluster(path))
@@ -81,6 +110,9 @@ def test_what_only_the_operator_needs_stays_here(tmp_path: Path) -> None:
         ("voters: [a]\nnodes: {a: {host: h}, b: {host: h}}\n", "b and a are both at h:8770"),
         ("voters: [a]\nnodes: {a: {host: h}}\nauth: {secret: s3cr3t}\n", "--secret-file"),
         ("voters: [a]\nnodes: {a: {hots: h}}\n", "hots"),
+        ("voters: [a]\nnodes: {a: {host: h, public_port: 9}, b: {host: h, api_port: 9}}\n", "both at h:9"),
+        ("voters: [a]\nnodes: {a: {host: h, public_port: 70000}}\n", "public_port must be between 1 and 65535"),
+        ("voters: [a]\nnodes: {a: {host: h, public_port: 9}}\nmembership: {mode: swim}\n", "no public_swim_port"),
         ("- a\n", "must be a map"),
     ],
 )

@@ -1,0 +1,130 @@
+"""Works out the address, user and keys for a machine from its entry and the operator's ``~/.ssh/config``."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import asyncssh
+
+from ringraft.fleet.hosts import Host
+from ringraft.fleet.remote import Access, HostFailed, Kind
+
+CONFIG = Path("~/.ssh/config")
+KEEPALIVE_S = 15
+KEEPALIVES_MISSED = 3
+"""A connection on which nothing is heard for 45 s is given up."""
+RESOLVED_OPTIONS = frozenset({
+    "hostname", "port", "user", "hostkeyalias", "identityfile", "certificatefile", "identitiesonly", "identityagent",
+})  # fmt: skip
+"""The options that are taken from the output of ``ssh -G``, besides ProxyCommand and ProxyJump."""
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """The arguments of ``asyncssh.connect``, and the facts about them that an error message needs."""
+
+    arguments: Mapping[str, Any]
+    hostname: str
+    port: int
+    unused_keys: tuple[str, ...]
+    """Each key file that was named and cannot be used, with the reason."""
+
+    @property
+    def address(self) -> str:
+        return f"{self.hostname}:{self.port}"
+
+
+def resolve(host: Host, access: Access, scratch: Path) -> Login:
+    """The login for a host. ``scratch`` must exist until the connection is made. Blocks; raises HostFailed."""
+    arguments: dict[str, Any] = {
+        "host": host.entry.host, "known_hosts": str(access.known_hosts),
+        "config": [CONFIG.expanduser()] if os.access(CONFIG.expanduser(), os.R_OK) else None,
+        "keepalive_interval": KEEPALIVE_S, "keepalive_count_max": KEEPALIVES_MISSED,
+        # A terminal would alter copied files, and a rented machine has no use for the operator's agent or display.
+        "request_pty": False, "agent_forwarding": False, "x11_forwarding": False,
+    }  # fmt: skip
+    if host.entry.ssh_port is not None:
+        arguments["port"] = host.entry.ssh_port
+    if user := host.entry.user or access.user:
+        arguments["username"] = user
+    try:
+        found = _parse(arguments)
+    except (ValueError, OSError) as error:
+        arguments["config"] = [_ask_openssh(arguments, scratch, access.connect_s, f"{CONFIG}: {error}")]
+        try:
+            found = _parse(arguments)
+        except (ValueError, OSError) as again:
+            raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {again}; correct it") from None
+    named = [host.entry.key_file] if host.entry.key_file else found.config.get("IdentityFile") or []
+    assert isinstance(named, list)
+    readable, private, unused = _sort_keys(named)
+    if named:
+        # As in OpenSSH, a key file that cannot be used is skipped, and the agent is still asked.
+        arguments["client_keys"] = private
+        arguments["agent_identities"] = readable if found.config.get("IdentitiesOnly") and readable else None
+    return Login(arguments, found.host, found.port, tuple(unused))
+
+
+def _parse(arguments: Mapping[str, Any]) -> asyncssh.SSHClientConnectionOptions:
+    """Read the SSH configuration without loading any key."""
+    return asyncssh.SSHClientConnectionOptions(**arguments, client_keys=None)
+
+
+def _sort_keys(named: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
+    """The key files that can be read, those of them that can sign, and why each other one cannot."""
+    readable, private, unused = [], [], []
+    for name in named:
+        path = os.path.expanduser(name)
+        try:
+            asyncssh.read_private_key(path)
+        except OSError as error:
+            unused.append(f"{name} ({error.strerror})")
+            continue
+        except ValueError as error:
+            unused.append(f"{name} ({error}; a key with a passphrase must be in the agent: ssh-add {name})")
+        else:
+            private.append(path)
+        readable.append(path)
+    return readable, private, unused
+
+
+def _ask_openssh(arguments: Mapping[str, Any], scratch: Path, timeout_s: float, fault: str) -> Path:
+    """Have OpenSSH read a configuration that asyncssh cannot, such as one with a comment at the end of a line.
+
+    Returns a plain configuration file with the result for this host.
+    """
+    ssh = shutil.which("ssh")
+    if ssh is None:
+        raise HostFailed(Kind.SSH_CONFIG, f"{fault}; correct it, or install OpenSSH's ssh, which reads more forms")
+    base = [ssh, "-F", str(CONFIG.expanduser())]
+    flags = [f"{flag}{arguments[name]}" for flag, name in (("-p", "port"), ("-l", "username")) if name in arguments]
+    try:
+        done = subprocess.run(
+            [*base, "-G", *flags, "--", arguments["host"]], stdin=subprocess.DEVNULL, capture_output=True, text=True,
+            errors="replace", timeout=timeout_s, check=False,
+        )  # fmt: skip
+    except subprocess.TimeoutExpired:
+        raise HostFailed(Kind.SSH_CONFIG, f"{fault}; ssh -G did not read it within {timeout_s:g} s") from None
+    if done.returncode:
+        said = "; ".join(done.stderr.strip().splitlines())
+        raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {said}; correct it")
+    lines = []
+    for option, _, value in (line.partition(" ") for line in done.stdout.splitlines()):
+        if option in RESOLVED_OPTIONS:
+            lines.append(f"{option} {shlex.quote(value)}")
+        elif option == "proxycommand":
+            lines.append(f"{option} {value}")
+        elif option == "proxyjump":
+            *before, last = value.split(",")
+            jump = [*base, "-oBatchMode=yes", *(["-J", ",".join(before)] if before else [])]
+            lines.append(f"proxycommand {shlex.join([*jump, '-W', '[%h]:%p', f'ssh://{last}'])}")
+    resolved = scratch / "config"
+    resolved.write_text("\n".join(lines) + "\n")
+    return resolved
