@@ -117,7 +117,7 @@ def test_nat_is_told_by_the_two_addresses() -> None:
     assert dict(zip(SURVEY, row, strict=True))["NAT"] == "yes"
 
 
-SCRIPTS = sorted([*(ROOT / "bin").glob("*p2p*.py"), ROOT / "bin" / "update_all_nodes.py"])
+SCRIPTS = sorted([*(ROOT / "bin").glob("*_p2p*.py"), ROOT / "bin" / "update_all_nodes.py"])
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.name)
