@@ -7,6 +7,7 @@ text, and the field that it is in decides what it means.
 from __future__ import annotations
 
 import codecs
+import re
 from typing import Final, TypeAlias
 
 import yaml
@@ -21,7 +22,8 @@ DEPTH_MAX: Final = 16
 _OPEN, _CLOSE = "\ufdd0", "\ufdd1"
 """Unicode noncharacters that stand for a placeholder's braces during parsing, so that it needs no quotes."""
 _BRACES: Final = str.maketrans({_OPEN: "{", _CLOSE: "}"})
-_NO_BREAK_SPACE: Final = "\u00a0"
+_LINE_START: Final = re.compile(r"^[ \xa0-]*([\w.][\w.-]*:[ \xa0]*)?")
+"""The indentation and the key, where text that was copied from a web page often has no-break spaces."""
 
 
 class Plain(str):
@@ -42,7 +44,7 @@ def read(data: bytes) -> Value:
     """The one document in ``data``. Raises ValueError, which says what is wrong and in which line."""
     text = PLACEHOLDER.sub(rf"{_OPEN}\1{_CLOSE}", _decode(data))
     try:
-        roots = [node for node in yaml.compose_all(text, yaml.SafeLoader) if node.value != ""]
+        roots = [node for node in yaml.compose_all(text, _Loader) if node.value != ""]
     except yaml.MarkedYAMLError as error:
         raise ValueError(_syntax_error(error, text)) from None
     except yaml.reader.ReaderError as error:
@@ -53,6 +55,15 @@ def read(data: bytes) -> Value:
     if len(roots) > 1:
         raise ValueError(f"a second document starts in line {roots[1].start_mark.line + 1}; a file describes one game")
     return _Tree().value(roots[0], 0) if roots else {}
+
+
+class _Loader(yaml.SafeLoader):
+    """Stops at deep brackets, on which PyYAML's scanner takes quadratic time."""
+
+    def fetch_flow_collection_start(self, TokenClass: type[yaml.Token]) -> None:
+        if self.flow_level > DEPTH_MAX:
+            raise ValueError(f"line {self.line + 1} is nested more than {DEPTH_MAX} levels deep")
+        super().fetch_flow_collection_start(TokenClass)
 
 
 def _decode(data: bytes) -> str:
@@ -67,11 +78,7 @@ def _decode(data: bytes) -> str:
     # Bytes of an older encoding do no harm in a comment; _Tree refuses them in a value.
     text = data.decode(encoding, "replace").lstrip("\ufeff").rstrip("\x1a")
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
-    # Text that was copied from a web page is often indented with no-break spaces.
-    bodies = (line.lstrip(" " + _NO_BREAK_SPACE) for line in lines)
-    return "\n".join(
-        " " * (len(line) - len(body)) + body.rstrip("\t ") for line, body in zip(lines, bodies, strict=True)
-    )
+    return "\n".join(_LINE_START.sub(lambda found: found[0].replace("\xa0", " "), line).rstrip("\t ") for line in lines)
 
 
 def _syntax_error(error: yaml.MarkedYAMLError, text: str) -> str:

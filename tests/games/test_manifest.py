@@ -60,7 +60,7 @@ SAVED = {
     "crlf": FULL.replace("\n", "\r\n").encode(),
     "cr": FULL.replace("\n", "\r").encode(),
     "trailing tabs": FULL.replace("\n", "\t\n").encode(),
-    "no-break spaces": FULL.replace("\n  ", "\n\u00a0\u00a0").encode(),
+    "no-break spaces": FULL.replace("\n  ", "\n\u00a0\u00a0").replace("name: ", "name:\u00a0").encode(),
     "document marks": f"---\n{FULL}---\n".encode(),
     "quoted numbers": FULL.replace("60", '"60"').replace("0.25", "'0.25'").replace("[3, 2]", '["3", 2.0]').encode(),
     "no quotes": FULL.replace('"', "").encode(),
