@@ -1,0 +1,30 @@
+name: connect4
+players: 2
+setup: [sh, setup.sh]
+
+# Sized for a few minutes on two CPU cores. Override them for one run with params={...}.
+params:
+  simulations: 48        # for each move of self-play
+  match_simulations: 16  # few, so that a match compares the networks more than the search
+  epochs: 3
+  channels: 32           # the size of a new network; a model keeps its own
+  blocks: 2
+
+# A stage that asks for no GPU sees none. To use GPUs, uncomment the three "requirements" lines;
+# the items then wait for a worker that has one. A count of 0.25 lets four items share a card.
+selfplay:
+  command: [sh, python.sh, selfplay.py, --model, "{model}", --games, "{num_games}", --seed, "{seed}",
+            --simulations, "{params.simulations}", --out, "{out}/games.jsonl"]
+  # requirements: {gpu: {count: 0.25}}
+
+train:
+  command: [sh, python.sh, train.py, --init, "{model}", --seed, "{seed}", --epochs, "{params.epochs}",
+            --channels, "{params.channels}", --blocks, "{params.blocks}", --out, "{out}/model.pt", "{files}"]
+  # requirements: {gpu: {count: 1}}
+
+match:
+  command: [sh, python.sh, match.py, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
+            --simulations, "{params.match_simulations}"]
+  # requirements: {gpu: {count: 0.25}}
+
+agents: [random, rollouts]

@@ -1,0 +1,57 @@
+"""Plays two players against each other and prints the first one's wins, draws and losses as JSON."""
+
+import argparse
+import json
+import random
+from collections.abc import Callable
+
+from board import Board
+from search import load_evaluator, search
+
+OPENING_MOVES = 4
+"""Random, or two networks would play the same game every time. Each opening is played from both sides."""
+
+
+def load_player(name: str, simulations: int, rng: random.Random) -> Callable[[list[Board]], list[int]]:
+    """A function that chooses a move in each position."""
+    if name == "random":
+        return lambda boards: [rng.choice(board.moves()) for board in boards]
+    evaluate = load_evaluator("" if name == "rollouts" else name, rng)
+    return lambda boards: [root.best_move() for root in search(boards, evaluate, simulations)]
+
+
+def opening(rng: random.Random) -> Board:
+    board = Board()
+    for _ in range(OPENING_MOVES):
+        board = board.play(rng.choice(board.moves()))
+    return board
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("players", nargs=2, metavar="PLAYER", help="a model's file, 'random' or 'rollouts'")
+    parser.add_argument("--games", type=int, default=20)
+    parser.add_argument("--simulations", type=int, default=16)
+    parser.add_argument("--seed", type=int, default=0)
+    args = parser.parse_args()
+
+    rng = random.Random(args.seed)
+    players = [load_player(name, args.simulations, rng) for name in args.players]
+    openings = [opening(rng) for _ in range((args.games + 1) // 2)]
+    # The games in which it is each player's turn. A player moves in all of them in one batch.
+    waiting = [openings, openings[: args.games // 2]]
+    wins, mover = [0, 0], 0
+    while any(waiting):
+        boards, waiting[mover] = waiting[mover], []
+        for board, move in zip(boards, players[mover](boards), strict=True):
+            after = board.play(move)
+            if after.outcome() is None:
+                waiting[1 - mover].append(after)
+            elif after.outcome() == -1:
+                wins[mover] += 1
+        mover = 1 - mover
+    print(json.dumps({"wins": wins[0], "draws": args.games - sum(wins), "losses": wins[1]}))
+
+
+if __name__ == "__main__":
+    main()

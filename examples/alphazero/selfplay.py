@@ -1,0 +1,46 @@
+"""Plays games of a model against itself and writes one line of JSON for each game."""
+
+import argparse
+import json
+import random
+
+from board import COLUMNS, Board
+from search import load_evaluator, search
+
+SAMPLED_MOVES = 10
+"""The first moves are drawn in proportion to their visits, so that games differ."""
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--model", default="", help="without one, the search uses random rollouts")
+    parser.add_argument("--games", type=int, default=20)
+    parser.add_argument("--simulations", type=int, default=48)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--out", required=True)
+    args = parser.parse_args()
+
+    rng = random.Random(args.seed)
+    evaluate = load_evaluator(args.model, rng)
+    games = [{"moves": [], "visits": [], "values": []} for _ in range(args.games)]
+    playing = dict.fromkeys(range(args.games), Board())
+    while playing:
+        roots = search(list(playing.values()), evaluate, args.simulations, noise=rng)
+        for number, root in zip(list(playing), roots, strict=True):
+            game, visits = games[number], root.visit_counts()
+            move = rng.choices(range(COLUMNS), visits)[0] if len(game["moves"]) < SAMPLED_MOVES else root.best_move()
+            game["moves"].append(move)
+            game["visits"].append(visits)
+            game["values"].append(round(-root.value(), 3))
+            playing[number] = playing[number].play(move)
+            outcome = playing[number].outcome()
+            if outcome is not None:
+                game["outcome"] = outcome * (-1) ** len(game["moves"])  # For the first player.
+                del playing[number]
+                print(f"game {args.games - len(playing)} of {args.games}: {len(game['moves'])} moves")
+    with open(args.out, "w") as file:
+        file.writelines(json.dumps(game) + "\n" for game in games)
+
+
+if __name__ == "__main__":
+    main()

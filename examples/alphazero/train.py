@@ -1,0 +1,73 @@
+"""Trains a network on files of self-play: the policy on the search's visits, the value on the games' outcomes."""
+
+import argparse
+import json
+
+import torch
+from board import Board
+from network import DEVICE, Network, encode
+from torch import Tensor
+from torch.nn import functional
+
+BATCH_SIZE = 128
+LEARNING_RATE = 3e-3
+OUTCOME_SHARE = 0.5
+"""Of the value target. The rest is the search's own value, which is less noisy when there are few games."""
+
+
+def read_positions(paths: list[str]) -> tuple[Tensor, Tensor, Tensor]:
+    """The planes, the policy target and the value target of every position."""
+    boards, visits, values = [], [], []
+    for path in paths:
+        with open(path) as file:
+            for game in map(json.loads, file):
+                board, outcome = Board(), game["outcome"]
+                for move, searched in zip(game["moves"], game["values"], strict=True):
+                    boards.append(board)
+                    values.append(OUTCOME_SHARE * outcome + (1 - OUTCOME_SHARE) * searched)
+                    board, outcome = board.play(move), -outcome
+                visits += game["visits"]
+    counts = torch.tensor(visits, device=DEVICE)
+    return encode(boards), counts / counts.sum(1, keepdim=True), torch.tensor(values, device=DEVICE)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("files", nargs="+")
+    parser.add_argument("--init", default="", help="the model to continue from")
+    parser.add_argument("--epochs", type=int, default=3)
+    parser.add_argument("--channels", type=int, default=32)
+    parser.add_argument("--blocks", type=int, default=2)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--out", required=True)
+    args = parser.parse_args()
+
+    torch.manual_seed(args.seed)
+    planes, policies, values = read_positions(args.files)
+    network = (Network.load(args.init) if args.init else Network(args.channels, args.blocks)).train()
+    optimizer = torch.optim.AdamW(network.parameters(), LEARNING_RATE)
+    batches = -(-len(values) // BATCH_SIZE)
+    schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, args.epochs * batches)
+    for epoch in range(1, args.epochs + 1):
+        sums = torch.zeros(2, device=DEVICE)
+        for batch in torch.randperm(len(values), device=DEVICE).tensor_split(batches):
+            inputs, targets = planes[batch], policies[batch]
+            half = len(batch) // 2  # The game is symmetric, so half of each batch is mirrored.
+            inputs[:half], targets[:half] = inputs[:half].flip(3), targets[:half].flip(1)
+            logits, predicted = network(inputs)
+            losses = torch.stack(
+                [functional.cross_entropy(logits, targets), functional.mse_loss(predicted, values[batch])]
+            )
+            optimizer.zero_grad()
+            losses.sum().backward()
+            optimizer.step()
+            schedule.step()
+            sums += losses.detach()
+        policy_loss, value_loss = (round(total / batches, 4) for total in sums.tolist())
+        report = {"epoch": epoch, "positions": len(values), "policy_loss": policy_loss, "value_loss": value_loss}
+        print(json.dumps(report | {"device": DEVICE.type}))
+    network.save(args.out)
+
+
+if __name__ == "__main__":
+    main()

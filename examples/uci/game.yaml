@@ -1,0 +1,14 @@
+# Matches only: enough for gauntlets, tournaments and ratings. The engines are described in engines.json.
+name: uci_chess
+players: 2
+setup: [sh, setup.sh]
+
+params:
+  nodes: 2000  # for each move; unlike a time limit, this does not depend on the machine
+
+match:
+  command: [sh, python.sh, match.py, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
+            --nodes, "{params.nodes}", --pgn, "{out}/games.pgn"]
+
+# The first one anchors the ratings.
+agents: [stockfish-skill0, stockfish-skill20]

@@ -1,0 +1,69 @@
+"""Plays two UCI engines against each other and prints the first one's wins, draws and losses as JSON."""
+
+import argparse
+import json
+import random
+
+import chess
+import chess.engine
+import chess.pgn
+from engines import start
+
+OPENINGS = [
+    "e4 e5 Nf3 Nc6 Bb5 a6",
+    "e4 e5 Nf3 Nc6 Bc4 Bc5",
+    "e4 c5 Nf3 d6 d4 cxd4",
+    "e4 c5 Nc3 Nc6 g3 g6",
+    "e4 e6 d4 d5 Nc3 Bb4",
+    "e4 c6 d4 d5 e5 Bf5",
+    "d4 d5 c4 e6 Nc3 Nf6",
+    "d4 d5 c4 c6 Nf3 Nf6",
+    "d4 Nf6 c4 g6 Nc3 Bg7",
+    "d4 Nf6 c4 e6 Nc3 Bb4",
+    "c4 e5 Nc3 Nf6 g3 d5",
+    "Nf3 d5 g3 Nf6 Bg2 e6",
+]
+PLIES_MAX = 400
+"""A longer game is a draw."""
+
+
+def play(white: chess.engine.SimpleEngine, black: chess.engine.SimpleEngine, opening: str, nodes: int) -> chess.Board:
+    board, game = chess.Board(), object()  # A new game object makes python-chess send ucinewgame.
+    for move in opening.split():
+        board.push_san(move)
+    while not board.is_game_over(claim_draw=True) and board.ply() < PLIES_MAX:
+        engine = white if board.turn == chess.WHITE else black
+        board.push(engine.play(board, chess.engine.Limit(nodes=nodes), game=game).move)
+    return board
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs=2, metavar="ENGINE", help="a name in engines.json")
+    parser.add_argument("--games", type=int, default=2)
+    parser.add_argument("--nodes", type=int, default=2000)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--pgn", required=True, help="where the games are written")
+    args = parser.parse_args()
+
+    openings = random.Random(args.seed).sample(OPENINGS, len(OPENINGS))
+    counts = {"wins": 0, "draws": 0, "losses": 0}
+    with start(args.names[0]) as first, start(args.names[1]) as second, open(args.pgn, "w") as pgn:
+        for number in range(args.games):
+            # Each opening is played twice, with the colours swapped.
+            colour, order = (chess.WHITE, 1) if number % 2 == 0 else (chess.BLACK, -1)
+            board = play(*[first, second][::order], openings[number // 2 % len(openings)], args.nodes)
+            outcome = board.outcome(claim_draw=True)
+            winner = outcome.winner if outcome else None
+            counts["draws" if winner is None else "wins" if winner == colour else "losses"] += 1
+            white, black = args.names[::order]
+            result = outcome.result() if outcome else "1/2-1/2"
+            record = chess.pgn.Game.from_board(board)
+            record.headers.update(Round=str(number + 1), White=white, Black=black, Result=result)
+            print(record, end="\n\n", file=pgn)
+            print(f"game {number + 1} of {args.games}: {white} against {black}, {result} after {board.ply()} plies")
+    print(json.dumps(counts))
+
+
+if __name__ == "__main__":
+    main()
