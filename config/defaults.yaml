@@ -150,12 +150,12 @@ http:
   connections_reserve: 128 # further ones, for the other voters, heartbeats and health only
 
 worker:
-  slots: null              # items run at once; null: the CPUs of this machine, less one when it has more than two
+  slots: null              # items run at once; null: the CPUs of this machine or container, less one when it has more than two
   lease_s: 30              # lease a worker asks for; renewed at a third of it
   orphan_s: 3600           # how long a worker that cannot ask runs on, in the hope that the cluster comes back
   drain_s: 10              # how long running items may finish after SIGTERM, before they are released
   disk_free_min_gb: 1      # with less room for its data directory it claims nothing, as beyond the three below; null: whatever it is
-  memory_percent_max: 95   # of the machine's memory that may be in use
+  memory_percent_max: 95   # of the machine's or container's memory that may be in use
   gpu_celsius_max: 92      # heat of the hottest GPU; they slow themselves down a little above 80
   gpu_errors_max: 0        # memory errors that a GPU could not correct since its driver was loaded; it computes wrongly
   user: null               # whom programs of work run as, where the worker is root (programs of its own user can read its credentials); null: as the worker
@@ -164,7 +164,9 @@ worker:
   item_processes_max: 2048 # processes and threads of one item
   item_cpus: null          # processor time of one item, as CPUs; null: whatever is free
   work_types: null         # types this worker takes; null: all it has an executor for
-  capabilities: {}         # gpus, cpus, memory_gb, labels that replace what was detected
+  capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
+  all_gpus: false          # offer every card of the models in capabilities.gpus; true where the host list has gpu without gpu_count
+  isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: those of declared executors see all
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments
 
 events:

@@ -24,7 +24,7 @@ nodes:
     port: 30178          # the provider forwards this to port 22
     public_port: 30180   # and this to port 8770
     provider: runpod
-    gpu: H100
+    gpu: H100                # every H100 that the driver lists; gpu_count: N offers no more than N
     gpu_vram_gb: 80
 
   runpod-a100-1:

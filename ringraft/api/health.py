@@ -55,8 +55,11 @@ def checks(call: Call) -> list[Check]:
     if disk is not None:
         out.append(("disk", disk < DISK_PERCENT_MAX, f"{disk:.0f} % used"))
     if call.node.worker is not None:
-        ills = call.node.worker.status()["unhealthy"]
+        worker = call.node.worker.status()
+        ills, wrong, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
         out.append(("machine", not ills, "; ".join(ills) or "well enough for work"))
+        if wrong or notes:
+            out.append(("gpus", not wrong, "; ".join([*wrong, *notes])))
     faults = call.node.loops.faults()
     out.append(("loops", not faults, "; ".join(faults) or "run"))
     return out

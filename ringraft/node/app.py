@@ -347,7 +347,7 @@ class Node:
         self.identity = directory.identify(
             node_id=settings.node.node_id, cluster_id=settings.cluster.cluster_id, proposed=proposed
         )
-        self._load = Load(directory.path, settings.worker.capabilities)
+        self._load = Load(directory.path, settings.worker.capabilities, all_gpus=settings.worker.all_gpus)
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)
         self._files = Files(store)

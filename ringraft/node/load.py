@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from ringraft.cards import with_memory
-from ringraft.worker.resources import usage
+from ringraft.worker import container
+from ringraft.worker.gpu_detection import detect
+from ringraft.worker.nvml import Gpu
 
 SAMPLE_S = 2.0
 
@@ -20,24 +25,19 @@ LAG_KEPT = 0.9
 """Share of the worst lateness that is kept from one measure to the next."""
 
 
-UNSAID = dict.fromkeys(("uuid", "vram_gb", "vram_used_gb", "percent", "celsius", "errors"))
-"""Of a GPU that the configuration names and no driver lists."""
-
-
 class Load:
     """The newest sample. Reading it costs nothing, whoever asks."""
 
-    def __init__(self, data_dir: Path, capabilities: Mapping[str, Any]) -> None:
-        """``capabilities`` are the configured ones: their GPUs are shown where no driver says more."""
+    def __init__(self, data_dir: Path, capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> None:
+        """``capabilities`` and ``all_gpus`` are the worker's settings: the GPUs that it offers are the ones shown."""
         self._data_dir = data_dir
-        self._named_gpus = [UNSAID | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
+        self._capabilities = capabilities
+        self._all_gpus = all_gpus
+        self._cpu = container.CpuMeter()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-load")
-        self._resources: dict[str, Any] = {
-            "cpu_percent": 0.0,
-            "memory_percent": 0.0,
-            "disk_percent": 0.0,
-            "gpus": self._named_gpus,
-        }
+        # Until the first sample, the GPUs are shown as they are declared.
+        gpus = [asdict(Gpu(gpu["name"])) | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
+        self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
         self.lag_s = 0.0
         """How late the event loop was lately: the worst, fading."""
 
@@ -47,12 +47,14 @@ class Load:
 
     async def sample(self) -> None:
         """Take a new sample, on a thread of its own: a GPU driver may take its time."""
-        found = await asyncio.get_running_loop().run_in_executor(self._thread, usage, self._data_dir)
-        self._resources = {
-            "cpu_percent": found.cpu_percent,
-            "memory_percent": found.memory_percent,
-            "disk_percent": found.disk_percent,
-            "gpus": [gpu.to_json() for gpu in found.gpus] or self._named_gpus,
+        self._resources = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure)
+
+    def _measure(self) -> dict[str, Any]:
+        return {
+            "cpu_percent": self._cpu.percent(),
+            "memory_percent": container.memory().percent,
+            "disk_percent": psutil.disk_usage(str(self._data_dir)).percent,
+            "gpus": [asdict(gpu) for gpu in detect(self._capabilities, all_gpus=self._all_gpus).gpus.values()],
         }
 
     async def watch_lag(self) -> None:

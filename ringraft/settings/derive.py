@@ -190,6 +190,8 @@ def _derive_from_entry(values: Values) -> None:
         return
     if values.is_default("worker.capabilities") and entry.capabilities():
         values.derive("worker.capabilities", entry.capabilities(), "its entry in cluster.nodes")
+        if values.is_default("worker.all_gpus") and entry.gpu and entry.gpu_count is None:
+            values.derive("worker.all_gpus", True, "its entry in cluster.nodes")
     if values.is_default("node.priority") and entry.priority:
         values.derive("node.priority", entry.priority, "its entry in cluster.nodes")
     # The provider's mapping leads to api_port, so it says nothing about a node that listens elsewhere.

@@ -91,7 +91,7 @@ class NodeEntry:
     key_file: str | None = None
     provider: str | None = None
     gpu: str | None = None
-    gpu_count: int = 1
+    gpu_count: int | None = None
     gpu_vram_gb: float | None = None
     cpus: int | None = None
     memory_gb: float | None = None
@@ -124,7 +124,7 @@ class NodeEntry:
             gpu: dict[str, Any] = {"name": self.gpu}
             if self.gpu_vram_gb is not None:
                 gpu["vram_gb"] = self.gpu_vram_gb
-            found["gpus"] = [dict(gpu) for _ in range(self.gpu_count)]
+            found["gpus"] = [dict(gpu) for _ in range(1 if self.gpu_count is None else self.gpu_count)]
         if self.cpus is not None:
             found["cpus"] = self.cpus
         if self.memory_gb is not None:
@@ -376,6 +376,8 @@ class WorkerSettings:
     item_cpus: Annotated[float, Range(0.01, 65_536)] | None
     work_types: tuple[Annotated[str, Shape.ID], ...] | None
     capabilities: Mapping[str, Any]
+    all_gpus: bool
+    isolate_gpus: bool
     executors: Mapping[str, Mapping[str, Any]]
 
 

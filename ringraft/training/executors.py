@@ -54,5 +54,6 @@ def built_in_executors() -> Executors:
             inputs=stage.inputs,
             partial_input="files" if "files" in stage.inputs else None,
             isolates_gpus=True,
+            borrows_gpu=work_type == "training" and importlib.util.find_spec("torch") is not None,
         )
     return Executors(offered, missing)

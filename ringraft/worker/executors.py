@@ -101,6 +101,8 @@ class Executor:
     """The games that it plays; None: it takes any item of its type."""
     isolates_gpus: bool = False
     """An item that asks for no GPU sees none."""
+    borrows_gpu: bool = False
+    """An item of a built-in game that asks for no GPU is lent one that no other item has, if there is one."""
     setup: Callable[[Path], Setup | None] | None = None
     """Of an executor of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
     within: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
+from ringraft.worker.executors import Executor
 
 Wanted = str | Mapping[str, Any] | None
 """The ``gpu`` of an item's requirements."""
@@ -30,8 +31,15 @@ class Gpus:
     lost or cancelled lease still runs on them.
     """
 
-    def __init__(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str]) -> None:
-        """``offered`` as the capabilities have them, ``ids`` as ``CUDA_VISIBLE_DEVICES`` names them, in one order."""
+    def __init__(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False) -> None:
+        """``offered`` as the capabilities have them, ``ids`` as ``CUDA_VISIBLE_DEVICES`` names them, in one order.
+
+        ``isolate``: no item sees a GPU unless it asks for one.
+        """
+        self._isolate = isolate
+        self._lent: dict[int, str] = {}
+        """The cards of items that asked for none, by token. The cluster does not count them."""
+        self._waiting: set[int] = set()
         self._holds: dict[int, Hold] = {}
         self._freed = asyncio.Event()
         self.offer(offered, ids)
@@ -41,6 +49,35 @@ class Gpus:
         self._offered = dict(zip(ids, offered, strict=False))
         self._freed.set()
 
+    def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
+        """Assign cards to the items of one claim: first the leased ones, then what is left to those that borrow."""
+        for item, _ in items:
+            self.reserve(*_request(item))
+        for item, executor in items:
+            held = {name for hold in self._holds.values() for name in hold.ids} | {*self._lent.values()}
+            free = [name for name in self._offered if name not in held]
+            if free and not self._waiting and self._borrows(item, executor):
+                self._lent[item["lease"]["token"]] = max(free, key=self._size)
+
+    def not_lent(self) -> list[Mapping[str, Any]] | None:
+        """The GPUs that a claim may offer while some are lent; None while none is."""
+        return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
+
+    async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:
+        """The ids of the GPUs that an admitted item's program may see; None: those that the worker sees."""
+        token, wanted, shared_gpu = _request(item)
+        if wanted is not None:
+            return await self.take(token, wanted, shared_gpu)
+        if token in self._lent:
+            return (self._lent[token],)
+        if self._borrows(item, executor) and not self._offered:
+            return None  # Without pynvml the machine may have cards that nobody can lease.
+        return () if self._isolate or executor.isolates_gpus or item.get("game") else None
+
+    def _borrows(self, item: Mapping[str, Any], executor: Executor | None) -> bool:
+        may_borrow = executor is not None and executor.borrows_gpu and not self._isolate
+        return may_borrow and not item.get("game") and _request(item)[1] is None
+
     def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
         """Assign a lease its cards unless it has them; False when they are not free yet.
 
@@ -49,7 +86,9 @@ class Gpus:
         if token not in self._holds:
             ids = self._choose(wanted, shared_gpu)
             if ids is None:
+                self._waiting.add(token)
                 return False
+            self._waiting.discard(token)
             self._holds[token] = Hold(ids, gpu_fraction(wanted) or WHOLE_GPU, shared_gpu)
         return True
 
@@ -62,12 +101,15 @@ class Gpus:
 
     def give_back(self, token: int) -> None:
         """The lease's process has ended."""
+        self._lent.pop(token, None)
+        self._waiting.discard(token)
         if self._holds.pop(token, None):
             self._freed.set()
 
     def _choose(self, wanted: Wanted, shared_gpu: int | None) -> tuple[str, ...] | None:
         fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
-        fitting.sort(key=self._size)
+        # A gang can be granted a lent card. Its member shares the card then, rather than hold up the others.
+        fitting.sort(key=lambda name: (name in self._lent.values(), self._size(name)))
         part = gpu_fraction(wanted) or WHOLE_GPU
         used = {name: sum(hold.part for hold in self._holds.values() if name in hold.ids) for name in fitting}
         if shared_gpu is None:
@@ -84,3 +126,8 @@ class Gpus:
 
     def _size(self, name: str) -> float:
         return float(self._offered[name].get("vram_gb") or 0)
+
+
+def _request(item: Mapping[str, Any]) -> tuple[int, Wanted, int | None]:
+    """The token of a granted item, the GPUs that it asks for, and the id of its shared GPU."""
+    return item["lease"]["token"], (item.get("requirements") or {}).get("gpu"), item["lease"].get("shared_gpu")

@@ -16,9 +16,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, Protocol
 
-import psutil
-
 from ringraft.settings.choices import GroupUse
+from ringraft.worker.container import cpu_quota, memory, own_folders
 from ringraft.worker.launch import PROCESSES_FILE
 from ringraft.worker.resources import GIB
 
@@ -114,10 +113,11 @@ class Groups:
     def __init__(self, own: Mapping[str, Path], config: GroupConfig) -> None:
         """``own``: the folder of the worker's group by controller, all the same in version 2."""
         self._own = own
-        memory_bytes = int(MEMORY_SHARE * _memory_bytes(own["memory"]))
-        if config.item_memory_gb is not None:
-            memory_bytes = int(config.item_memory_gb * GIB)
-        quota_us = None if config.item_cpus is None else int(config.item_cpus * PERIOD_US)
+        total_bytes, item_gb = memory(own["memory"]).total, config.item_memory_gb
+        memory_bytes = int(MEMORY_SHARE * total_bytes if item_gb is None else min(item_gb * GIB, total_bytes))
+        cpus, above = config.item_cpus, cpu_quota(own["cpu"])
+        # Version 1 refuses a quota that is larger than that of a group above.
+        quota_us = None if cpus is None else int(min(cpus, above[0] if above else cpus) * PERIOD_US)
         # The weights are those of ``launch.NICE``, which counts only among the processes of one group.
         self._limits = {"pids.max": str(config.item_processes_max)} | (
             {
@@ -158,27 +158,6 @@ def divide(config: GroupConfig) -> Groups | NoGroups:
         return NoGroups(str(error))
 
 
-def own_folders() -> dict[str, Path]:
-    """Where this process's groups are: by controller in version 1, under an empty name in version 2. Raises OSError."""
-    mounts: dict[str, tuple[str, str]] = {}
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        place, _, kind = line.partition(" - ")
-        root, point = place.split()[3:5]
-        match kind.split():
-            case ["cgroup2", *_]:
-                mounts[""] = root, point
-            case ["cgroup", _, options]:
-                mounts |= dict.fromkeys(options.split(","), (root, point))
-    found = {}
-    for line in Path("/proc/self/cgroup").read_text().splitlines():
-        _, names, path = line.split(":", 2)
-        for name in names.split(","):
-            root, point = mounts.get(name, ("", ""))
-            if point and Path(path).is_relative_to(root):
-                found[name] = Path(point) / Path(path).relative_to(root)
-    return found
-
-
 def take(found: Mapping[str, Path]) -> dict[str, Path]:
     """The folder to make groups in, by controller. Raises NoGroups, OSError."""
     own = {name: found[name] for name in CONTROLLERS if name in found}
@@ -205,12 +184,3 @@ def take(found: Mapping[str, Path]) -> dict[str, Path]:
 def _with_those_below(folder: Path) -> Iterator[Path]:
     """The groups that a program made within its own, then that one."""
     return (Path(path) for path, _, _ in os.walk(folder, topdown=False))
-
-
-def _memory_bytes(own: Path) -> int:
-    """What the machine has, or less where the worker's own group has a limit."""
-    limits = [psutil.virtual_memory().total]
-    for file in (own / "memory.max", own / "memory.limit_in_bytes"):
-        text = file.read_text().strip() if file.exists() else "max"
-        limits += [] if text == "max" else [int(text)]
-    return min(limits)

@@ -7,15 +7,17 @@ goes on, and when the machine is well again, so does the worker.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import psutil
 
 from ringraft.clock import Clock
-from ringraft.worker import resources
-from ringraft.worker.resources import GIB, Gpu
+from ringraft.worker import container
+from ringraft.worker.gpu_detection import Detection, detect
+from ringraft.worker.nvml import Gpu
+from ringraft.worker.resources import GIB
 
 logger = logging.getLogger(__name__)
 
@@ -37,6 +39,10 @@ class HealthConfig(Protocol):
     def gpu_celsius_max(self) -> float | None: ...
     @property
     def gpu_errors_max(self) -> int | None: ...
+    @property
+    def capabilities(self) -> Mapping[str, Any]: ...
+    @property
+    def all_gpus(self) -> bool: ...
 
 
 class Health:
@@ -50,6 +56,8 @@ class Health:
         self._gpus: dict[str, Gpu] = {}
         """Those that have answered before, by their id."""
         self._faults: dict[str, str] = {}
+        self.detection = Detection()
+        """The GPUs as they were found last."""
 
     @property
     def faults(self) -> list[str]:
@@ -70,23 +78,39 @@ class Health:
             self._well_until_s = self._clock.monotonic_s() + WELL_S
         return not faults
 
+    def detect_gpus(self) -> None:
+        """Renew ``detection``, and log what is new in it. Asks the driver: call it in a thread."""
+        old, new = self.detection, detect(self._config.capabilities, all_gpus=self._config.all_gpus)
+        for level, action, before, now in (
+            (logging.ERROR, "gpu_failed", old.failures, new.failures),
+            (logging.WARNING, "gpu_mismatch", old.differences, new.differences),
+            (logging.WARNING, "gpu_note", old.notes, new.notes),
+        ):
+            for told in now:
+                if told not in before:
+                    logger.log(level, "%s action=%s", told, action)
+        self.detection = new
+
     def _found(self) -> Iterator[tuple[str, str]]:
         free_gb = psutil.disk_usage(str(self._data_dir)).free / GIB
         least_gb = self._config.disk_free_min_gb
         # Somebody who frees a little only to get past the limit would be stopped again at once.
         if least_gb is not None and free_gb < least_gb * (1.1 if "disk" in self._faults else 1):
             yield "disk", f"{self._data_dir} has {free_gb:.2f} GiB free (worker.disk_free_min_gb is {least_gb:g})"
-        used_percent, most = psutil.virtual_memory().percent, self._config.memory_percent_max
+        used_percent, most = container.memory().percent, self._config.memory_percent_max
         if self._is_over("memory", used_percent, most):
             yield "memory", f"{used_percent:g} % of the memory is used (worker.memory_percent_max is {most:g})"
         yield from self._found_of_gpus()
 
     def _found_of_gpus(self) -> Iterator[tuple[str, str]]:
-        gpus = {gpu.uuid: gpu for gpu in resources.gpus()}
-        for uuid, gpu in self._gpus.items():
-            if uuid not in gpus:
-                yield f"gone:{uuid}", f"the GPU {gpu.name} ({uuid}) does not answer any more"
-        self._gpus |= gpus
+        self._gpus |= self.detection.gpus
+        self.detect_gpus()
+        gpus = self.detection.gpus
+        gone = {uuid: gpu for uuid, gpu in self._gpus.items() if uuid not in gpus}
+        for uuid, gpu in gone.items():
+            yield f"gone:{uuid}", f"the GPU {gpu.name} ({uuid}) does not answer any more"
+        if self.detection.lacks_declared and self.detection.failures and not gone:
+            yield "declared", f"a declared GPU is missing: {'; '.join(self.detection.failures)}"
         hottest, most = self._config.gpu_celsius_max, self._config.gpu_errors_max
         for uuid, gpu in gpus.items():
             name = f"{gpu.name} ({uuid})"

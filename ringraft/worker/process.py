@@ -30,10 +30,10 @@ from ringraft.worker import launch
 from ringraft.worker.cargo import named_files
 from ringraft.worker.environment import inherited, python_path, search_path, thread_counts, user_name, writable_home
 from ringraft.worker.executors import Executor
+from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.groups import Group, Groups
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.logs import ItemLog, printable
-from ringraft.worker.resources import given_gpus
 from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
@@ -146,12 +146,12 @@ class ItemProcess:
         places: Places,
         log: ItemLog,
         surroundings: Mapping[str, Any] | None = None,
-        gpus: Sequence[str] = (),
+        gpus: Sequence[str] | None = None,
     ) -> ItemProcess:
         """Start the executor on an item of the API's form. Raises OSError.
 
         ``surroundings`` are the items it waited for and the best model, for an executor that asks for them; ``gpus``
-        are the ids of those that are its own.
+        are the ids of those that it may see; None: those that the worker sees.
         """
         # The results of hundreds of items take long to write, and this may be the loop that keeps a log alive.
         await asyncio.to_thread(prepare, executor, item, places, surroundings)
@@ -175,7 +175,8 @@ class ItemProcess:
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.STDOUT,
                     cwd=places.scratch,
-                    env=environment(executor, places, gpus or given_gpus(), cpus=cpus, link=link) | traced(),
+                    env=environment(executor, places, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
+                    | traced(),
                     start_new_session=True,
                 )
         except BaseException:

@@ -267,14 +267,11 @@ class Run:
     async def _execute(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Run the process to its end; the verb to report with, or None, and its body."""
         assert self._executor is not None
-        wanted = (self._item.get("requirements") or {}).get("gpu")
         try:
             resolved = await self._unless_stopped(self._resolve(cluster))
             if resolved.completion is not None:
                 return "complete", resolved.completion
-            gpus = await self._unless_stopped(
-                self._gpus.take(self.token, wanted, self._item["lease"].get("shared_gpu"))
-            )
+            gpus = await self._unless_stopped(self._gpus.visible(self._item, self._executor))
             await self._unless_stopped(self._bring(log))
             if self._stopped is not None or self._ending:
                 return self._stopped_ending()

@@ -44,6 +44,8 @@ logger = logging.getLogger(__name__)
 
 CLAIM_WAIT_S: Final = 20.0
 """How long the cluster may hold an empty claim back."""
+LENT_CLAIM_WAIT_S: Final = 2.0
+"""The same while a GPU is lent: it is offered again only by the next claim."""
 CLAIM_ITEMS_MAX: Final = 100
 FORGOTTEN_S: Final = 2 * CLAIM_WAIT_S
 """After so long without a word between them the cluster may have forgotten this node: it registers again."""
@@ -73,7 +75,7 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     @property
     def work_types(self) -> tuple[str, ...] | None: ...
     @property
-    def capabilities(self) -> Mapping[str, Any]: ...
+    def isolate_gpus(self) -> bool: ...
     @property
     def executors(self) -> Mapping[str, Mapping[str, Any]]: ...
 
@@ -126,8 +128,9 @@ class Worker:
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
         self._reports = Reports(Spool(data_dir / "spool" / "results"), client, self._clock, self._disk)
         self._capabilities: dict[str, Any] = {}
-        self._gpus = Gpus((), ())
+        self._gpus = Gpus((), (), isolate=config.isolate_gpus)
         self._health = Health(config, data_dir, self._clock)
+        self._looking = asyncio.Lock()
         self._runs: dict[int, Run] = {}
         """What runs here, by token."""
         self._slot_free = asyncio.Event()
@@ -204,6 +207,8 @@ class Worker:
             "phase": self._phase,
             "is_drained": self._is_drained,
             "unhealthy": self.faults,
+            "gpu_problems": [*self._health.detection.failures, *self._health.detection.differences],
+            "gpu_notes": self._health.detection.notes,
             "slots": self._slots,
             "running": [run.status(now_s) for run in self._runs.values()],
             "claimed": self._claimed,
@@ -227,11 +232,13 @@ class Worker:
         self._phase = "handing_in"
         await self._reports.hand_in()
         self._phase = "registering"
+        await asyncio.to_thread(self._health.detect_gpus)
         await self._register()
         self._phase = "working"
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reports.run(), name="reports")
             group.create_task(self._renew_for_ever(), name="renew")
+            group.create_task(self._watch_gpus(), name="gpus")
             group.create_task(self._tidy_for_ever(), name="tidy")
             self._claiming = group.create_task(self._claim_for_ever(), name="claim")
 
@@ -280,8 +287,9 @@ class Worker:
 
     async def _register(self) -> None:
         """Present this incarnation, however long that takes."""
-        self._capabilities, gpus = await self._reports.on_disk(resources.capabilities, self._config.capabilities)
-        self._gpus.offer(self._capabilities["gpus"] or (), gpus)
+        gpus = self._health.detection
+        self._capabilities = await self._reports.on_disk(resources.capabilities, self._config.capabilities, gpus)
+        self._gpus.offer(gpus.offered, tuple(gpus.gpus))
         while True:
             incarnation = self._incarnation() if self._registered is None else self._registered
             body = {
@@ -318,31 +326,54 @@ class Worker:
                 logger.error("the spool is full: nothing is claimed action=spool_full spooled=%d", len(self._reports))
                 await asyncio.sleep(self._poll_s)
                 self._slot_free.set()
-            elif free > 0 and not await asyncio.to_thread(self._health.look):
+            elif free > 0 and not await self._is_well():
                 await asyncio.sleep(self._poll_s)
                 self._slot_free.set()
             elif free > 0:
                 if self._may_be_forgotten:
                     await self._register()
-                for item in await self._claim(free):
+                items = await self._claim(free)
+                self._gpus.admit([(item, self._executors.for_item(item)) for item in items])
+                for item in items:
                     self._begin(item)
                 self._slot_free.set()
 
+    async def _is_well(self) -> bool:
+        """Whether the machine may take work. The cluster is told when its GPUs have changed."""
+        async with self._looking:
+            before = self._health.detection
+            is_well = await asyncio.to_thread(self._health.look)
+            now = self._health.detection
+            if now is not before and (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
+                await self._register()
+        return is_well
+
+    async def _watch_gpus(self) -> None:
+        """A card may fail while every slot is taken or a claim waits."""
+        while self._phase == "working":
+            if self._health.detection.gpus or self.faults:
+                await self._is_well()
+            await asyncio.sleep(self._poll_s)
+
     async def _claim(self, free: int) -> list[dict[str, Any]]:
         """Items granted to this node; empty when there are none for a while."""
+        not_lent = self._gpus.not_lent()
+        wait_s = CLAIM_WAIT_S if not_lent is None else LENT_CLAIM_WAIT_S
         body = {
             "node_id": self._node_id,
             "work_types": self._executors.work_types,
             "max_items": free,
             "lease_s": self._config.lease_s,
-            "wait_s": CLAIM_WAIT_S,
+            "wait_s": wait_s,
         }
+        if not_lent is not None:
+            body["capabilities"] = {**self._capabilities, "gpus": not_lent}
         key = f"{self._node_id}-{self._registered}-{self._clock.wall_ms()}-{self._claimed}"
         while True:
             asked_s = self._clock.monotonic_s()
             started_s = asyncio.get_running_loop().time()
             try:
-                answer = await self._client.post("/work/claim", body, key=key, wait_s=CLAIM_WAIT_S)
+                answer = await self._client.post("/work/claim", body, key=key, wait_s=wait_s)
             except ClientError as error:
                 logger.warning("cannot claim yet action=claim_failed error=%s", error)
                 await asyncio.sleep(self._poll_s)
@@ -352,7 +383,7 @@ class Worker:
             self._hear(asked_s)
             items: list[dict[str, Any]] = answer["items"]
             self._note_drained("node_draining" in (answer.get("reasons") or {}))
-            if not items and asyncio.get_running_loop().time() - started_s < CLAIM_WAIT_S / 2:
+            if not items and asyncio.get_running_loop().time() - started_s < wait_s / 2:
                 await asyncio.sleep(self._poll_s)  # the long poll was cut
             self._claimed += len(items)
             return items

@@ -198,7 +198,12 @@ class FakeWorker:
         return path if path.exists() else None
 
     def status(self) -> dict[str, Any]:
-        return {"running": [{"work_id": work_id} for work_id in self.running], "unhealthy": self.unhealthy}
+        return {
+            "running": [{"work_id": work_id} for work_id in self.running],
+            "unhealthy": self.unhealthy,
+            "gpu_problems": [],
+            "gpu_notes": [],
+        }
 
 
 class FakeArchive:

@@ -3,6 +3,7 @@
 import logging
 import resource
 import socket
+import sys
 
 import pytest
 
@@ -36,7 +37,7 @@ def test_rates_cover_the_last_minute():
 
 
 async def test_gpus_that_no_driver_lists_are_shown_as_configured(tmp_path, monkeypatch):
-    monkeypatch.setattr("ringraft.worker.resources.DRIVER_FILE", tmp_path / "none")
+    monkeypatch.setitem(sys.modules, "pynvml", None)
     load = Load(tmp_path, {"gpus": [{"name": "RTX_5090"}, {"name": "own", "vram_gb": 5}]})
     try:
         for _ in range(2):

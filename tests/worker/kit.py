@@ -37,6 +37,8 @@ class Config:
     item_cpus: float | None = None
     work_types: tuple[str, ...] | None = None
     capabilities: Mapping[str, Any] = field(default_factory=lambda: {"gpus": []})
+    all_gpus: bool = False
+    isolate_gpus: bool = False
 
 
 def entry(name: str, **more: Any) -> dict[str, Any]:

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.worker.groups import CONTROLLERS, Group, Groups, NoGroups, own_folders, take
+from ringraft.worker.container import own_folders
+from ringraft.worker.groups import CONTROLLERS, Group, Groups, NoGroups, take
 from tests.integration.cluster import Cluster, refused_start
 from tests.worker.kit import Config, alive
 

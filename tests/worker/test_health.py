@@ -11,9 +11,12 @@ from types import SimpleNamespace
 import pytest
 
 from ringraft.clock import TurnableClock
-from ringraft.worker import health, resources
+from ringraft.worker import health
+from ringraft.worker.container import Memory
+from ringraft.worker.gpu_detection import Detection
 from ringraft.worker.health import EASE, WELL_S, Health
-from ringraft.worker.resources import GIB, Gpu
+from ringraft.worker.nvml import Gpu
+from ringraft.worker.resources import GIB
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start, until
 
@@ -33,10 +36,8 @@ class Machine:
 def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     one = Machine()
     monkeypatch.setattr(health.psutil, "disk_usage", lambda path: SimpleNamespace(free=one.free_gb * GIB))
-    monkeypatch.setattr(
-        health.psutil, "virtual_memory", lambda: SimpleNamespace(percent=one.memory_percent, total=64 * GIB)
-    )
-    monkeypatch.setattr(resources, "gpus", lambda: one.gpus)
+    monkeypatch.setattr(health.container, "memory", lambda: Memory(100 * GIB, int((100 - one.memory_percent) * GIB)))
+    monkeypatch.setattr(health, "detect", lambda *_, **__: Detection({gpu.uuid: gpu for gpu in one.gpus}))
     return one
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from ringraft.worker import logs, resources
 from ringraft.worker.executors import ExecutorError, Executors, declare
+from ringraft.worker.gpu_detection import Detection
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.task import Task
 
@@ -100,18 +101,10 @@ def test_an_executor_declared_by_another_name_runs_the_type_itself() -> None:
 
 
 def test_detected_resources_can_be_overridden() -> None:
-    found, _ = resources.capabilities({})
-    assert found["cpus"] >= 1 and found["memory_gb"] > 0 and isinstance(found["gpus"], list)
-    override = {"gpus": [{"name": "RTX_5090", "vram_gb": 32}], "labels": {"site": "a"}}
-    assert resources.capabilities(override) == ({**found, **override}, ("0",))
-
-
-@pytest.mark.parametrize(("said", "given"), [("1,GPU-a", ("1", "GPU-a")), ("", ()), ("0,-1,2", ("0",))])
-def test_no_gpu_is_offered_that_the_worker_was_not_given(
-    monkeypatch: pytest.MonkeyPatch, said: str, given: tuple[str, ...]
-) -> None:
-    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", said)
-    assert resources.given_gpus() == given
+    found = resources.capabilities({}, Detection())
+    assert found["cpus"] > 0 and found["memory_gb"] > 0 and found["gpus"] == []
+    override = {"cpus": 96, "labels": {"site": "a"}}
+    assert resources.capabilities(override, Detection()) == {**found, **override}
 
 
 async def test_a_gpu_is_one_items_at_a_time_and_the_smallest_that_fits() -> None:
@@ -127,77 +120,6 @@ async def test_a_gpu_is_one_items_at_a_time_and_the_smallest_that_fits() -> None
     assert not waiting.done()
     gpus.give_back(2)
     assert await waiting == ("a", "c")
-
-
-def test_usage_is_in_percent(tmp_path: Path) -> None:
-    found = resources.usage(tmp_path)
-    for percent in (found.cpu_percent, found.memory_percent, found.disk_percent):
-        assert 0 <= percent <= 100
-
-
-class FakeNvml:
-    """NVML with one good GPU and one that has fallen off the bus."""
-
-    class NVMLError(Exception): ...
-
-    class NVMLError_NotSupported(NVMLError): ...
-
-    class Memory:
-        total, used = 32 << 30, 1 << 30
-
-    def nvmlInit(self) -> None: ...
-    def nvmlShutdown(self) -> None: ...
-    def nvmlDeviceGetCount(self) -> int:
-        return 2
-
-    def nvmlDeviceGetHandleByIndex(self, i: int) -> int:
-        if i == 1:
-            raise self.NVMLError("GPU is lost")
-        return i
-
-    def nvmlDeviceGetMemoryInfo(self, handle: int) -> Memory:
-        return self.Memory()
-
-    def nvmlDeviceGetName(self, handle: int) -> bytes:
-        return b"NVIDIA GeForce RTX 5090"
-
-    def nvmlDeviceGetUUID(self, handle: int) -> str:
-        return "GPU-1"
-
-    def nvmlDeviceGetUtilizationRates(self, handle: int) -> None:
-        raise self.NVMLError_NotSupported
-
-    def nvmlDeviceGetTemperature(self, handle: int, sensor: int) -> int:
-        return 71
-
-    def nvmlDeviceGetTotalEccErrors(self, handle: int, kind: int, counter: int) -> int:
-        raise self.NVMLError_NotSupported
-
-    NVML_TEMPERATURE_GPU, NVML_MEMORY_ERROR_TYPE_UNCORRECTED, NVML_VOLATILE_ECC = 0, 1, 0
-
-
-def test_a_lost_gpu_hides_no_other(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(resources, "DRIVER_FILE", tmp_path)
-    monkeypatch.setattr("importlib.util.find_spec", lambda name: object())
-    monkeypatch.setattr("importlib.import_module", lambda name: FakeNvml())
-    (gpu,) = resources.gpus()
-    assert gpu.to_json() == {
-        "name": "NVIDIA GeForce RTX 5090", "uuid": "GPU-1", "vram_gb": 32.0, "vram_used_gb": 1.0, "percent": None,
-        "celsius": 71, "errors": None,
-    }  # fmt: skip
-    assert (gpu.celsius, gpu.errors) == (71, None)
-    assert "action=gpu_failed gpu=1" in caplog.text
-
-
-def test_a_driver_without_the_library_is_said(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(resources, "DRIVER_FILE", tmp_path)
-    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    assert resources.gpus() == ()
-    assert "pip install 'ringraft[gpu]'" in caplog.text
 
 
 def test_progress_is_bounded_and_whole(tmp_path: Path) -> None:

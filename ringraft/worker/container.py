@@ -1,0 +1,178 @@
+"""The CPUs and memory that this process may use: the least of the host's and of every control group above it.
+
+In a container ``/proc`` describes the host, so psutil alone reports too much.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean
+from typing import Final
+
+import psutil
+
+PROC: Final = Path("/proc/self")
+
+
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """In bytes."""
+
+    total: int
+    available: int
+    """File cache counts as available: the kernel drops it before it ends a process."""
+
+    @property
+    def percent(self) -> float:
+        """How much is in use."""
+        return round(100 * (1 - self.available / self.total), 1)
+
+
+def own_folders() -> dict[str, Path]:
+    """Where this process's groups are: by controller in version 1, under an empty name in version 2. Raises OSError."""
+    return {name: folder for name, folder, is_own in _mounted_groups() if is_own}
+
+
+def _mounted_groups() -> Iterator[tuple[str, Path, bool]]:
+    """(controller, folder, whether it is the process's own group). Where a mount does not show that group, as in some
+    containers, the folder is the top of the mount."""
+    mounts: list[tuple[list[str], str, str]] = []
+    for line in (PROC / "mountinfo").read_text(errors="replace").splitlines():
+        place, _, kind = line.partition(" - ")
+        # Spaces in a path are written as octal escapes.
+        words = [re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), word) for word in place.split()]
+        match words, kind.split():
+            case [_, _, _, root, point, *_], ["cgroup2", *_]:
+                mounts.append(([""], root, point))
+            case [_, _, _, root, point, *_], ["cgroup", _, options]:
+                mounts.append((options.split(","), root, point))
+    for line in (PROC / "cgroup").read_text(errors="replace").splitlines():
+        _, names, text = line.split(":", 2)
+        path = Path(text)
+        for name in names.split(","):
+            for controllers, root, point in mounts:
+                if name in controllers:
+                    is_own = path.is_relative_to(root) and ".." not in path.relative_to(root).parts
+                    yield name, Path(point) / path.relative_to(root) if is_own else Path(point), is_own
+
+
+def _folder(controller: str) -> Path | None:
+    """The group whose limits of this controller hold for the process; None without control groups."""
+    try:
+        found = [group for group in _mounted_groups() if group[0] in (controller, "")]
+    except OSError:
+        return None
+    # Where both versions are mounted, a controller belongs to version 1.
+    return max(found, key=lambda group: (group[0], group[2]))[1] if found else None
+
+
+def _levels(folder: Path | None) -> tuple[Path, ...]:
+    """A group and those above it. The directories above the mount have no limit files, so they do no harm."""
+    return () if folder is None else (folder, *folder.parents)
+
+
+def _words(file: Path) -> list[str]:
+    try:
+        return file.read_text().split()
+    except OSError:
+        return []
+
+
+def _number(*files: Path) -> int | None:
+    """The first number that one of the files begins with; ``max`` and -1, which mean no limit, are none."""
+    return next((int(words[0]) for words in map(_words, files) if words and words[0].isdigit()), None)
+
+
+def _statistics(file: Path) -> dict[str, int]:
+    words = _words(file)
+    return {name: int(value) for name, value in zip(words[::2], words[1::2], strict=False) if value.isdigit()}
+
+
+def memory(folder: Path | None = None) -> Memory:
+    """The memory of a group, by default this process's."""
+    host = psutil.virtual_memory()
+    total, available = host.total, host.available
+    for level in _levels(folder or _folder("memory")):
+        limit = _number(level / "memory.max", level / "memory.limit_in_bytes")
+        if limit is None:
+            continue
+        stat = _statistics(level / "memory.stat")
+        # Version 1 also tells the limit of the groups that are above the mount.
+        limit = min(limit, stat.get("hierarchical_memory_limit", limit))
+        if not 0 < limit < host.total:
+            continue
+        names = ("active_file", "inactive_file", "slab_reclaimable")
+        cache = sum(stat.get(f"total_{name}", stat.get(name, 0)) for name in names)
+        used = max(0, (_number(level / "memory.current", level / "memory.usage_in_bytes") or 0) - cache)
+        total, available = min(total, limit), min(available, max(0, limit - used))
+    return Memory(total, available)
+
+
+def cpu_quota(folder: Path | None) -> tuple[float, Path] | None:
+    """The smallest quota of a group and those above it, in CPUs, and the group that has it."""
+    quotas = []
+    for level in _levels(folder):
+        words = _words(level / "cpu.max") or _words(level / "cpu.cfs_quota_us") + _words(level / "cpu.cfs_period_us")
+        if len(words) == 2 and all(word.isdigit() and int(word) for word in words):
+            quotas.append((int(words[0]) / int(words[1]), level))
+    return min(quotas, default=None)
+
+
+def _allowed_cpus() -> set[int]:
+    """The numbers of the CPUs that the process may run on. The kernel applies a cpuset to the affinity; sandboxes that
+    emulate it may not."""
+    allowed = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(psutil.cpu_count() or 1))
+    for level in _levels(_folder("cpuset")):
+        for name in ("cpuset.cpus.effective", "cpuset.effective_cpus", "cpuset.cpus"):
+            spans = re.findall(r"(\d+)(?:-(\d+))?", " ".join(_words(level / name)))
+            if spans:
+                cpuset = {cpu for first, last in spans for cpu in range(int(first), int(last or first) + 1)}
+                return cpuset if len(cpuset) < len(allowed) else allowed
+    return allowed
+
+
+def cpus() -> float:
+    """How many CPUs the process can keep busy; a quota may make that a fraction."""
+    count, quota = len(_allowed_cpus()), cpu_quota(_folder("cpu"))
+    found = count if quota is None else min(count, round(quota[0], 3))
+    return int(found) if found == int(found) else found
+
+
+class CpuMeter:
+    """Measures how much of ``cpus()`` is in use."""
+
+    def __init__(self) -> None:
+        self._before: tuple[float, float] | None = None
+        """The time of the last reading, and the CPU seconds that the group had used by then."""
+
+    def percent(self) -> float:
+        """The load since the last call; 0 at the first."""
+        allowed, loads = _allowed_cpus(), psutil.cpu_percent(percpu=True)
+        folder = _folder("cpu")
+        quota = cpu_quota(folder)
+        used_s = None if folder is None or quota is None or quota[0] > len(allowed) else _used_s(quota[1], folder)
+        if quota is None or used_s is None:
+            # LXCFS lists only the container's CPUs, under new numbers.
+            own = [loads[cpu] for cpu in allowed] if max(allowed) < len(loads) else loads
+            return round(fmean(own or [0]), 1)
+        now_s = time.monotonic()
+        before, self._before = self._before, (now_s, used_s)
+        if before is None or now_s <= before[0]:
+            return 0.0
+        return round(min(100.0, max(0.0, 100 * (used_s - before[1]) / (now_s - before[0]) / quota[0])), 1)
+
+
+def _used_s(level: Path, own: Path) -> float | None:
+    """The CPU time that a group has used, which is the process's ``own`` or one above it."""
+    used_us = _statistics(level / "cpu.stat").get("usage_usec")
+    if used_us is not None:
+        return used_us / 1e6
+    # Version 1 counts in a controller of its own, which may be mounted apart.
+    apart = _levels(_folder("cpuacct"))[len(own.parts) - len(level.parts) :][:1]
+    used_ns = _number(*(folder / "cpuacct.usage" for folder in (level, *apart)))
+    return None if used_ns is None else used_ns / 1e9

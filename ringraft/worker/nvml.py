@@ -1,0 +1,158 @@
+"""Lists the cards of this machine through NVIDIA's management library, NVML."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+DRIVER_FILE: Final = Path("/proc/driver/nvidia/version")
+"""There when the kernel has NVIDIA's driver, except under WSL and in some sandboxes."""
+GIB: Final = 1 << 30
+
+
+@dataclass(frozen=True, slots=True)
+class Gpu:
+    """A card or a MIG slice. None: the driver does not say."""
+
+    name: str
+    uuid: str | None = None
+    vram_gb: float | None = None
+    vram_used_gb: float | None = None
+    percent: int | None = None
+    """Its load."""
+    celsius: int | None = None
+    errors: int | None = None
+    """Memory errors since the driver was loaded that it could not correct."""
+
+
+@dataclass(frozen=True, slots=True)
+class Device:
+    """A physical card."""
+
+    index: int
+    """As ``nvidia-smi`` shows it."""
+    card: Gpu | None = None
+    """None when it does not answer."""
+    error: str | None = None
+    bus: tuple[int, ...] | None = None
+    """Its PCI address."""
+    slices: tuple[Gpu, ...] | None = None
+    """None unless MIG is on."""
+    old_slice_ids: dict[str, Gpu] = field(default_factory=dict)
+    """The slices by ``MIG-<card's UUID>/<GPU instance>/<compute instance>``, which CUDA still accepts."""
+
+
+class NoLibrary(Exception):
+    """NVML cannot be asked here; the message says why."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.has_driver = DRIVER_FILE.exists()
+
+
+class DriverFailure(Exception):
+    """NVML is installed and its driver does not answer."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(f"the NVIDIA driver does not answer ({error}): see nvidia-smi")
+        self.is_loaded = not _is(error, "DriverNotLoaded")
+
+
+def devices() -> list[Device]:
+    """The cards that this process may open. Call it in a thread. Raises NoLibrary, DriverFailure."""
+    try:
+        nvml = importlib.import_module("pynvml")
+    except ImportError:
+        raise NoLibrary("pynvml is not installed: pip install 'ringraft[gpu]'") from None
+    try:
+        nvml.nvmlInit()
+        try:
+            return [one for index in range(nvml.nvmlDeviceGetCount()) if (one := _device(nvml, index)) is not None]
+        finally:
+            with contextlib.suppress(nvml.NVMLError):
+                nvml.nvmlShutdown()
+    except nvml.NVMLError as error:
+        if _is(error, "LibraryNotFound"):
+            raise NoLibrary("NVIDIA's library libnvidia-ml.so.1 is not found") from None
+        raise DriverFailure(error) from None
+
+
+def _device(nvml: Any, index: int) -> Device | None:
+    """None for a card that a device cgroup denies: CUDA does not count it either."""
+    handle = None
+    try:
+        handle = nvml.nvmlDeviceGetHandleByIndex(index)
+        card = _gpu(nvml, handle)
+        pci = _optional(nvml, "nvmlDeviceGetPciInfo", handle)
+        bus = None if pci is None else (pci.domain, pci.bus, pci.device)
+        mode = _optional(nvml, "nvmlDeviceGetMigMode", handle)
+        if not mode or not mode[0]:
+            return Device(index, card, bus=bus)
+        slices = list(_slices(nvml, handle, card))
+        return Device(index, card, None, bus, tuple(gpu for _, gpu in slices), dict(slices))
+    except nvml.NVMLError as error:
+        if handle is None and _is(error, "NoPermission"):
+            return None
+        return Device(index, error=str(error))
+
+
+def _slices(nvml: Any, parent: Any, card: Gpu) -> Iterator[tuple[str, Gpu]]:
+    """Each MIG slice with its id in the old form. Heat and memory errors are the card's."""
+    for index in range(_optional(nvml, "nvmlDeviceGetMaxMigDeviceCount", parent) or 0):
+        handle = _optional(nvml, "nvmlDeviceGetMigDeviceHandleByIndex", parent, index)
+        if handle is None:
+            continue
+        name = _text(_optional(nvml, "nvmlDeviceGetName", handle) or card.name)
+        name = name if "MIG" in name else f"{name} MIG"
+        instance = _optional(nvml, "nvmlDeviceGetGpuInstanceId", handle)
+        compute = _optional(nvml, "nvmlDeviceGetComputeInstanceId", handle)
+        uuid = _text(nvml.nvmlDeviceGetUUID(handle))
+        gpu = Gpu(name, uuid, *_memory_gb(nvml, handle), None, card.celsius, card.errors)
+        yield f"MIG-{card.uuid}/{instance}/{compute}", gpu
+
+
+def _gpu(nvml: Any, handle: Any) -> Gpu:
+    load = _optional(nvml, "nvmlDeviceGetUtilizationRates", handle)
+    uncorrected = nvml.NVML_MEMORY_ERROR_TYPE_UNCORRECTED
+    return Gpu(
+        _text(nvml.nvmlDeviceGetName(handle)),
+        _text(nvml.nvmlDeviceGetUUID(handle)),
+        *_memory_gb(nvml, handle),
+        None if load is None else load.gpu,
+        _optional(nvml, "nvmlDeviceGetTemperature", handle, nvml.NVML_TEMPERATURE_GPU),
+        _optional(nvml, "nvmlDeviceGetTotalEccErrors", handle, uncorrected, nvml.NVML_VOLATILE_ECC),
+    )
+
+
+def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
+    """Total and used. A GB10 has no memory of its own, and a MIG container may not ask for its card's."""
+    try:
+        memory = nvml.nvmlDeviceGetMemoryInfo(handle)
+    except nvml.NVMLError as error:
+        if _is(error, "NotSupported", "NoPermission"):
+            return None, None
+        raise
+    return round(memory.total / GIB, 1), round(memory.used / GIB, 1)
+
+
+def _optional(nvml: Any, function: str, *args: Any) -> Any:
+    """The answer to a query that not every card, driver or pynvml has, or None. Raises NVMLError for a lost card."""
+    try:
+        return getattr(nvml, function)(*args) if hasattr(nvml, function) else None
+    except nvml.NVMLError as error:
+        if _is(error, "GpuIsLost", "ResetRequired"):
+            raise
+        return None
+
+
+def _is(error: Exception, *kinds: str) -> bool:
+    """pynvml has one exception class for each of NVML's return codes."""
+    return type(error).__name__.removeprefix("NVMLError_") in kinds
+
+
+def _text(value: str | bytes) -> str:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value

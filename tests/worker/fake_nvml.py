@@ -1,0 +1,70 @@
+"""pynvml with its calls faked to answer as real cards do. Its constants and exception classes stay the real ones."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+
+import pynvml
+
+H100, RTX_4090, T4 = "NVIDIA H100 80GB HBM3", "NVIDIA GeForce RTX 4090", "Tesla T4"
+MIB = {H100: 81559, RTX_4090: 24564, T4: 15360}
+
+
+@dataclass
+class Card:
+    name: str
+    uuid: str
+    mib: int | None = None
+    bus: int = 0
+    slices: list[Card | None] | None = None
+    raises: dict[str, int] = field(default_factory=dict)
+    """NVML's return code by query; ``*`` stands for all."""
+
+
+class Nvml:
+    """The cards of a machine, which a test may change at any time."""
+
+    def __init__(self, monkeypatch):
+        self.cards: list[Card] = []
+        self.init_error: int | None = None
+        monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+        monkeypatch.delenv("CUDA_DEVICE_ORDER", raising=False)
+        monkeypatch.setattr(pynvml, "nvmlInit", lambda: _check(self.init_error))
+        monkeypatch.setattr(pynvml, "nvmlShutdown", lambda: None)
+        monkeypatch.setattr(pynvml, "nvmlDeviceGetCount", lambda: len(self.cards))
+        by_index = _query("HandleByIndex", lambda card: card)
+        monkeypatch.setattr(pynvml, "nvmlDeviceGetHandleByIndex", lambda index: by_index(self.cards[index]))
+        answers = {
+            "Name": lambda card: card.name,
+            "UUID": lambda card: card.uuid.encode(),
+            "MemoryInfo": lambda card: SimpleNamespace(total=(card.mib or MIB[card.name]) << 20, used=1 << 30),
+            "PciInfo": lambda card: SimpleNamespace(domain=0, bus=card.bus, device=0),
+            "UtilizationRates": lambda card: SimpleNamespace(gpu=40),
+            "Temperature": lambda card, sensor: 71,
+            "TotalEccErrors": lambda card, kind, counter: _check(pynvml.NVML_ERROR_NOT_SUPPORTED),
+            "MigMode": lambda card: _check(pynvml.NVML_ERROR_NOT_SUPPORTED) if card.slices is None else [1, 1],
+            "MaxMigDeviceCount": lambda card: len(card.slices),
+            "MigDeviceHandleByIndex": lambda card, index: card.slices[index] or _check(pynvml.NVML_ERROR_NOT_FOUND),
+            "GpuInstanceId": lambda card: card.bus,
+            "ComputeInstanceId": lambda card: 0,
+        }
+        for name, answer in answers.items():
+            monkeypatch.setattr(pynvml, f"nvmlDeviceGet{name}", _query(name, answer))
+
+    def has(self, *names):
+        """Cards with the UUIDs GPU-a0, GPU-b1 and so on."""
+        self.cards = [Card(name, f"GPU-{'abcdefgh'[bus]}{bus}", bus=bus) for bus, name in enumerate(names)]
+
+
+def _query(name, answer):
+    def ask(card, *args):
+        _check(card.raises.get(name) or card.raises.get("*"))
+        return answer(card, *args)
+
+    return ask
+
+
+def _check(code):
+    if code is not None:
+        raise pynvml.NVMLError(code)
