@@ -163,6 +163,7 @@ worker:
   item_memory_gb: null     # what one item may use; null: nine tenths of the memory there is
   item_processes_max: 2048 # processes and threads of one item
   item_cpus: null          # processor time of one item, as CPUs; null: whatever is free
+  pass_environment: []     # names of the worker's variables that programs get too, such as https_proxy or HF_HOME
   work_types: null         # types this worker takes; null: all it has an executor for
   capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
   all_gpus: false          # offer every card of the models in capabilities.gpus; true where the host list has gpu without gpu_count

@@ -374,6 +374,7 @@ class WorkerSettings:
     item_memory_gb: Annotated[float, Range(0.01, 1_000_000)] | None
     item_processes_max: Annotated[int, Range(8, 4_000_000)]
     item_cpus: Annotated[float, Range(0.01, 65_536)] | None
+    pass_environment: tuple[str, ...]
     work_types: tuple[Annotated[str, Shape.ID], ...] | None
     capabilities: Mapping[str, Any]
     all_gpus: bool

@@ -7,7 +7,7 @@ import pwd
 import shutil
 import stat
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -28,12 +28,17 @@ RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
 """A directory for ``PYTHONPATH`` that offers ``ringraft`` and none of the packages installed beside it."""
 
 
-def inherited() -> dict[str, str]:
-    """The variables that a program takes over from the worker. The caller decides ``CUDA_VISIBLE_DEVICES``."""
+def inherited(passed: Collection[str] = ()) -> dict[str, str]:
+    """The variables that a program takes over from the worker: the usual ones, and those named in ``passed``.
+
+    The caller decides ``CUDA_VISIBLE_DEVICES``. ringraft's own variables, such as its token, are never included.
+    """
     return {
         name: value
         for name, value in inherited_environment().items()
-        if (name in INHERITED or name.startswith(INHERITED_PREFIXES)) and name != "CUDA_VISIBLE_DEVICES"
+        if (name in INHERITED or name in passed or name.startswith(INHERITED_PREFIXES))
+        and name != "CUDA_VISIBLE_DEVICES"
+        and not name.startswith("RINGRAFT_")
     }
 
 

@@ -71,6 +71,8 @@ class Places:
     """Whom its program runs as; None: as this process."""
     groups: Groups | None = None
     """What makes control groups; None: its program shares this process's."""
+    passed_variables: tuple[str, ...] = ()
+    """The worker's variables that its program gets besides the usual ones."""
     spare_home: Path | None = None
     """``HOME`` for a user who cannot write to their own, shared by all items; None: one inside ``run``."""
 
@@ -306,11 +308,12 @@ def environment(
     ``link`` is a short path to ``places.run``.
     """
     return {
-        **inherited(),
+        **inherited(places.passed_variables),
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
         "PATH": search_path(),
         "HOME": str(places.home),
         **dict.fromkeys(("USER", "LOGNAME"), user_name(places.user)),
+        "PWD": str(places.scratch),
         "LANG": "C.UTF-8",
         "TMPDIR": str((link or places.run) / TEMPORARY_DIRECTORY),
         "PYTHONUNBUFFERED": "1",
@@ -333,8 +336,12 @@ def traced() -> dict[str, str]:
 
 def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken:
     """Read the files a process left; whatever it wrote is data, checked before it is believed."""
-    if code == 0:
+    if code == 0 and os.path.lexists(directory / RESULT_FILE):
         return read_result(directory / RESULT_FILE)
+    if code == 0:
+        # Programs written for 0.1.0 may rely on the result file being ``./result.json``. Any other is their own.
+        found = read_result(directory / SCRATCH_DIRECTORY / RESULT_FILE)
+        return found if isinstance(found, Finished) else Finished()
     said = read_json(directory / ERROR_FILE)
     if isinstance(said, dict) and isinstance(said.get("error"), str):
         return Broken(printable(said["error"], ERROR_CHARS_MAX), said.get("retryable") is not False)

@@ -73,6 +73,8 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     @property
     def user(self) -> str | None: ...
     @property
+    def pass_environment(self) -> tuple[str, ...]: ...
+    @property
     def work_types(self) -> tuple[str, ...] | None: ...
     @property
     def isolate_gpus(self) -> bool: ...
@@ -407,7 +409,7 @@ class Worker:
         executor = self._executors.for_item(item)
         groups = self._groups if isinstance(self._groups, Groups) else None
         places = Places(directory, self._output_dir / item["work_type"], self._cargo.root, self._user, groups)
-        places = replace(places, spare_home=self._home_dir)
+        places = replace(places, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
         run = Run(item, executor, places, self._cargo, self._gpus, self._clock.monotonic_s())
         self._runs[token] = run
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])

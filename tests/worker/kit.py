@@ -35,6 +35,7 @@ class Config:
     item_memory_gb: float | None = None
     item_processes_max: int = 2048
     item_cpus: float | None = None
+    pass_environment: tuple[str, ...] = ()
     work_types: tuple[str, ...] | None = None
     capabilities: Mapping[str, Any] = field(default_factory=lambda: {"gpus": []})
     all_gpus: bool = False

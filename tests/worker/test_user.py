@@ -46,6 +46,7 @@ READS = """
 id -u; grep -c NoNewPrivs:.1 /proc/self/status
 cat "$RINGRAFT_ITEM_FILE" > /dev/null && echo item
 cat {model} && echo
+touch ./own ~/own "$TMPDIR/own" && echo "$USER" > /dev/stdout
 for path in {closed}; do cat "$path" 2> /dev/null && echo "READ $path"; done
 ls {data} 2> /dev/null && echo LISTED
 echo hello > "$RINGRAFT_OUTPUT_DIR/own"
@@ -78,7 +79,7 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
         told = cluster.get("n1", f"/work/item/{work_id}/log").raw.decode()
         assert item["state"] == "COMPLETED", (item["error"], told)
-        assert told.split() == [str(User.find(NOBODY).uid), "1", "item", "readable"]
+        assert told.split() == [str(User.find(NOBODY).uid), "1", "item", "readable", NOBODY]
         assert item["artifacts"][0]["bytes"] == len("hello\n")
         work_id = cluster.add(work_type="t-steals", max_attempts=1)
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()

@@ -1,0 +1,53 @@
+"""Root ignores file modes, so when the tests run as root, the worker's run once more as an ordinary user."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ringraft.worker.scratch import remove_tree
+from tests.worker.kit import HERE
+
+FILES = ("test_programs.py", "test_process.py", "test_files.py", "test_output.py", "test_spool.py", "test_parts.py")
+"""Those that depend on file modes."""
+WAYS = (
+    ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"),
+    # For an interpreter or a checkout below /root: the owner of root's files, without any of root's capabilities.
+    ("unshare", "--user", "--map-user=65534", "--map-group=65534"),
+)
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="the tests already run as an ordinary user")
+
+
+def as_ordinary_user():
+    # Through env, because setpriv itself still has root's rights when it executes a program.
+    probe = ("env", sys.executable, "-c", "import pytest, tests.worker.kit")
+    for way in WAYS:
+        if shutil.which(way[0]):
+            tried = subprocess.run([*way, *probe], cwd=HERE.parent.parent, capture_output=True, check=False)
+            if tried.returncode == 0:
+                return way
+    pytest.skip("needs setpriv with a Python and a checkout that all users can read, or unshare with user namespaces")
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("files", [FILES, pytest.param(("",), marks=pytest.mark.long)], ids=["file_modes", "all"])
+def test_the_workers_tests_pass_as_an_ordinary_user(files):
+    way = as_ordinary_user()
+    home = subprocess.run(
+        [*way, "mktemp", "-d", "-p", "/tmp"], capture_output=True, text=True, check=True
+    ).stdout.strip()
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    command = [sys.executable, "-m", "pytest", "-W", "error", "-qx", "-p", "no:cacheprovider", "-m", "not long"]
+    try:
+        done = subprocess.run(
+            [*way, *command, f"--basetemp={home}/tests", *(HERE / name for name in files)],
+            cwd=HERE.parent.parent, env=variables | {"HOME": home, "TMPDIR": home}, capture_output=True, text=True,
+            check=False,
+        )  # fmt: skip
+    finally:
+        remove_tree(Path(home))
+    assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
