@@ -204,6 +204,9 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
     arguments = declaration.get("arguments")
     checker = None if arguments is None else schema.Checker(_object(arguments))
     environment = dict(declaration.get("environment") or {})
+    for name, value in environment.items():
+        if not name or "=" in name or "\0" in name + value:
+            raise ExecutorError(f"{where}.environment: {name!r} is empty or has = or NUL in it; write NAME: value")
     games = tuple(declaration["games"]) if "games" in declaration else None
     common = Executor(work_type, arguments=checker, environment=environment, games=games)
     entry_point = declaration.get("entry_point")

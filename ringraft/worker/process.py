@@ -13,6 +13,7 @@ import logging
 import os
 import resource
 import signal
+import stat
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -259,6 +260,8 @@ def prepare(
     places.scratch.mkdir()
     (places.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
     places.output.mkdir(parents=True, exist_ok=True)
+    if (mode := places.output.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
+        places.output.chmod(mode | stat.S_IRWXU)  # an earlier item has copied a read-only directory onto it
     if writable_home(places.user) is None:
         places.home.mkdir(mode=0o700, exist_ok=True)
         if places.user is not None:

@@ -286,6 +286,11 @@ async def test_whatever_a_program_leaves_is_removed(run, tmp_path, left):
     assert kept.stat().st_mode & 0o777 == 0o555
 
 
+async def test_an_output_directory_that_was_left_read_only_is_writable_again(run, tmp_path):
+    (tmp_path / "data" / "output" / "program").mkdir(mode=0o555, parents=True)
+    assert (await run(shell('touch "$RINGRAFT_OUTPUT_DIR/model"')))["error"] is None
+
+
 def deep_tree(top):
     """Deeper than Python recurses, and longer than a path may be."""
     top.mkdir()
