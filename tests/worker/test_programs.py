@@ -25,6 +25,8 @@ LONG_ID = "selfplay-connect_four_2p-generation-0012-shard-00017"
 ROOT = Path(ringraft.__file__).parent.parent
 TORCH = importlib.util.find_spec("torch")
 
+pytestmark = pytest.mark.process
+
 
 def shell(script, **more):
     return {"command": ["sh", "-c", script], **more}
