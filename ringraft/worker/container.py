@@ -172,7 +172,8 @@ def _used_s(level: Path, own: Path) -> float | None:
     used_us = _statistics(level / "cpu.stat").get("usage_usec")
     if used_us is not None:
         return used_us / 1e6
-    # Version 1 counts in a controller of its own, which may be mounted apart.
-    apart = _levels(_folder("cpuacct"))[len(own.parts) - len(level.parts) :][:1]
+    # Version 1 counts in a controller of its own, which may be mounted apart and need not have the same groups.
+    levels = _levels(_folder("cpuacct"))
+    apart = levels[len(own.parts) - len(level.parts) :][:1] if len(levels) == len(own.parts) else ()
     used_ns = _number(*(folder / "cpuacct.usage" for folder in (level, *apart)))
     return None if used_ns is None else used_ns / 1e9

@@ -192,6 +192,7 @@ class FakeWorker:
         self.directory = directory
         self.running: list[str] = []
         self.unhealthy: list[str] = []
+        self.gpu_problems: list[str] = []
 
     def log_path(self, work_id: str) -> Path | None:
         path = self.directory / work_id
@@ -201,7 +202,7 @@ class FakeWorker:
         return {
             "running": [{"work_id": work_id} for work_id in self.running],
             "unhealthy": self.unhealthy,
-            "gpu_problems": [],
+            "gpu_problems": self.gpu_problems,
             "gpu_notes": [],
         }
 

@@ -418,6 +418,13 @@ async def worker(cluster: FakeCluster, tmp_path: Path) -> AsyncIterator[FakeNode
     yield node
 
 
+async def test_health_reports_gpus_that_differ_from_the_settings(worker: FakeNode) -> None:
+    worker.worker.gpu_problems = [told := "8 × H100 declared, but the driver lists 4 × H100"]
+    async with Asker(worker) as asker:
+        _, body, _ = await asker.get("/health")
+    assert body["status"] == "degraded" and {"name": "gpus", "ok": False, "detail": told} in body["checks"]
+
+
 async def test_a_worker_passes_everything_to_the_cluster(cluster: FakeCluster, worker: FakeNode) -> None:
     async with Asker(worker) as asker:
         status, added, headers = await asker.post("/work/add", {**SELFPLAY, "a": 1})

@@ -123,6 +123,22 @@ def test_the_cpu_load_is_measured_against_the_quota(machine, monkeypatch, versio
     assert loads == [0, 75]
 
 
+@pytest.mark.parametrize(("accounted_in", "loads"), [("job", [0, 75]), ("", [20, 20])])
+def test_cpu_accounting_that_is_mounted_apart_counts_only_for_the_same_group(machine, monkeypatch, accounted_in, loads):
+    monkeypatch.setattr(container.psutil, "cpu_percent", lambda percpu: [20] * 64)
+    meter, found = container.CpuMeter(), []
+    for now_s, used_s in ((100, 10), (104, 16)):
+        files = {"cpu/job/cpu.cfs_quota_us": 200_000, "cpu/job/cpu.cfs_period_us": 100_000}
+        top = machine(1, files | {f"cpuacct/{accounted_in}/cpuacct.usage": used_s * 10**9})
+        point = str(top).replace(" ", "\\040")
+        mounts = [f"2 0 0:2 / {point}/{name} rw - cgroup cgroup rw,{name}" for name in ("cpu", "cpuacct")]
+        (top.parent / "mountinfo").write_text("\n".join(mounts))
+        (top.parent / "cgroup").write_text(f"1:cpu:/job\n2:cpuacct:/{accounted_in}")
+        monkeypatch.setattr(container, "time", SimpleNamespace(monotonic=lambda now_s=now_s: now_s))
+        found.append(meter.percent())
+    assert found == loads
+
+
 @pytest.mark.parametrize(("item_gb", "limit"), [(None, int(0.9 * GIB)), (8, GIB)])
 def test_an_items_limits_stay_within_those_of_a_group_above(machine, item_gb, limit):
     own = machine(2, v2(100_000, GIB) | v2("max", "max", "unit/"), "/unit") / "unit"
