@@ -112,6 +112,7 @@ async def leaderboard(call: Call) -> Reply:
     """Everybody's rating, the strongest of each configuration first."""
     results, config, limit = log_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
     at, shown = _place(call.query.get("cursor"))
+    await call.node.replica.wait_archived()
     rows: list[dict[str, Any]] = []
     following: str | None = None
     try:
@@ -171,6 +172,7 @@ def _row(rank: int, rating: Rating, seen: Mapping[str, int]) -> dict[str, Any]:
 async def history(call: Call) -> Reply:
     """A page of the log of results, the newest first."""
     query = call.query
+    await call.node.replica.wait_archived()
     try:
         found, cursor = await log_of(call).history(
             query.get("config"), query.get("cursor"), query.get("limit", PAGE_DEFAULT)

@@ -15,6 +15,7 @@ import aiohttp
 from yarl import URL
 
 from ringraft.api import strictjson
+from ringraft.api.acknowledged import MIN_INDEX_HEADER
 from ringraft.api.auth import Principal
 from ringraft.api.call import Call, Reply
 from ringraft.api.hop import HOP_HEADER, HopSigner
@@ -96,6 +97,8 @@ class Forwarder:
         authorization = call.request.headers.get("Authorization")
         if authorization is not None:
             headers["Authorization"] = authorization
+        if index := call.service.acknowledged.needed_by(call):
+            headers[MIN_INDEX_HEADER] = str(index)
         failure: NotSent | NoAnswer = NotSent("no address of the cluster is known")
         by_address = {bare(url): url for url in urls}
         leader = bare(urls[0]) if urls else None

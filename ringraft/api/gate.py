@@ -15,6 +15,7 @@ from aiohttp import web
 
 from ringraft import trace
 from ringraft.api import strictjson
+from ringraft.api.acknowledged import read_own_writes
 from ringraft.api.auditing import enter, is_audited
 from ringraft.api.auth import NOBODY, Principal, Role
 from ringraft.api.call import CALL, Call, Reply
@@ -234,11 +235,17 @@ class Gate:
                 return await from_cluster(call, passed)
             return await service.pass_to_cluster(call, passed)
         if route.consistency is not None and service.is_member:
-            consistency = Consistency(call.query.pop("consistency", route.consistency))
-            passed = self._passed(call, route, consistency)
-            reply = await service.fresh(call, consistency, passed)
+            asked = call.query.pop("consistency", None)
+            consistency = Consistency(asked or route.consistency)
+            if consistency is Consistency.STALE:
+                passed = self._passed(call, route, Consistency.LINEARIZABLE)
+                reply = await read_own_writes(call, passed, may_be_old=asked is not None)
+            else:
+                reply = await service.fresh(call, consistency, self._passed(call, route, consistency))
             if reply is not None:
                 return reply
+        elif service.is_member and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
+            await service.acknowledged.wait_applied(service.acknowledged.needed_by(call))
         return await route.handler(call)
 
     def _passed(self, call: Call, route: Route, consistency: Consistency | None = None) -> Passed:

@@ -27,6 +27,8 @@ Parameters that make a request wait, or whose value must name something that exi
 `x-also-accepts` (of an operation or of an object in a body) instead of among the parameters and properties, so that
 generated requests neither wait nor name what is not there.
 `Idempotency-Key` and `X-Ringraft-Timeout` are request headers that every write takes; see `components/parameters`.
+A read includes every write that the node asked has acknowledged. With the request header `X-Ringraft-Min-Index` it also
+includes that log index, such as the `X-Ringraft-Index` of a write at another node.
 A request with a W3C `traceparent` has an `X-Ringraft-Request-Id` that begins with its trace id.
 """
 

@@ -8,6 +8,7 @@ from typing import Any
 import aiohttp
 from aiohttp import WSMsgType, web
 
+from ringraft.api.acknowledged import STREAM_INDEX_HEADER, Acknowledged
 from ringraft.api.call import Call
 from ringraft.api.forward import CONNECT_S_MAX
 from ringraft.api.problems import Problem
@@ -27,7 +28,7 @@ async def pipe_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> we
         await near.prepare(call.request)
         ends = [
             asyncio.create_task(_carry(near, far), name="pipe-to-cluster"),
-            asyncio.create_task(_carry(far, near), name="pipe-to-client"),
+            asyncio.create_task(_carry(far, near, call.service.acknowledged), name="pipe-to-client"),
             asyncio.create_task(call.service.stopping.wait(), name="pipe-stopping"),
         ]
         try:
@@ -45,7 +46,7 @@ async def pipe_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> we
 async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.ClientWebSocketResponse:
     authorization = call.request.headers.get("Authorization")
     headers = {"Authorization": authorization} if authorization is not None else {}
-    headers |= passed_on(call.request_id)
+    headers |= passed_on(call.request_id) | {STREAM_INDEX_HEADER: "1"}
     for url in call.node.cluster_addresses:
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
@@ -67,11 +68,14 @@ async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.C
     raise Problem("no_leader", "no node of the cluster takes a stream now")
 
 
-async def _carry(source: Any, sink: Any) -> None:
+async def _carry(source: Any, sink: Any, acknowledged: Acknowledged | None = None) -> None:
     try:
         async for message in source:
-            if message.type is not WSMsgType.BINARY:
+            if message.type is WSMsgType.BINARY:
+                await sink.send_bytes(message.data)
+            elif message.type is WSMsgType.TEXT and acknowledged is not None:
+                acknowledged.note(message.data)
+            else:
                 return
-            await sink.send_bytes(message.data)
     except (ConnectionResetError, aiohttp.ClientError):
         return

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringraft.api import strictjson
+from ringraft.api.acknowledged import INDEX_HEADER, Acknowledged, parse_index
 from ringraft.api.allowance import Allowance
 from ringraft.api.asking import Asking
 from ringraft.api.auth import ADMIN, Credentials, HostRule, Principal, host_names
@@ -71,6 +72,7 @@ class Service:
         self.asking = Asking(node)
         self.signer = HopSigner.guest() if has_token_only else HopSigner(*settings.auth.keys())
         self.fresh_hops = Fresh()
+        self.acknowledged = Acknowledged(node)
         self.allowance = Allowance(settings.http.requests_per_s)
         self.turns = Turns()
         self.forwarder = Forwarder(node, self.signer)
@@ -193,6 +195,8 @@ class Service:
                 raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
             else:
                 if isinstance(outcome, Done):
+                    if call.is_hop:
+                        self.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
                     return outcome
                 if outcome.code not in DECIDED_LATER:
                     problem = of_rejected(outcome)
@@ -202,7 +206,7 @@ class Service:
                 raise Problem(code, f"{self.node_id} does not lead")
             if leader is not None and leader != self.node_id:
                 try:
-                    reply = await self._ask_leader(call, leader, passed)
+                    reply = await self._write_at_leader(call, leader, passed)
                     return _of_repeat(reply) if is_unknown and not _is_keyed(verb) else reply
                 except NoAnswer:
                     is_unknown = True
@@ -216,10 +220,7 @@ class Service:
             await self.leaders.chance(call.left_s(), since=since)
 
     async def fresh(self, call: Call, consistency: Consistency, passed: Passed) -> Reply | None:
-        """Make this node's copy fresh enough to answer from; or the leader's answer instead."""
-        if consistency is Consistency.STALE:
-            call.is_stale = True
-            return None
+        """For a read that is not stale: make this node's copy fresh enough, or get the leader's answer instead."""
         while True:
             leader: str | None = None
             since, code = self.leaders.changes, "no_leader"
@@ -256,11 +257,15 @@ class Service:
         is_unknown = False
         while True:
             try:
-                return await self.forwarder.to_any(call, self.node.cluster_addresses, passed)
+                reply = await self.forwarder.to_any(call, self.node.cluster_addresses, passed)
             except NoAnswer:
                 is_unknown = passed.method != "GET"
             except NotSent:
                 pass
+            else:
+                if call.route is not None and call.route.writes:
+                    self.acknowledged.note(reply.headers.get(INDEX_HEADER))
+                return reply
             if call.left_s() <= 0:
                 if is_unknown:
                     raise Problem("commit_unknown", "the cluster gave no answer in time; repeat with the same key")
@@ -276,6 +281,14 @@ class Service:
             outcome = await self.node.replica.submit(command, deadline_s=max(0.01, call.left_s()))
         assert isinstance(outcome, Done | Rejected)
         return outcome
+
+    async def _write_at_leader(self, call: Call, leader: str, passed: Passed) -> Reply:
+        """The leader's answer to a write, once the write is applied here too, unless this node lags."""
+        reply = await self._ask_leader(call, leader, passed)
+        self.acknowledged.note(reply.headers.get(INDEX_HEADER))
+        if reply.status < 300:
+            await self.acknowledged.wait_applied(parse_index(reply.headers.get(INDEX_HEADER)))
+        return reply
 
     async def _ask_leader(self, call: Call, leader: str, passed: Passed) -> Reply:
         url = self.leader_url(leader)

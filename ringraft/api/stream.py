@@ -24,6 +24,7 @@ from aiohttp import WSMsgType, web
 
 from ringraft import trace
 from ringraft.api import strictjson
+from ringraft.api.acknowledged import STREAM_INDEX_HEADER
 from ringraft.api.auth import Principal, Role
 from ringraft.api.call import Call
 from ringraft.api.pipe import pipe_to_cluster
@@ -189,12 +190,16 @@ class Connection:
 
     async def _write(self) -> None:
         pack = msgpack.Packer(use_bin_type=True).pack
+        sends_index = STREAM_INDEX_HEADER in self._call.request.headers
         try:
             while True:
                 await self._filled.wait()
                 self._filled.clear()
                 batch, self._outbox = self._outbox, []
                 self._in_flight -= len(batch)
+                if sends_index:
+                    index = max(self._call.node.replica.machine.index, self._service.acknowledged.index)
+                    await self._socket.send_str(str(index))
                 await self._socket.send_bytes(pack(batch))
         except ConnectionResetError:
             log.debug("stream went away action=stream_reset")

@@ -17,6 +17,7 @@ from typing import Any
 import aiohttp
 import msgpack
 
+from ringraft.api.acknowledged import STREAM_INDEX_HEADER
 from ringraft.api.auth import ADMIN
 from ringraft.api.forward import CONNECT_S_MAX, TRY_ELSEWHERE
 from ringraft.api.hop import HOP_HEADER
@@ -125,7 +126,7 @@ class Upstream:
                 socket = await self._service.node.client.ws_connect(
                     url.rstrip("/") + PATH,
                     protocols=(PROTOCOL,),
-                    headers={HOP_HEADER: signature},
+                    headers={HOP_HEADER: signature, STREAM_INDEX_HEADER: "1"},
                     max_msg_size=FRAME_BYTES_MAX,
                     heartbeat=PING_S,
                     compress=0,
@@ -141,9 +142,12 @@ class Upstream:
         sender = asyncio.create_task(self._send(socket, leader), name="upstream-sender")
         try:
             async for message in socket:
-                if message.type is not aiohttp.WSMsgType.BINARY:
+                if message.type is aiohttp.WSMsgType.TEXT:
+                    self._service.acknowledged.note(message.data)
+                elif message.type is aiohttp.WSMsgType.BINARY:
+                    self._receive(message.data)
+                else:
                     break
-                self._receive(message.data)
         finally:
             sender.cancel()
             await asyncio.gather(sender, return_exceptions=True)

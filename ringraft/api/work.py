@@ -152,6 +152,7 @@ async def items(call: Call) -> Reply:
 async def history(call: Call) -> Reply:
     """A page of final items from this node's archive, newest first."""
     query = call.query
+    await call.node.replica.wait_archived()
     try:
         found, cursor = await call.node.archive.history(
             state=query.get("state"),

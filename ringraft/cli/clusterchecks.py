@@ -67,7 +67,7 @@ async def cluster_findings(client: Client) -> list[Finding]:
     try:
         cluster = await client.get("/status", deadline_s=ASK_S)
         peers = await client.get("/peers", deadline_s=ASK_S)
-        work = await client.get("/work/status", deadline_s=ASK_S)
+        work = await client.get("/work/status", params={"consistency": "stale"}, deadline_s=ASK_S)
     except ClientError as error:
         found += _ports(asked)
         mend = "start a node, or give --addr HOST:PORT of one that runs"

@@ -38,7 +38,9 @@ async def status(target: Target) -> int:
 
 async def look(client: Client) -> Answer:
     """The cluster, what each voter says of itself, its work, its peers and the newest events in one."""
-    cluster, work = await asyncio.gather(cluster_status(client), client.get("/work/status"))
+    cluster, work = await asyncio.gather(
+        cluster_status(client), client.get("/work/status", params={"consistency": "stale"})
+    )
     # Of whom the status is: a node that has started only now has not heard of every worker yet.
     peers = await _asked_at(client, cluster.get("url"), "/peers") or await client.get("/peers")
     listed = peers["items"] if isinstance(peers, dict) else peers

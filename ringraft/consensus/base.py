@@ -214,6 +214,10 @@ class Consensus(Protocol):
         """Hand leadership over and return the new leader; on failure it stays here."""
         ...
 
+    def send_commit(self) -> None:
+        """As the leader, send the commit index to the followers now instead of with the next entry."""
+        ...
+
     def campaign(self, reason: str) -> None:
         """Ask for an election now; does nothing while a live leader is heard."""
         ...

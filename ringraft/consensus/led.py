@@ -130,6 +130,10 @@ class LedLog:
             raise Unavailable("starting", "this node starts")
         return await self._mandate.transfer(to, deadline_s=deadline_s)
 
+    def send_commit(self) -> None:
+        """As the leader, send the commit index to the followers now instead of with the next entry."""
+        self.log.send_commit()
+
     def campaign(self, reason: str) -> None:
         """Ask for an election now; does nothing while a live leader is heard."""
         self.log.campaign(reason)

@@ -413,6 +413,11 @@ class RaftConsensus:
         self._pace.soon()
         return await future
 
+    def send_commit(self) -> None:
+        """As the leader, send the commit index to the followers now instead of with the next entry."""
+        if self._is_running and self._log.is_leader():
+            self._log.replicate()
+
     def campaign(self, reason: str) -> None:
         """Ask for an election now; does nothing while a live leader is heard."""
         if not self._is_running or self._log.is_leader():

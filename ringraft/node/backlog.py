@@ -12,6 +12,7 @@ import logging
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 from ringraft.node.sealed import Sealed
@@ -27,6 +28,9 @@ BATCH_ITEMS = 500
 
 PAUSE_S = 0.05
 """Between two batches, so that archiving takes a bounded share of the loop (10,000 items/s)."""
+
+READ_WAIT_S = 2.0
+"""How long a read of the archive waits for the backlog. With a full disk it answers with what is stored."""
 
 RETRY_S = 5.0
 """After a failed write (a full disk): the items stay in the backlog."""
@@ -78,6 +82,7 @@ class Backlog:
         self._pending: deque[tuple[int, str, Record | None]] = deque()
         self._scan: _Scan | None = None
         self._work = asyncio.Event()
+        self._stored = asyncio.Event()
 
     def __len__(self) -> int:
         return len(self._pending)
@@ -117,6 +122,14 @@ class Backlog:
             self._scan = _Scan()
         self._pending.append((index, work_id, self._find(work_id)))
         self._work.set()
+
+    async def wait_stored(self, index: int) -> None:
+        """Wait until what became final up to entry ``index`` is in the archive, for at most ``READ_WAIT_S``."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(READ_WAIT_S):
+                while self._pending and self._pending[0][0] <= index:
+                    self._stored.clear()
+                    await self._stored.wait()
 
     # The background task.
 
@@ -160,6 +173,7 @@ class Backlog:
             self._scan = scan_next
             for _ in batch:
                 self._pending.popleft()
+        self._stored.set()
         if not self._pending and self._scan is None:
             self._work.clear()
 

@@ -70,6 +70,10 @@ class FinalItems(Protocol):
         """The state was replaced by an image as of entry ``index``."""
         ...
 
+    async def wait_stored(self, index: int) -> None:
+        """Wait a bounded time until what became final up to entry ``index`` is stored."""
+        ...
+
 
 class Replica:
     """This node's copy of the state: proposals go in, events and answers come out."""
@@ -295,6 +299,11 @@ class Replica:
                 reached.cancel()
                 self._forget_cancelled_indexes()
         return self.machine.index >= index
+
+    async def wait_archived(self) -> None:
+        """Wait a bounded time until the archive has what is final now."""
+        if self._archive is not None:
+            await self._archive.wait_stored(self.machine.index)
 
     def release_parked(self) -> None:
         """Let every parked claim ask again: this node no longer leads, or it stops."""

@@ -250,6 +250,10 @@ class Results:
 
     async def leaderboard(self, config: str) -> list[Rating]:
         """Everybody's strength in one configuration, the strongest first. Raises ArchiveBusy."""
+        if earlier := self._computing.get(config):
+            await asyncio.shield(
+                earlier
+            )  # It may have begun before the newest result, so the version is read after it.
         version = await self._archive.read(lambda connection: _version(connection, config))
         known = self._known.get(config)
         if known is not None and known[0] == version:

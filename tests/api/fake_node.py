@@ -115,8 +115,8 @@ class FakeLog:
         return future
 
     async def read_barrier(self, *, deadline_s: float) -> int:
-        if self.cluster.leader is None:
-            raise NotLeader(None)
+        if self.cluster.leader is None or self.node_id in self.cluster.lagging:
+            raise NotLeader(self.cluster.leader)
         if isinstance(self.fails, Unavailable):
             raise self.fails
         return self.cluster.index
@@ -129,6 +129,9 @@ class FakeLog:
             raise Unavailable("no_quorum", "no other voter is connected")
         self.cluster.lead(to or others[0])
         return to or others[0]
+
+    def send_commit(self) -> None:
+        pass
 
     def campaign(self, reason: str) -> None:
         self.campaigns.append(reason)
@@ -357,6 +360,8 @@ class FakeCluster:
         self.entries: list[Entry] = []
         self.is_connected = True
         self.proposed: list[Command] = []
+        self.lagging: set[str] = set()
+        """Nodes that apply nothing until ``catch_up``."""
         self.folder = tempfile.TemporaryDirectory()
         """Where the nodes' files lie."""
 
@@ -364,7 +369,8 @@ class FakeCluster:
         self.index += 1
         entry = Entry(self.clock.monotonic_ms(), self.clock.wall_ms(), self.epoch, commands)
         self.entries.append(entry)
-        outcomes = [node.replica.apply(self.index, entry).outcomes for node in self.nodes.values()]
+        in_step = [node for name, node in self.nodes.items() if name not in self.lagging]
+        outcomes = [node.replica.apply(self.index, entry).outcomes for node in in_step]
         assert all(one == outcomes[0] for one in outcomes), "replicas disagree"
         began = max(node.replica.machine.epoch for node in self.nodes.values())
         if began > self.epoch:
@@ -372,6 +378,12 @@ class FakeCluster:
             self.epoch = Epoch(began.generation, self.term)
             self.append(Command(Begin(self.leader or "")))
         return outcomes[0][0]
+
+    def catch_up(self, node_id: str) -> None:
+        self.lagging.discard(node_id)
+        replica = self.nodes[node_id].replica
+        for entry in self.entries[replica.machine.index :]:
+            replica.apply(replica.machine.index + 1, entry)
 
     def form(self) -> None:
         """The nodes are the voters from now on."""
