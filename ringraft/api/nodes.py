@@ -116,7 +116,11 @@ def routes() -> list[Route]:
             "membership_mode": TEXT_OR_NULL,
             "swim": TEXT,
         },
-        optional={"report": {"type": ["object", "null"]}, "founding_id": TEXT_OR_NULL},
+        optional={
+            "report": {"type": ["object", "null"]},
+            "holder": {"type": ["object", "null"]},
+            "founding_id": TEXT_OR_NULL,
+        },
     )
     example = {
         "accepted": True,

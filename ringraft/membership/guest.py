@@ -13,7 +13,7 @@ from ringraft.membership.base import Member, MemberChange, MemberState
 from ringraft.membership.heartbeat import Leader, Transport, Unreachable
 from ringraft.membership.judge import BySilence, Judge, Seen
 from ringraft.membership.once import Once
-from ringraft.membership.table import Report, Timers
+from ringraft.membership.table import Holder, Report, Timers
 from ringraft.membership.watchers import Watchers
 from ringraft.membership.wire import Answer, BadHeartbeat, heartbeat_body, parse_answer
 
@@ -24,6 +24,10 @@ REFRESH_BEATS = 5
 REFRESH_MEMBERS = 8
 """An unchanged view is asked for again every 5 beats, for its ages and loads; in a large cluster every
 (members / 8) beats, so that a beat carries 8 members on average, however many there are."""
+
+QUICK_BEATS = 8
+QUICK_SHARE = 0.05
+"""Until a voter has accepted it, a node sends its first 8 heartbeats at this share of the usual interval."""
 
 
 class GuestMembership:
@@ -43,7 +47,9 @@ class GuestMembership:
         learn_cluster: Callable[[str, str | None], Awaitable[None]],
         resources: Callable[[], Mapping[str, Any]],
         learn_mode: Callable[[str], Awaitable[None]] | None = None,
+        on_id_in_use: Callable[[str], None] = lambda reason: None,
     ) -> None:
+        """``on_id_in_use`` is called with the reason once another running node is known to have this node's id."""
         assert join, "a node that is no voter needs somebody to ask"
         self._own = own
         self._cluster_id = cluster_id
@@ -56,6 +62,11 @@ class GuestMembership:
         self._learn_cluster = learn_cluster
         self._resources = resources
         self._learn_mode = learn_mode
+        self._on_id_in_use = on_id_in_use
+        self.admitted = asyncio.Event()
+        """Set once the voters have accepted this node under its id. Until then it must not act under that id."""
+        self._acceptances = 0
+        self._in_use_since_s: float | None = None
         self._judge: Judge = BySilence()
         self._told: dict[str, tuple[MemberState, int]] = {}
         self._turn = 0
@@ -82,7 +93,9 @@ class GuestMembership:
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
         self._own = replace(self._own, left=True)
-        for target in dict.fromkeys((self._target or self._next_target(), self._next_target(), self._next_target())):
+        heard_by = self._members.get(self._answer.node_id) if self._answer is not None else None
+        first = (self._target or self._next_target(), *(heard_by.addresses[:1] if heard_by is not None else ()))
+        for target in dict.fromkeys((*first, self._next_target(), self._next_target())):
             if await self._send(target) is not None:
                 return
 
@@ -178,6 +191,12 @@ class GuestMembership:
                 f"foreign_cluster: {refusal.node_id} belongs to {theirs}, this data directory to {ours}; "
                 "name a new one with --data-dir, or a voter of its own cluster with --join"
             )
+        if refusal is not None and refusal.holder is not None:
+            return (
+                f"node_id_in_use: the node id {self._own.node_id} is in use by a running node at "
+                f"{refusal.holder.address}; give this machine its own with --node-id and an empty --data-dir, "
+                "or stop that node first"
+            )
         if refusal is not None:
             return f"{refusal.reason}: {refusal.node_id} does not take this node in"
         silent_s = self.silent_s()
@@ -221,7 +240,8 @@ class GuestMembership:
                 self._target = self._refusal = None
             else:
                 await self._heard(target, answer)
-            next_s = max(next_s + self._timers.heartbeat_s, loop.time())
+            share = QUICK_SHARE if self._beats < QUICK_BEATS and not self.admitted.is_set() else 1.0
+            next_s = max(next_s + share * self._timers.heartbeat_s, loop.time())
             await asyncio.sleep(next_s - loop.time())
 
     def _next_target(self) -> str:
@@ -243,6 +263,9 @@ class GuestMembership:
             return parse_answer(await self._transport.send(address, body, timeout_s=self._timers.heartbeat_s))
         except (Unreachable, BadHeartbeat) as fault:
             log.debug("heartbeat failed action=heartbeat_failed to=%s fault=%s", address, fault)
+            if not self.admitted.is_set():
+                told = "cannot register yet action=register_waits voter=%s error=%s"
+                self._refusals.log(log, address, told, address, str(fault))
             return None
 
     async def _heard(self, target: str, answer: Answer) -> None:
@@ -253,11 +276,15 @@ class GuestMembership:
             await self._refused(target, answer)
             return
         self._refusals.forget(target)
-        self._refusal = None
+        self._refusal = self._in_use_since_s = None
         self._answer = answer
         self._answered_s = self._clock.monotonic_s()
         self._target = _address(answer.leader_url) or target
         await self._learn(answer)
+        # The leader hears every worker first. A follower's word counts the second time: the leader was not reached.
+        self._acceptances += 1
+        if answer.leader_id in (None, answer.node_id) or self._acceptances > 1:
+            self.admitted.set()
         if answer.membership_mode is not None and self._learn_mode is not None:
             await self._learn_mode(answer.membership_mode)
         if answer.members is not None:
@@ -276,10 +303,21 @@ class GuestMembership:
             log, target, "heartbeat was refused action=heartbeat_refused_by voter=%s reason=%s known_incarnation=%d",
             answer.node_id, answer.reason, answer.known_incarnation,
         )  # fmt: skip
-        self._target = _address(answer.leader_url) if answer.reason == "not_a_voter" else None
+        self._acceptances = 0
+        self._target = _address(answer.leader_url) if answer.reason in ("not_a_voter", "node_id_in_use") else None
+        if answer.holder is not None:
+            self._check_holder(answer.holder)
         if answer.reason == "stale_incarnation" and answer.known_incarnation >= self._own.incarnation:
             incarnation = await self._raise_incarnation(answer.known_incarnation)
             self._own = replace(self._own, incarnation=incarnation)
+
+    def _check_holder(self, holder: Holder) -> None:
+        """Give up if the holder was heard after the first refusal. A silent one may be a replaced machine."""
+        now_s = self._clock.monotonic_s()
+        if self._in_use_since_s is None:
+            self._in_use_since_s = now_s
+        elif now_s - holder.silent_s > self._in_use_since_s + self._timers.heartbeat_s:
+            self._on_id_in_use(self.trouble())
 
     def _install(self, members: Sequence[Member]) -> None:
         self._members = {member.node_id: member for member in members if member.node_id != self._own.node_id}

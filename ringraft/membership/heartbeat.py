@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any, NamedTuple, Protocol
 
 from ringraft.clock import Clock
@@ -59,6 +59,13 @@ class Leader(NamedTuple):
     term: int = 0
 
 
+class Registered(NamedTuple):
+    """What the log knows of a node id."""
+
+    incarnation: int = 0
+    has_leases: bool = False
+
+
 class HeartbeatMembership:
     """The membership of a voter."""
 
@@ -75,7 +82,9 @@ class HeartbeatMembership:
         raise_incarnation: Callable[[int], Awaitable[int]],
         resources: Callable[[], Mapping[str, Any]],
         applied_index: Callable[[], int | None] = lambda: None,
+        registered: Callable[[str], Registered] = lambda node_id: Registered(),
     ) -> None:
+        self._registered = registered
         self._cluster_id = cluster_id
         self._others = {node_id: address for node_id, address in voters.items() if node_id != own.node_id}
         self._timers = timers
@@ -167,7 +176,7 @@ class HeartbeatMembership:
         if beat.cluster_id is not None and beat.cluster_id != self._cluster_id:
             return self._answer(beat, Refusal("foreign_cluster", 0))
         now_s = self._clock.monotonic_s()
-        heard = self._table.hear(beat.report, now_s=now_s)
+        heard = self._refusal_by_log(beat.report, now_s) or self._table.hear(beat.report, now_s=now_s)
         if isinstance(heard, Refusal):
             self._refusals.log(
                 log, beat.report.node_id, "heartbeat refused action=heartbeat_refused node=%s incarnation=%d reason=%s",
@@ -187,6 +196,16 @@ class HeartbeatMembership:
         return self._answer(beat, None)
 
     # Inside.
+
+    def _refusal_by_log(self, report: Report, now_s: float) -> Refusal | None:
+        """The table is empty after a restart and forgets dead nodes, so a worker new to it is checked by the log."""
+        if "voter" in report.roles or self._table.has_heard(report.node_id) or self._table.in_use(report, now_s):
+            return None
+        logged = self._registered(report.node_id)
+        is_starting = now_s - self._started_s < self._timers.suspect_s
+        if logged.has_leases and report.incarnation != logged.incarnation and is_starting:
+            return Refusal("starting", logged.incarnation)  # The worker that holds the leases may still be heard.
+        return Refusal("stale_incarnation", logged.incarnation) if report.incarnation < logged.incarnation else None
 
     def _present(self, *, left: bool) -> Report:
         own = self._table.own.with_load(self._resources())
@@ -214,6 +233,7 @@ class HeartbeatMembership:
             "members": members,
             "membership_mode": self._mode,
             "swim": own.swim,
+            "holder": asdict(refusal.holder) if refusal and refusal.holder else None,
             # A guest has it among the members.
             "report": report_fields(self._present(left=own.left)) if refusal is None and beat.view is None else None,
         }

@@ -73,11 +73,20 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True)
+class Holder:
+    """The running node that has a node id which another node asked for."""
+
+    address: str
+    silent_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Refusal:
     """Why a report does not count. ``known_incarnation`` is the one to exceed."""
 
     reason: str
     known_incarnation: int
+    holder: Holder | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +110,8 @@ class MemberTable:
         self._started_s = now_s
         self.judge: Judge = BySilence()
         self._heard: dict[str, _Heard] = {}
+        self._spellings: dict[str, str] = {}
+        """The newest spelling of each node id heard, by its lower-case form: the log ignores letter case."""
         self._silent_voters = {node_id: MemberState.SUSPECT for node_id in self._voters if node_id != own.node_id}
         self.changes = 0
         """Counts what a reader of the view would notice; ages and loads do not count."""
@@ -126,8 +137,10 @@ class MemberTable:
         self, report: Report, *, now_s: float, age_s: float = 0.0, relayed: bool = False
     ) -> list[MemberChange] | Refusal:
         """Take a report that was made ``age_s`` seconds ago; what changed by it, or why it does not count."""
-        if report.node_id == self._own.node_id:
-            return [] if relayed else Refusal("node_id_in_use", self._own.incarnation)
+        if report.node_id == self._own.node_id and relayed:
+            return []
+        if refusal := self.in_use(report, now_s):
+            return refusal
         known = self._heard.get(report.node_id)
         at_s = now_s - max(0.0, age_s)
         if known is None:
@@ -135,15 +148,39 @@ class MemberTable:
                 return Refusal("members_full", 0)
             return self._install(report, at_s, None, now_s=now_s, relayed=relayed)
         if report.data_id != known.report.data_id and report.incarnation <= known.report.incarnation:
-            # The same name from another directory: a second process, or one whose directory was wiped.
-            alive = self._verdict(known, now_s) in (MemberState.ALIVE, MemberState.SUSPECT)
-            reason = "node_id_in_use" if alive else "stale_incarnation"
-            return Refusal(reason, known.report.incarnation)
+            if relayed and "voter" not in report.roles and at_s > known.at_s + self._timers.dead_s:
+                # Two workers started under one id at two voters, and the other voter's worker kept it.
+                return self._install(report, at_s, known, now_s=now_s, relayed=True)
+            return Refusal("stale_incarnation", known.report.incarnation)
         if report.incarnation < known.report.incarnation:
             return Refusal("stale_incarnation", known.report.incarnation)
         if report.incarnation == known.report.incarnation and (at_s < known.at_s or known.report.left):
             return []
         return self._install(report, at_s, known, now_s=now_s, relayed=relayed)
+
+    def in_use(self, report: Report, now_s: float) -> Refusal | None:
+        """The refusal for a report whose node id belongs to a running node with another data directory.
+
+        A higher incarnation does not help a worker: a cloned one counts its own starts. Among voters the log decides
+        which directory counts.
+        """
+        own = self._own
+        if report.node_id.lower() == own.node_id.lower():
+            return Refusal("node_id_in_use", own.incarnation, Holder(next(iter(own.addresses), ""), 0.0))
+        known = self._heard.get(self._spellings.get(report.node_id.lower(), ""))
+        if known is None or known.report.left or known.report.data_id == report.data_id:
+            return None
+        if "voter" in report.roles and report.incarnation > known.report.incarnation:
+            return None
+        silent_s = max(0.0, now_s - known.at_s)
+        if silent_s >= self._timers.dead_s and self._verdict(known, now_s) is MemberState.DEAD:
+            return None
+        holder = Holder(next(iter(known.report.addresses), ""), silent_s)
+        return Refusal("node_id_in_use", known.report.incarnation, holder)
+
+    def has_heard(self, node_id: str) -> bool:
+        """Whether a report under this node id is known."""
+        return node_id in self._heard
 
     def take_reports(self, now_s: float) -> list[MemberChange]:
         """Take what the judge's own detector was told; heartbeats say more of a run that both know."""
@@ -171,6 +208,8 @@ class MemberTable:
             forgettable = state in (MemberState.DEAD, MemberState.LEFT) and node_id not in self._voters
             if forgettable and now_s - known.at_s > FORGET_S:
                 del self._heard[node_id]
+                if self._spellings.get(node_id.lower()) == node_id:
+                    del self._spellings[node_id.lower()]
         for node_id, before in self._silent_voters.items():
             state = self._verdict_of_silence(now_s)
             if state is not before:
@@ -221,6 +260,8 @@ class MemberTable:
         state = self._verdict(heard, now_s)
         heard = replace(heard, state=state)
         self._heard[report.node_id] = heard
+        if not relayed or report.node_id.lower() not in self._spellings or state is MemberState.ALIVE:
+            self._spellings[report.node_id.lower()] = report.node_id
         unchanged = known is not None and is_same and state is before and _reached(report) == _reached(known.report)
         if unchanged:
             return []

@@ -3,7 +3,7 @@
 A heartbeat: ``{cluster_id, node_id, data_id, incarnation, roles, addresses, version, resources, gpus,
 left, priority, applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``. The answer: ``{accepted, reason,
 known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term, view, members, membership_mode, swim,
-report}``;
+report, holder}``;
 ``members`` is null when the sender's ``view`` is the newest already, ``report`` to all but voters.
 """
 
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.membership.base import Member, MemberState
-from ringraft.membership.table import Report
+from ringraft.membership.table import Holder, Report
 
 TEXT_MAX = 256
 ADDRESSES_MAX = 16
@@ -62,6 +62,8 @@ class Answer:
     """What the answering voter says of itself; None to a guest, from a guest, and from older voters."""
     founding_id: str | None
     """Which of the clusters of this id; None before its log is formed, and from older voters."""
+    holder: Holder | None = None
+    """With ``node_id_in_use``: the node that has the id. None from older voters."""
 
 
 def report_fields(report: Report) -> dict[str, Any]:
@@ -130,7 +132,12 @@ def parse_answer(body: Mapping[str, Any]) -> Answer:
         swim=_text_or_none(body, "swim") or "",
         report=_report(body["report"]) if isinstance(body.get("report"), Mapping) else None,
         founding_id=_text_or_none(body, "founding_id"),
+        holder=_holder(body["holder"]) if isinstance(body.get("holder"), Mapping) else None,
     )
+
+
+def _holder(body: Mapping[str, Any]) -> Holder:
+    return Holder(_text(body, "address"), _number(body, "silent_s"))
 
 
 def _report(body: Mapping[str, Any]) -> Report:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -24,7 +24,7 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader
+from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
 from ringraft.membership.table import Report
 from ringraft.metrics import Metrics, Snapshot
 from ringraft.node.agreed import AgreedMode
@@ -279,7 +279,7 @@ class Node:
         self.is_stopping = True
         log.info("stopping action=stop graceful=%s", graceful)
         if self.worker is not None:
-            await self.worker.stop(drain_s=None if graceful else 0.0)
+            await self.worker.stop(drain_s=None if graceful else 0.0, owns_id=self._refusal is None)
         await self.loops.stop()
         if graceful:
             await self.gossip.keep()
@@ -368,12 +368,12 @@ class Node:
         )
         self._bound = None  # The front closes it from here on.
         await self._begin_detection()
-        self.loops.standing("gossip", self.gossip.run)
+        self._run_once_admitted("gossip", self.gossip.run)
         follow_files(self.channel, self.loops)
         self._begin_loops()
         self._own_client = open_client(self)
         self.announcer = build_announcer(self, self._own_client)
-        self.loops.standing("announce", self.announcer.run)
+        self._run_once_admitted("announce", self.announcer.run)
         if settings.node.is_worker:
             await self._begin_work(directory)
         self._memory.settle()
@@ -390,7 +390,7 @@ class Node:
             self.voter.replica.listen(self._rates.applied)
             begin_loops(self._app[SERVICE], self.loops)
         if self.outgoing is not None:
-            self.loops.standing("relay", self.outgoing.run)
+            self._run_once_admitted("relay", self.outgoing.run)
         self.loops.standing("suspicions", lambda: count_suspicions(self.membership, self.metrics))
         self.loops.every("load", SAMPLE_S, self.load.sample)
         self.loops.every("history", FIGURES_S, self.history.sample)
@@ -425,9 +425,10 @@ class Node:
         self.voter = voter
 
     def _begin_membership(self, peers: PeersFile) -> None:
+        assert self._directory is not None
         own = Report(
             node_id=self.identity.node_id,
-            data_id=self.identity.data_id,
+            data_id=self.identity.data_id if self.voter is not None else self._directory.instance_id(self.identity),
             incarnation=self.identity.incarnation,
             roles=tuple(role.value for role in self.settings.node.roles),
             addresses=self._advertised,
@@ -450,12 +451,32 @@ class Node:
             learn_cluster=self._learn_cluster,
             learn_mode=lambda mode: self._agreed.learn(mode),
             consensus=self.consensus,
+            registered=self._registered,
+            on_id_in_use=self._refuse,
         )
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=self.fail)
         is_new = self.identity.incarnation == 1
         self._agreed = AgreedMode(self.settings, self.detection, is_new=is_new, refuse=self._refuse)
         self.gossip = build_gossip(self, peers, self._advertised)
+
+    def _registered(self, node_id: str) -> Registered:
+        assert self.voter is not None
+        tables, name = self.voter.replica.machine.tables, node_id.lower()
+        record = tables.nodes.get(name)
+        return Registered() if record is None else Registered(record.incarnation, name in tables.indexes.leases)
+
+    async def _admitted(self) -> None:
+        """Return once this node may act under its id: a clone must not disturb the running node that has it."""
+        if isinstance(self.membership, GuestMembership):
+            await self.membership.admitted.wait()
+
+    def _run_once_admitted(self, name: str, loop: Callable[[], Awaitable[None]]) -> None:
+        async def run() -> None:
+            await self._admitted()
+            await loop()
+
+        self.loops.standing(name, run)
 
     async def _begin_detection(self) -> None:
         voter = self.voter
@@ -493,6 +514,7 @@ class Node:
                 poll_s=settings.node.work_poll_interval_s,
                 cargo=Cargo(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
                 built_in=built_in_executors(),
+                admitted=self._admitted,
                 on_registered=self._app[SERVICE].registered,
             )
         except ExecutorError as fault:

@@ -19,6 +19,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 log = logging.getLogger(__name__)
 
 IDENTITY_FILE = "cluster.json"
@@ -30,6 +32,7 @@ SEAT_FILE = "log/seat"
 RESET_FILE = "reset"
 """It is there: what the directory keeps of the cluster is to be removed at the next start."""
 RESET_DIRECTORIES = (*LOG_DIRECTORIES, "runs")
+BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 
@@ -90,6 +93,15 @@ class DataDirectory:
             path.chmod(DIRECTORY_MODE)
             log.warning("closed the data directory to other users action=data_dir_mode path=%s mode=0700", path)
         return cls(path, lock)
+
+    def instance_id(self, identity: Identity) -> str:
+        """Like the data id, but different for each copy of the directory and each boot of the machine.
+
+        An earlier process with the same instance id held the same lock, so it has ended.
+        """
+        lock = os.fstat(self._lock)
+        boot = BOOT_ID_FILE.read_text("ascii") if os.access(BOOT_ID_FILE, os.R_OK) else psutil.boot_time()
+        return hashlib.sha256(f"{identity.data_id} {boot} {lock.st_dev} {lock.st_ino}".encode()).hexdigest()[:32]
 
     def reset_at_start(self) -> None:
         """Have what this directory keeps of the cluster removed at its next start; durable when this returns."""

@@ -12,7 +12,7 @@ import aiohttp
 from ringraft.clock import Clock
 from ringraft.consensus.base import Consensus
 from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader
+from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
 from ringraft.membership.http import HttpTransport
 from ringraft.membership.swim import Swim, SwimPlace, SwimRefused, SwimTimers, swim_key
 from ringraft.membership.table import Report, Timers
@@ -50,6 +50,8 @@ class Surroundings:
     """At a worker: in which mode the cluster that it met judges."""
     consensus: Consensus | None
     channel: Channel = CLEAR
+    registered: Callable[[str], Registered] = lambda node_id: Registered()
+    on_id_in_use: Callable[[str], None] = lambda reason: None
 
 
 def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
@@ -75,6 +77,7 @@ def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
             learn_cluster=at.learn_cluster,
             resources=at.resources,
             learn_mode=at.learn_mode,
+            on_id_in_use=at.on_id_in_use,
         )
     assert at.identity.cluster_id is not None
     return HeartbeatMembership(
@@ -88,6 +91,7 @@ def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
         raise_incarnation=at.raise_incarnation,
         resources=at.resources,
         applied_index=lambda: consensus.status().applied_index,
+        registered=at.registered,
     )
 
 

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -102,6 +102,7 @@ class Worker:
         clock: Clock | None = None,
         cargo: Cargo | None = None,
         built_in: Executors | None = None,
+        admitted: Callable[[], Awaitable[None]] | None = None,
         on_registered: Callable[[Mapping[str, Any]], None] = lambda answer: None,
     ) -> None:
         self._node_id = node_id
@@ -145,6 +146,7 @@ class Worker:
         self._may_be_forgotten = False
         self._claimed = 0
         self._is_drained = False
+        self._admitted = admitted
         self._on_registered = on_registered
         self._speeds = Speeds()
 
@@ -173,8 +175,11 @@ class Worker:
         if not self._task.cancelled():
             self._task.result()
 
-    async def stop(self, *, drain_s: float | None = None) -> None:
-        """Stop claiming, let executors end within ``drain_s``, release the rest, say so to the cluster."""
+    async def stop(self, *, drain_s: float | None = None, owns_id: bool = True) -> None:
+        """Stop claiming, let executors end within ``drain_s``, release the rest, say so to the cluster.
+
+        Without ``owns_id``, other leases under this node id are another machine's and are left alone.
+        """
         self._phase = "draining"
         drain_s = self._config.drain_s if drain_s is None else drain_s
         logger.info("draining action=drain running=%d drain_s=%g", len(self._runs), drain_s)
@@ -184,7 +189,8 @@ class Worker:
             await self._end_runs(drain_s)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LAST_WORDS_S):
-                    await self._release_unknown()
+                    if owns_id:
+                        await self._release_unknown()
                     await self._reports.idle()
         if self._task is not None:
             self._task.cancel()
@@ -230,6 +236,10 @@ class Worker:
         return self._speeds.per_hour()
 
     async def _work(self) -> None:
+        if self._admitted is not None:
+            # A copied data directory names the processes and results of the worker that it was copied from.
+            self._phase = "registering"
+            await self._admitted()
         await self._clear_leftovers()
         self._phase = "handing_in"
         await self._reports.hand_in()

@@ -5,12 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ringraft.clock import SystemClock
+from ringraft.clock import SystemClock, TurnableClock
 from ringraft.membership.base import MemberState
 from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Unreachable
+from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered, Unreachable
 from ringraft.membership.table import Report, Timers
-from ringraft.membership.wire import BadHeartbeat
+from ringraft.membership.wire import BadHeartbeat, heartbeat_body
 from tests.node.fakes import eventually
 
 TIMERS = Timers.derive(heartbeat_s=0.01, peer_timeout_s=0.2, startup_grace_s=0.2)
@@ -289,3 +289,30 @@ async def test_heartbeats_follow_the_voters():
         assert set(membership.members()) == {"n1", "n3", "n4"}
     finally:
         await membership.stop()
+
+
+def test_a_restarted_voter_gives_the_worker_with_leases_time_to_be_heard():
+    clock = TurnableClock()
+    n1 = HeartbeatMembership(
+        own=report("n1", "h:1"),
+        cluster_id="c",
+        voters=VOTERS,
+        timers=TIMERS,
+        transport=Net(),
+        clock=clock,
+        leader=lambda: Leader("n1", "http://h:1"),
+        raise_incarnation=Incarnations().raise_incarnation,
+        resources=dict,
+        registered=lambda node_id: Registered(3, has_leases=True),
+    )
+
+    def reason(node_id, incarnation, data_id):
+        own = Report(node_id, data_id, incarnation, ("worker",), ("h:9",), "0")
+        return n1.heartbeat(heartbeat_body("c", own, "", ()))["reason"]
+
+    assert reason("w1", 4, "clone") == "starting"
+    assert reason("w1", 3, "original") is None
+    assert reason("w1", 4, "clone") == "node_id_in_use"
+    clock.advance_ms(TIMERS.suspect_s * 1100)
+    assert reason("w2", 1, "replacement") == "stale_incarnation"
+    assert reason("w2", 4, "replacement") is None

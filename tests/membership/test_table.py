@@ -3,7 +3,7 @@
 import pytest
 
 from ringraft.membership.base import MemberState
-from ringraft.membership.table import FORGET_S, MEMBERS_MAX, MemberTable, Refusal, Report, Timers
+from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Holder, MemberTable, Refusal, Report, Timers
 
 TIMERS = Timers.derive(heartbeat_s=1, peer_timeout_s=5, startup_grace_s=10)
 VOTERS = {"n1": "h:1", "n2": "h:2"}
@@ -141,3 +141,29 @@ def test_voters_that_come_and_go_are_followed(table):
     assert [change.member.node_id for change in table.review(11)] == ["n3"]
     table.follow(VOTERS)
     assert set(table.members(100)) == {"n1", "n2"}
+
+
+@pytest.mark.parametrize("node_id", ["w1", "W1"])
+@pytest.mark.parametrize("incarnation", [1, 3, 4, 100])
+def test_a_clone_is_refused_until_the_worker_is_dead_however_often_it_was_started(table, node_id, incarnation):
+    table.hear(report(incarnation=3), now_s=100)
+    clone = report(node_id, incarnation, "other")
+    for now_s in (101, 104):
+        for relayed in (False, True):
+            refusal = table.hear(clone, now_s=now_s, relayed=relayed)
+            assert (refusal.reason, refusal.holder) == ("node_id_in_use", Holder("h:9", now_s - 100))
+    assert table.members(104)["w1"].incarnation == 3
+    assert table.hear(report(node_id, 101, "other"), now_s=106)[0].member.state is MemberState.ALIVE
+
+
+def test_a_restart_and_a_successor_of_a_worker_that_left_are_accepted_at_once(table):
+    table.hear(report(), now_s=100)
+    assert table.hear(report(incarnation=2), now_s=100.1)[0].member.incarnation == 2
+    table.hear(report(incarnation=2, left=True), now_s=101)
+    assert table.hear(report(incarnation=3, data_id="new"), now_s=101.1)[0].member.state is MemberState.ALIVE
+
+
+def test_a_voter_that_heard_the_losing_clone_follows_the_other_voters(table):
+    table.hear(report(data_id="loser"), now_s=100)
+    table.hear(report(data_id="winner"), now_s=106, relayed=True)
+    assert state(table, "w1", 106) is MemberState.ALIVE
