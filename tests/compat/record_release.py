@@ -1,0 +1,242 @@
+"""Record what a release stores and promises, by running it. The tests beside this file check the result.
+
+    cd CHECKOUT_OF_THE_RELEASE && PYTHONPATH=. python PATH/TO/record_release.py PATH/TO/tests/compat/COMMIT
+
+``data.tar.xz`` gets a voter's and a worker's data directory, both as ``kill -9`` left them, and a backup.
+``expected.json`` gets what the release read from them, and ``names.json`` its public names.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+from public_names import metric_names, public_names
+
+from ringraft.clock import SystemClock
+from ringraft.node.localadds import LocalAdd, LocalAdds
+from ringraft.rescue.file import state_chunks
+from ringraft.rescue.recover import Stopped
+from ringraft.state.codec import KINDS
+from ringraft.state.image import Frozen
+from ringraft.state.machine import StateMachine
+from tests.integration.cluster import Cluster, eventually
+
+SECRET = "the-secret-of-the-recorded-cluster"
+SETTINGS = {
+    "auth.secret": SECRET, "queue.retention_s": 1, "queue.preempt_margin": 20, "queue.timers_per_entry": 1,
+    "queue.quarantine_failures": 1, "queue.quarantine_nodes": 1, "campaign.populate_s": 0.2,
+    "campaign.pending_high": 1, "campaign.pending_low": 0, "membership.peer_timeout_s": 600,
+    "membership.startup_grace_s": 600, "data.copies": 1,
+}  # fmt: skip
+PROGRAM = """
+import json, os, pathlib, sys, time
+from ringraft.worker.task import artifact
+while len(sys.argv) > 1 and not os.path.exists(sys.argv[1]):
+    time.sleep(0.05)
+made = pathlib.Path(os.environ["RINGRAFT_OUTPUT_DIR"], "made.txt")
+made.write_text("an output file")
+item = json.load(open(os.environ["RINGRAFT_ITEM_FILE"]))
+result = {"variables": sorted(os.environ), "item": sorted(item)}
+json.dump({"result": result, "artifacts": [] if sys.argv[1:] else [artifact(made)]},
+          open(os.environ["RINGRAFT_RESULT_FILE"], "w"))
+"""
+MODEL = b"the weights of a model"
+HEX = {"board_type": "hex8", "num_players": 2}
+GPU = {"gpus": [{"name": "RTX_5090"}]}
+ITEMS = ("archived", "ran", "failed", "cancelled", "pending", "blocked", "later", "assigned", "running", "trained")
+READS = (
+    *(f"/work/item/{name}" for name in ITEMS), "/campaigns/games", "/models/hex8_2p", "/schedules/yearly",
+    "/work/limits", "/work/shares", "/work/quarantine", "/data/pins", "/lease/locks", "/admin/tokens",
+    "/elo/history?config=hex8_2p",
+)  # fmt: skip
+DEPENDENTS = 300
+"""With one timer an entry, telling so many dependents takes long enough to catch its agenda record."""
+
+
+class Recording:
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def post(self, path, body=None, **options):
+        answer = self.cluster.post("n1", path, body, **options)
+        assert answer.status < 300, (path, answer.raw)
+        return answer.body
+
+    def get(self, path):
+        return self.cluster.get("n1", path).ok()
+
+    def add(self, name, work_type=None, **fields):
+        self.post("/work/add", {"work_id": name, "work_type": work_type or name, **fields}, key=f"key-{name}")
+
+    def register(self, node_id, work_types, **capabilities):
+        body = {"node_id": node_id, "incarnation": 1, "roles": ["worker"], "work_types": work_types}
+        self.post("/nodes/register", {**body, "capabilities": capabilities})
+
+    def start(self, work_type, node_id="x1", **fields):
+        (item,) = self.cluster.claim(work_type, node_id, lease_s=3600, **fields)
+        lease = {"work_id": item["work_id"], "token": item["lease"]["token"]}
+        self.post("/work/start", lease)
+        return lease
+
+    def archive(self):
+        eventually(lambda: '"configure"' in json.dumps(self.get("/raft/log")))
+        self.add("archived")
+        self.post("/work/complete", {**self.start("archived"), "result": {"text": "naïve ✓", "rate": 0.25}})
+        eventually(lambda: not self.get("/work/items")["items"])
+        self.post("/admin/config", {"queue.retention_s": 86_400})
+
+    def items(self):
+        self.add("failed", config=HEX, max_attempts=1)
+        self.post("/work/fail", {**self.start("failed"), "error": "exit code 1"})
+        self.add("cancelled", group="night")
+        self.post("/work/cancel", {"work_id": "cancelled"})
+        self.add("pending", priority=7, unique_key="only-one", requirements={"gpu": {}}, excluded_nodes=["x9"])
+        self.add("blocked", depends_on=["pending"])
+        self.add("later", not_before="2099-01-01T00:00:00Z")
+        self.add("assigned")
+        self.cluster.claim("assigned", "x1", lease_s=3600)
+        self.add("running")
+        self.post("/work/renew", {"node_id": "x1", "leases": [{**self.start("running"), "progress": {"games": 3}}]})
+
+    def training(self):
+        model = hashlib.sha256(MODEL).hexdigest()
+        headers = {"Content-Type": "application/octet-stream"}
+        assert self.cluster.send("n1", "PUT", f"/data/file/{model}", raw=MODEL, headers=headers).status < 300
+        self.post("/data/pin", {"sha256": model})
+        self.add("trained", "training", config=HEX)
+        self.post("/work/complete", {**self.start("training"), "result": {"model": model}})
+        self.post("/models", {"config": "hex8_2p", "model": model})
+        self.post(
+            "/elo/result", {"board_type": "hex8", "candidate": model, "opponent": "random", "wins": 9, "losses": 1}
+        )
+        self.post("/priorities", {"curriculum": {"hex8_2p": 0.9}})
+        self.post("/campaigns", {"campaign_id": "games", "work_type": "games", "config": HEX, "target": 1000})
+        self.post("/work/complete", self.start("games"))
+        item = {"work_type": "scheduled"}
+        self.post("/schedules", {"schedule_id": "yearly", "every_s": 365 * 86_400, "item": item})
+        self.register("x2", ["scheduled"])
+        self.post("/schedules/yearly/run")
+        self.post("/schedules/yearly/pause")
+
+    def controls(self):
+        self.post("/work/types/paused/pause")
+        self.post("/work/weights", {"types": {"training": 40}})
+        self.post("/work/limits", {"limits": [{"work_type": "selfplay", "limit": 4}]})
+        self.post("/work/shares", {"shares": [{"submitter": "submitter:alice", "weight": 20}]})
+        self.register("x3", ["nothing"])
+        self.post("/admin/drain", {"node_id": "x3"})
+        self.post("/lease/request", {"name": "train-hex8", "holder": "x1", "ttl_s": 86_400})
+        self.post("/admin/audit", {"action": "replaced the disk"})
+        return self.post("/admin/tokens", {"role": "submitter", "name": "alice"})["token"]
+
+    def short_lived_records(self):
+        """A preemption's place, a gang's rest and gathering, and an agenda."""
+        self.register("g1", ["low", "high"], **GPU)
+        self.add("low", requirements={"gpu": {}})
+        low = {**self.start("low", "g1", capabilities=GPU), "progress": {"files": [hashlib.sha256(MODEL).hexdigest()]}}
+        self.add("high", priority=90, requirements={"gpu": {}})
+        eventually(
+            lambda: time.sleep(1) or not self.post("/work/renew", {"node_id": "g1", "leases": [low]})["leases"][0]["ok"]
+        )
+        self.register("g2", ["gang", "other-gang"])
+        self.register("g3", ["gang", "other-gang"])
+        self.add("gang", gang={"size": 2, "timeout_s": 5})
+        self.cluster.claim("gang", "g2")
+        eventually(lambda: time.sleep(0.1) or "GANG_TIMED_OUT" in str(self.get("/events?limit=1000&since=0")))
+        self.add("other-gang", gang={"size": 2, "timeout_s": 3600})
+        self.cluster.claim("other-gang", "g3")
+        self.add("awaited")
+        waiting = [{"work_type": "waits", "depends_on": ["awaited"]}] * DEPENDENTS
+        self.post("/work/add_batch", {"items": waiting})
+        self.post("/work/complete", self.start("awaited"))
+
+
+def kinds_in(machine):
+    frozen = Frozen(machine.tables, machine.digest())
+    held = {type(record) for record in (*frozen.others, *frozen.keys())}
+    return sorted(name for name, kind in KINDS.items() if kind in held)
+
+
+async def spool_local_add(directory):
+    """A single voter always has its majority, so the spool is written by the class that a node writes it with."""
+    adds = LocalAdds(directory, SystemClock())
+    await adds.open()
+    body = {"work_id": "kept-locally", "work_type": "local"}
+    await adds.take(LocalAdd(0, "add", body, "key-local", "admin", "admin", None, int(time.time() * 1000), 50))
+
+
+def record(scratch):
+    flags = [word for key, value in SETTINGS.items() for word in ("--set", f"{key}={value}")]
+    cluster = Cluster(scratch, *flags, voters=1)
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    at, go = Recording(cluster), scratch / "go"
+    executors = {"ran": {"command": [sys.executable, "-c", PROGRAM]},
+                 "spooled": {"command": [sys.executable, "-c", PROGRAM, str(go)]}}  # fmt: skip
+    try:
+        cluster.start()
+        at.archive()
+        cluster.worker("w1", *flags, "--set", f"worker.executors={json.dumps(executors)}", "--set", "worker.slots=2",
+                       "--set", "worker.work_types=ran,spooled", "--set", "worker.lease_s=3600")  # fmt: skip
+        at.add("ran")
+        at.add("spooled")
+        eventually(lambda: [cluster.item(name)["state"] for name in ("ran", "spooled")] == ["COMPLETED", "RUNNING"])
+        at.items()
+        at.training()
+        token = at.controls()
+        at.short_lived_records()
+        (scratch / "queue.backup").write_bytes(cluster.get("n1", "/admin/backup").raw)
+        at.post("/raft/snapshot")
+        answers = {path: at.get(path) for path in READS}
+        metrics = {
+            f"metrics of {name}": metric_names(cluster.get(name, "/metrics").raw.decode()) for name in cluster.nodes
+        }
+        at.add("after-the-snapshot")
+        cluster.nodes["n1"].kill()
+        go.touch()
+        eventually(lambda: list((scratch / "w1" / "spool" / "results").glob("*.json")))
+    finally:
+        cluster.close()
+    asyncio.run(spool_local_add(scratch / "n1" / "spool" / "local"))
+    stopped = Stopped(scratch / "n1")
+    stopped.close()
+    backed_up = StateMachine.restore(state_chunks(scratch / "queue.backup"))
+    assert kinds_in(backed_up) == sorted(KINDS), set(KINDS) - set(kinds_in(backed_up))
+    expected = {
+        "secret": SECRET, "token": token, "program": PROGRAM, "kinds": sorted(KINDS),
+        "directory_digest": stopped.machine.digest(), "backup_digest": backed_up.digest(), **answers,
+    }  # fmt: skip
+    seen = answers["/work/item/ran"]["result"]
+    return expected, {**metrics, "executor variables": seen["variables"], "executor item file": seen["item"]}
+
+
+def write_json(path, value):
+    """One key a line."""
+    lines = (f"{json.dumps(key)}: {json.dumps(inner)}" for key, inner in value.items())
+    path.write_text("{\n" + ",\n".join(lines) + "\n}\n")
+
+
+def anonymous(member):
+    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+    return member
+
+
+def main(target):
+    target.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as scratch:
+        expected, live_names = record(Path(scratch))
+        with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
+            for name in ("n1", "w1", "queue.backup"):
+                archive.add(Path(scratch, name), name, filter=anonymous)
+    write_json(target / "expected.json", expected)
+    write_json(target / "names.json", public_names() | live_names)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
