@@ -168,7 +168,10 @@ worker:
   capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
   all_gpus: false          # offer every card of the models in capabilities.gpus; true where the host list has gpu without gpu_count
   isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: those of declared executors see all
-  executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments
+  executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect
+  allow_code: false        # run bundles: code that admins and developers upload, as the user of programs; needs a cluster secret
+  setup_timeout_s: 3600    # longest run of a bundle's setup command; enough to install PyTorch over a slow link
+  bundle_cache_gb: 20      # bundles with what their setup made; beyond it the least recently used idle ones are removed
 
 events:
   ring_size: 10000         # newest events kept in memory for /events; who is further behind is told so

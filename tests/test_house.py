@@ -34,16 +34,19 @@ MAY_IMPORT: dict[str, set[str]] = {
     "gossip": {"reach", "schema", "clock", "settings", "membership"},
     "endings": {"payload"},
     "payload": set(),
-    "client": {"endings", "payload", "reach", "tls", "trace", "credentials"},
+    "filenames": set(),
+    "client": {"endings", "filenames", "payload", "reach", "tls", "trace", "credentials"},
     "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
     "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
     "training": {"client", "data", "games", "worker", "schema", "config"},
     "games": {"data", "worker", "payload", "schema", "config", "settings"},
-    "worker": {"endings", "payload", "trace", "client", "data", "config", "settings", "schema", "clock", "cards"},
-    "data": {"client", "config", "settings", "schema", "clock", "tls"},
+    "worker": {
+        "endings", "filenames", "payload", "trace", "client", "data", "config", "settings", "schema", "clock", "cards",
+    },
+    "data": {"client", "filenames", "config", "settings", "schema", "clock", "tls"},
     "cli": {"client", "data", "games", "credentials", "config", "settings", "rescue", "fleet", "tls"},
     "fleet": {"config", "credentials", "settings", "tls"},
-}
+}  # fmt: skip
 """Which other parts of the package a part may see. Those not named here see what they need; all see ``extras``."""
 
 BANNED_MODULES = {"pickle", "cPickle", "dill", "shelve", "marshal", "cloudpickle"}

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import aiohttp
 
 from ringraft.clock import Clock
+from ringraft.data.courier import Courier
 from ringraft.data.files import Files
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
@@ -115,6 +116,10 @@ class ServedNode(Protocol):
     @property
     def files(self) -> Files:
         """The files this node holds."""
+
+    @property
+    def courier(self) -> Courier:
+        """Moves files between this node and others."""
         ...
 
     @property

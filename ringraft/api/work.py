@@ -25,6 +25,7 @@ from ringraft.node.replica import WaitersFull
 from ringraft.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number, String
 from ringraft.state.demands import unmet_demands
 from ringraft.state.model import WorkState
+from ringraft.state.reasons import capable_workers
 
 PAGE_DEFAULT = 100
 PAGE_MAX = 1000
@@ -200,6 +201,15 @@ async def why(call: Call) -> Reply:
     if found is None:
         raise Problem("not_found", f"there is no live item {work_id}")
     return Reply(found)
+
+
+async def capable(call: Call) -> Reply:
+    """The workers that could run an item."""
+    tables, work_id = call.node.replica.machine.tables, call.params["id"]
+    found = tables.item(work_id)
+    if found is None:
+        raise Problem("not_found", f"there is no live item {work_id}")
+    return Reply({"items": capable_workers(tables, found, unwell(call.node.membership.members()))})
 
 
 ITEM_ID = {"id": Field(ID, "A work item's id, in any case.")}
@@ -469,6 +479,11 @@ def routes(submission: Submission) -> list[Route]:
         ),
         read("/work/for-node/{node_id}", for_node, "What a node holds now", held, path_fields=NODE),
         read("/work/node/{node_id}", for_node, "What a node holds now, on the seed's path", held, path_fields=NODE),
+        read("/work/capable/{id}", capable, "The workers that are up and could run an item",
+             Answer(200, "Each with the number of leases that it holds.",
+                    shape({"items": listed(shape({"node_id": TEXT, "leases": COUNT}))}),
+                    {"items": [{"node_id": "w1", "leases": 2}]}),
+             "not_found", path_fields=ITEM_ID, consistency=Consistency.LEADER),
         read(
             "/work/why/{id}", why, "Why an item does not run",
             Answer(

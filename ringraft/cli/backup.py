@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.form import formed
-from ringraft.cli.output import chatter_console, counted, data_console, print_json, say, table
+from ringraft.cli.output import counted, data_console, print_json, say, table
+from ringraft.cli.progress import byte_progress
 from ringraft.client import ApiError
 from ringraft.rescue.file import BackupDamaged, Whole, check
 from ringraft.rescue.founding import DIRECTORY_FAULTS, INDEX_GAP, RescueRefused
@@ -93,7 +93,7 @@ async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Whole:
     unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
     descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
-        with os.fdopen(descriptor, "wb") as out, _progress() as progress:
+        with os.fdopen(descriptor, "wb") as out, byte_progress() as progress:
             task = progress.add_task("reading the state", total=None)
 
             def take(piece: bytes) -> None:
@@ -122,11 +122,6 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
             raise
         voter = error.headers.get("Location", "").partition("/admin")[0]
         raise CommandFailed(ExitCode.USAGE, f"that node keeps no log; ask a voter: --addr {voter}") from None
-
-
-def _progress() -> Progress:
-    columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TransferSpeedColumn())
-    return Progress(*columns, console=chatter_console(), transient=True, disable=not chatter_console().is_terminal)
 
 
 @backup.command()

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from ringraft.cli import transfer
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import ExitCode
 from ringraft.cli.output import ago, data_console, print_json, say, span, table
@@ -17,7 +18,11 @@ UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 @click.group()
 def data() -> None:
-    """Files by content: who has them, which stay, which copies lack."""
+    """Files by content: upload, download, who has them, which stay, which copies lack."""
+
+
+data.add_command(transfer.put)
+data.add_command(transfer.get)
 
 
 async def _all(target: Target, path: str) -> list[dict[str, Any]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from ringraft.client import ApiError, ClientError
+from ringraft.client import ApiError, ClientError, TransferError
 
 
 class ExitCode(IntEnum):
@@ -39,6 +39,8 @@ UNHEALTHY_CODES = frozenset({"no_leader", "no_quorum", "starting", "shutting_dow
 
 def exit_code(error: ClientError) -> ExitCode:
     """How a command ends that a node refused, or that reached none."""
+    if isinstance(error, TransferError):
+        return ExitCode.ERROR
     if isinstance(error, ApiError):
         if error.status in (401, 403):
             return ExitCode.AUTH

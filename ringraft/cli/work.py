@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from ringraft.cli import completion, control, items, restraint
+from ringraft.cli import completion, control, items, restraint, transfer
 from ringraft.cli.adding import add
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import CommandFailed, ExitCode
@@ -29,6 +29,7 @@ def work() -> None:
 
 
 work.add_command(add)
+work.add_command(transfer.download)
 work.add_command(control.pause)
 work.add_command(reset_queue)
 work.add_command(control.resume)

@@ -8,7 +8,7 @@ with that same key, through whichever address answers.
 
 from ringraft.client.blocking import SyncQueue
 from ringraft.client.cluster import Answer, Client, base_url
-from ringraft.client.errors import ApiError, ClientError, Unreachable
+from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
 from ringraft.client.lock import Lock, LockLost
 from ringraft.client.queue import Queue
 from ringraft.client.records import Added, Event, Lease, WorkItem
@@ -19,5 +19,5 @@ from ringraft.client.worker import Worker
 
 __all__ = [
     "Added", "Answer", "ApiError", "Client", "ClientError", "Event", "Lease", "LeaseGone", "Lock", "LockLost", "Queue",
-    "Router", "Stream", "SyncQueue", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
+    "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
 ]  # fmt: skip

@@ -46,6 +46,9 @@ class SyncQueue:
     wait = _blocking(Queue.wait)
     cancel = _blocking(Queue.cancel)
     retry = _blocking(Queue.retry)
+    put_file = _blocking(Queue.put_file)
+    get_file = _blocking(Queue.get_file)
+    download = _blocking(Queue.download)
 
     def events(self, *, since: int | None = None) -> Iterator[Event]:
         """As ``Queue.events``."""

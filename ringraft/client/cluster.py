@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json as jsonlib
 import random
 import secrets
 import ssl
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
@@ -53,6 +54,8 @@ class Answer:
     status: int
     headers: Mapping[str, str]
     body: Any
+    content: bytes = field(default=b"", repr=False, compare=False)
+    """The body as it came."""
 
 
 class Client:
@@ -221,6 +224,14 @@ class Client:
                 raise failure
             await asyncio.sleep(pause_s)
 
+    async def send(
+        self, method: str, address: str, target: str, data: bytes | None, headers: Mapping[str, str], timeout_s: float
+    ) -> Answer:
+        """One try at one of ``addresses``; ``target`` is the path with its query. Raises ApiError, Unreachable."""
+        shown = {**headers, **passed_on(traced_request()), **self._credential(address)}
+        body = None if data is None else io.BytesIO(data)  # aiohttp warns of large plain bytes
+        return await self._once(method, URL(address + target, encoded=True), body, shown, timeout_s)
+
     async def download(
         self,
         path: str,
@@ -295,7 +306,7 @@ class Client:
         return pause_s(rounds, self.rng.random(), retry_after_s)
 
     async def _once(
-        self, method: str, url: URL, data: bytes | None, headers: Mapping[str, str], try_s: float
+        self, method: str, url: URL, data: bytes | io.BytesIO | None, headers: Mapping[str, str], try_s: float
     ) -> Answer:
         """One request to one address."""
         session, address, begun_s = self.session(), url.authority, time.monotonic()
@@ -311,7 +322,7 @@ class Client:
                 body = _parse(raw, response.content_type)
                 if response.status >= 400:
                     raise ApiError(response.status, body, response.headers)
-                return Answer(response.status, response.headers, body)
+                return Answer(response.status, response.headers, body, raw)
         except aiohttp.ClientConnectorError as error:
             self._book.failed(address)
             raise Unreachable(f"cannot connect to {address}: {why_not(error)}", "not_applied") from error

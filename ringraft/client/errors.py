@@ -22,6 +22,12 @@ class Unreachable(ClientError):
         self.outcome = outcome
 
 
+class TransferError(ClientError):
+    """A file was not uploaded or downloaded, for a reason other than a node's refusal or silence."""
+
+    outcome = "not_applied"
+
+
 class ApiError(ClientError):
     """The cluster's refusal: a problem document with its status."""
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import datetime
+from pathlib import Path
 from typing import Any, Final, Unpack
 
+from ringraft.client import artifacts, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.records import Added, Event, ItemFields, WorkItem
+from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
 
 PAGE_MAX: Final = 1000
@@ -90,6 +93,41 @@ class Queue:
             raise ValueError("name an item or a group, one of them")
         body = {"work_id": work_id} if group is None else {"group": group}
         return int((await self.client.post(path, body))["count"])
+
+    async def put_file(self, path: str | Path, *, progress: Progress | None = None) -> str:
+        """Upload a file under its name and return its SHA-256, once other nodes have copies. A broken upload resumes.
+
+        ``progress`` is called with the bytes done and the total. Raises TransferError and OSError too.
+        """
+        return await transfer.put_file(self.client, Path(path), progress)
+
+    async def get_file(self, sha256: str, to: str | Path, *, progress: Progress | None = None) -> Path:
+        """Download a file from whichever node has it, verify it and return its path. A broken download resumes.
+
+        When ``to`` is a directory, the file gets its original name there. Raises TransferError and OSError too.
+        """
+        return await transfer.get_file(self.client, sha256, Path(to), progress)
+
+    async def download(
+        self,
+        work_id: str | None = None,
+        to: str | Path = ".",
+        *,
+        group: str | None = None,
+        progress: Progress | None = None,
+    ) -> list[Path]:
+        """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``; the paths of the files.
+
+        Of a group, the completed items count. Raises TransferError and OSError too.
+        """
+        if (work_id is None) == (group is None):
+            raise ValueError("name an item or a group, one of them")
+        if group is None:
+            items = [artifacts.completed(await self.client.get(f"/work/item/{work_id}"))]
+        else:
+            items = await artifacts.group_items(self.client, group)
+        wanted = artifacts.plan(items, Path(to), by_item=group is not None)
+        return [saved.path for saved in await artifacts.download(self.client, wanted, Path(to), progress)]
 
     async def claim(
         self, node_id: str, work_types: Iterable[str], *, lease_s: float = LEASE_S, wait_s: float = 0.0,

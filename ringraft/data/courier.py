@@ -7,10 +7,13 @@ away, and whoever sent it is asked last from then on.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import io
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import BinaryIO, Final
 from weakref import WeakValueDictionary
 
@@ -21,6 +24,7 @@ from ringraft.data import download
 from ringraft.data.download import FAULTS, Download, Place, Refused
 from ringraft.data.files import Busy, Files, Gap
 from ringraft.data.store import NotThatContent, StoreError
+from ringraft.filenames import HEADER, FileName, name_header
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -35,6 +39,8 @@ OFFER_S: Final = 1.0
 """Between two offers."""
 TURNS_MAX: Final = 8
 """How often a fetch goes on behind what somebody else brings of the same file meanwhile."""
+SEARCH_S: Final = 5.0
+"""How long all nodes together have to say whether they hold a file."""
 
 SIZE_DIGITS_MAX: Final = 15
 ANSWER_BYTES_MAX: Final = 65_536
@@ -50,6 +56,16 @@ RESULT: Final = "result"
 
 class NotCarried(Exception):
     """No node could give, or take, the file; the message says what each of them said."""
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """A part of a file, as another node has sent it."""
+
+    data: bytes
+    file_bytes: int
+    name: FileName | None
+    place: Place
 
 
 Credential = Callable[[Place, str, str, bytes], Mapping[str, str]]
@@ -133,33 +149,30 @@ class Courier:
         StoreError."""
         for number, place in enumerate(places):
             try:
-                size, piece = await self._piece(place, sha256, 0)
+                piece = await self._piece(place, sha256, 0)
             except FAULTS as fault:
                 said[place.url] = str(fault) or type(fault).__name__
                 continue
-            if await self._fetch_rest(places[number:], sha256, size, piece, said):
-                return size
+            if await self._fetch_rest(places[number:], sha256, piece, said):
+                return piece.file_bytes
         return None
 
-    async def _fetch_rest(
-        self, places: Sequence[Place], sha256: str, size: int, first: bytes, said: dict[str, str]
-    ) -> bool:
+    async def _fetch_rest(self, places: Sequence[Place], sha256: str, first: Piece, said: dict[str, str]) -> bool:
         """With the first piece, which the first place has sent, go on behind what is here already."""
+        size = first.file_bytes
 
         async def ask(place: Place, offset: int) -> bytes:
-            if offset == 0 and place is places[0]:
-                return first
-            found, piece = await self._piece(place, sha256, offset)
-            if found != size:
-                raise Refused(f"says it has {found} bytes where {places[0].url} says {size}")
-            return piece
+            piece = first if offset == 0 and place is places[0] else await self._piece(place, sha256, offset)
+            if piece.file_bytes != size:
+                raise Refused(f"says it has {piece.file_bytes} bytes where {places[0].url} says {size}")
+            return piece.data
 
         for _ in range(TURNS_MAX):
             offset = await self.files.arrived(sha256, size)
-            coming = Download(self.files, sha256, size, offset, ask)
+            coming = Download(self.files, sha256, size, offset, ask, first.name)
             try:
                 if offset == size:
-                    return (await self.files.append(sha256, size, size, b"")).is_whole
+                    return (await self.files.append(sha256, size, size, b"", first.name)).is_whole
                 is_whole = await coming.run(places)
             except (Busy, Gap):
                 continue  # Somebody brings it here at the same time: go on behind that.
@@ -172,6 +185,42 @@ class Courier:
                 log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(coming.brought_by))
             return is_whole
         return False
+
+    async def read(self, sha256: str, offset: int, length: int, *, skip: Collection[str] = ()) -> Piece:
+        """Up to ``length`` bytes of a file from another node, without storing them. Raises NotCarried.
+
+        All nodes but those in ``skip`` are asked at once who has the file, so a silent one delays nothing.
+        """
+        places = [one for one in _each_once((*self._holders(sha256), *self._nodes())) if one.label not in skip]
+        asked = [asyncio.create_task(self._piece(place, sha256, 0, 1)) for place in places]
+        try:
+            for answer in asyncio.as_completed(asked, timeout=SEARCH_S):
+                with contextlib.suppress(*FAULTS):
+                    probe = await answer
+                    if offset >= probe.file_bytes:
+                        return replace(probe, data=b"")
+                    return await self._piece(probe.place, sha256, offset, min(length, download.PIECE_BYTES))
+        finally:
+            for task in asked:
+                task.cancel()
+            await asyncio.gather(*asked, return_exceptions=True)
+        raise NotCarried(f"no node that answers has file {sha256}")
+
+    async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
+        """Deliver a file that a user has uploaded, as ``deliver`` does. Its ``name`` replaces an earlier one, also at
+        the nodes that are known to hold it already. With ``needs_other``, raises NotCarried when no copy is made."""
+        await self.files.set_name(sha256, name)
+        said: dict[str, str] = {}
+        have = await self._bring_home(sha256, self._copies, said, renames=name is not None)
+        if not have and self._copies and needs_other:
+            told = "; ".join(f"{url}: {why}" for url, why in said.items())
+            raise NotCarried(f"no other node has taken a copy of file {sha256}: {told or 'no other voter is up'}")
+        if name is not None:
+            others = [place for place in self._holders(sha256) if place.url not in have]
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SEARCH_S):
+                    await asyncio.gather(*(self._bring(place, sha256, {}, renames=True) for place in others))
+        return have
 
     def _distrust(self, place: Place, sha256: str) -> None:
         log.warning("a node sent something else action=bad_source url=%s sha256=%s", place.url, sha256)
@@ -207,7 +256,7 @@ class Courier:
             log.info("fewer copies than wanted action=copies_lack sha256=%s copies=%d", sha256, len(stay) + len(have))
         return have + stay
 
-    async def _bring_home(self, sha256: str, wanted: int, said: dict[str, str]) -> list[str]:
+    async def _bring_home(self, sha256: str, wanted: int, said: dict[str, str], *, renames: bool = False) -> list[str]:
         """The URLs of up to ``wanted`` nodes that stay and have it now."""
         have: list[str] = []
         ends_s = self._clock.monotonic_s() + PATIENCE_S
@@ -216,17 +265,17 @@ class Courier:
             silent = 0
             while homes and len(have) < wanted:
                 some, homes = homes[: wanted - len(have)], homes[wanted - len(have) :]
-                done = await asyncio.gather(*(self._bring(place, sha256, said) for place in some))
+                done = await asyncio.gather(*(self._bring(place, sha256, said, renames=renames) for place in some))
                 have += [place.url for place, has_it in zip(some, done, strict=True) if has_it]
                 silent += sum(has_it is None for has_it in done)
             if len(have) >= wanted or not silent or self._clock.monotonic_s() >= ends_s:
                 return have
             await asyncio.sleep(OFFER_S)
 
-    async def _bring(self, place: Place, sha256: str, said: dict[str, str]) -> bool | None:
+    async def _bring(self, place: Place, sha256: str, said: dict[str, str], *, renames: bool = False) -> bool | None:
         """Whether ``place`` has the file now; None when it did not answer. ``said`` is told why it has not."""
         try:
-            await self._bring_to(place, sha256)
+            await self._bring_to(place, sha256, renames)
         except Refused as fault:
             said[place.url] = str(fault)
             return False
@@ -235,12 +284,13 @@ class Courier:
             return None
         return True
 
-    async def _piece(self, place: Place, sha256: str, offset: int) -> tuple[int, bytes]:
-        """The size of the whole file, and its bytes from ``offset`` on: a whole piece, or all that are left."""
+    async def _piece(self, place: Place, sha256: str, offset: int, length: int | None = None) -> Piece:
+        """The bytes from ``offset`` on: ``length`` of them, by default a whole piece, or all that are left."""
+        length = length or download.PIECE_BYTES
         path = f"/data/file/{sha256}"
         headers = {
             **self._credential(place, "GET", path, b""),
-            "Range": f"bytes={offset}-{offset + download.PIECE_BYTES - 1}",
+            "Range": f"bytes={offset}-{offset + length - 1}",
         }
         async with (
             asyncio.timeout(PIECE_TIMEOUT_S),
@@ -249,43 +299,48 @@ class Courier:
             ) as answer,
         ):
             said = answer.headers.get("Content-Range", "")
+            name = FileName.parse(answer.headers.get(HEADER))
             if answer.status == 416 and said == "bytes */0":
-                return 0, b""
+                return Piece(b"", 0, name, place)
             size = said.rpartition("/")[2]
             if answer.status != 206 or not (size.isascii() and size.isdigit() and len(size) <= SIZE_DIGITS_MAX):
                 raise Refused(f"answers {answer.status} with the range {said!r}")
             piece = b""
             async for part in answer.content.iter_any():
                 piece += part
-                if len(piece) > download.PIECE_BYTES:
+                if len(piece) > length:
                     raise Refused("sends more than was asked for")
-        if len(piece) != min(download.PIECE_BYTES, int(size) - offset):
+        if len(piece) != min(length, int(size) - offset):
             # One that sends byte by byte would never be given up.
             raise Refused(f"sends {len(piece)} bytes of {size} from {offset} on")
-        return int(size), piece
+        return Piece(piece, int(size), name, place)
 
-    async def _bring_to(self, place: Place, sha256: str) -> None:
+    async def _bring_to(self, place: Place, sha256: str, renames: bool) -> None:
+        name = await self.files.name(sha256)
+        name = name and replace(name, renames=renames)
         size = await self.files.on_disk(self.files.store.size, sha256)
         with await self.files.on_disk(self.files.store.open, sha256) as file:
             offset = 0
             # Where it goes on is for the other node to say; one that only goes round in circles is given up.
             for _ in range(2 * (size // download.PIECE_BYTES + 2)):
-                offset = await self._put(place, sha256, offset, size, await self.files.on_disk(_read, file, offset))
+                piece = await self.files.on_disk(_read, file, offset)
+                offset = await self._put(place, sha256, offset, size, piece, name)
                 if offset >= size:
                     return
         raise Refused("does not take it in")
 
-    async def _put(self, place: Place, sha256: str, offset: int, size: int, piece: bytes) -> int:
+    async def _put(self, place: Place, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None) -> int:
         """Bring a piece; where to go on, ``size`` when the file is whole there."""
         path = f"/data/file/{sha256}"
         headers = {**self._credential(place, "PUT", path, piece), "Content-Type": "application/octet-stream"}
+        headers |= name_header(name)
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
         async with (
             asyncio.timeout(PIECE_TIMEOUT_S),
             self._session.put(
                 place.url + path,
-                data=piece,
+                data=io.BytesIO(piece),  # aiohttp warns of large plain bytes
                 headers=headers,
                 allow_redirects=False,
                 **self._channel.towards(place.node_id),

@@ -16,6 +16,7 @@ import aiohttp
 
 from ringraft.data.files import Files
 from ringraft.data.store import CHUNK_BYTES
+from ringraft.filenames import FileName
 
 PIECE_BYTES: Final = 4 * CHUNK_BYTES
 """Sent at once: small enough to arrive within the deadline of a body on a slow link."""
@@ -34,6 +35,11 @@ class Place:
     url: str
     node_id: str | None = None
 
+    @property
+    def label(self) -> str:
+        """What answers call it."""
+        return self.node_id or self.url
+
 
 class Refused(Exception):
     """A node answered, and not with what was asked for."""
@@ -47,13 +53,20 @@ class Download:
     """A file of ``size`` bytes, of which the first ``offset`` are here."""
 
     def __init__(
-        self, files: Files, sha256: str, size: int, offset: int, ask: Callable[[Place, int], Awaitable[bytes]]
+        self,
+        files: Files,
+        sha256: str,
+        size: int,
+        offset: int,
+        ask: Callable[[Place, int], Awaitable[bytes]],
+        name: FileName | None = None,
     ) -> None:
         """``ask`` gives a place's bytes from an offset on, a whole piece or all that are left. Raises FAULTS."""
         self._files = files
         self._sha256 = sha256
         self._size = size
         self._ask = ask
+        self._name = name
         self._written = offset
         self._next = offset
         """Where the first piece begins that nobody was asked for."""
@@ -146,5 +159,6 @@ class Download:
                 return  # Somebody else was quicker.
             self._came[start] = piece
             while (following := self._came.pop(self._written, None)) is not None:
-                self._written = (await self._files.append(self._sha256, self._written, self._size, following)).offset
+                taken = await self._files.append(self._sha256, self._written, self._size, following, self._name)
+                self._written = taken.offset
             self._moved.notify_all()

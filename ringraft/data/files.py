@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from ringraft.data.store import NoRoom, Store, Stored, StoreError
+from ringraft.filenames import FileName
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
@@ -93,6 +94,14 @@ class Files:
         self._note(stored)
         return stored
 
+    async def name(self, sha256: str) -> FileName | None:
+        """The original name of a file, if it has one."""
+        return await self.on_disk(self.store.name, sha256)
+
+    async def set_name(self, sha256: str, name: FileName | None) -> None:
+        """Record the original name of a file that is here. Raises StoreError."""
+        await self._tried(self.store.set_name, sha256, name)
+
     async def has(self, sha256: str) -> bool:
         """Whether the whole file is here."""
         return await self.on_disk(self.store.has, sha256)
@@ -116,13 +125,15 @@ class Files:
         """How many bytes of it have come so far; ``size_bytes`` when it is whole. Raises StoreError."""
         return await self._tried(self._arrived, sha256, size_bytes)
 
-    async def append(self, sha256: str, offset: int, size_bytes: int, chunk: bytes) -> Taken:
+    async def append(
+        self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None = None
+    ) -> Taken:
         """Take the bytes from ``offset`` on of a file of ``size_bytes``. Raises StoreError."""
         if sha256 in self._arriving:
             raise Busy(f"file {sha256} is being brought by somebody else")
         self._arriving.add(sha256)
         try:
-            taken = await self._tried(self._append, sha256, offset, size_bytes, chunk)
+            taken = await self._tried(self._append, sha256, offset, size_bytes, chunk, name)
             if taken.is_whole:
                 self._note(Stored(sha256, taken.offset))
             return taken
@@ -148,8 +159,9 @@ class Files:
         finally:
             partial.close()
 
-    def _append(self, sha256: str, offset: int, size_bytes: int, chunk: bytes) -> Taken:
+    def _append(self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None) -> Taken:
         if self.store.use(sha256):  # Whoever brings it again needs it: it must not go as the old file that it is.
+            self.store.set_name(sha256, name)
             return Taken(self.store.size(sha256), True)
         partial = self.store.begin(sha256, size_bytes)
         try:
@@ -158,6 +170,6 @@ class Files:
             partial.write(chunk)
             if partial.offset < size_bytes:
                 return Taken(partial.offset, False)
-            return Taken(partial.finish().size_bytes, True)
+            return Taken(partial.finish(name).size_bytes, True)
         finally:
             partial.close()

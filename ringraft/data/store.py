@@ -2,7 +2,8 @@
 
 A name can therefore not lie: what is here was verified before it got its name, and whoever copies it
 verifies again. Unfinished files lie in ``files/partial`` under the name they want to have, so that a broken
-transfer goes on where it stopped. All calls block on the disk: they belong in a thread.
+transfer goes on where it stopped. ``files/names/abcd…`` holds a file's original name, where it has one.
+All calls block on the disk: they belong in a thread.
 """
 
 from __future__ import annotations
@@ -12,12 +13,15 @@ import hashlib
 import heapq
 import os
 import re
+import secrets
 import stat
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
+
+from ringraft.filenames import FileName
 
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 CHUNK_BYTES: Final = 1 << 20
@@ -26,6 +30,7 @@ FILE_BYTES_MAX: Final = 16 << 30
 FREE_BYTES_MIN: Final = 512 << 20
 """Left on the disk for the log, which must never meet a full one because of data."""
 PARTIAL: Final = "partial"
+NAMES: Final = "names"
 PARTIALS_MAX: Final = 1024
 """Files that may be on their way at once, so that beginning ever new ones fills no disk."""
 PARTIAL_KEPT_S: Final = 86_400.0
@@ -91,6 +96,28 @@ class Store:
         """The file for reading, never through a link. Raises NoSuchFile."""
         return open_plain(self.path(sha256))
 
+    def name(self, sha256: str) -> FileName | None:
+        """The original name of a file; None for one that came without."""
+        try:
+            with open_plain(self.root / NAMES / checked(sha256)) as file:
+                return FileName.of(file.read(CHUNK_BYTES).decode(errors="replace"))
+        except NoSuchFile:
+            return None
+
+    def set_name(self, sha256: str, name: FileName | None) -> None:
+        """Record the original name of a file, durably. An earlier name stays unless ``name.renames``."""
+        known = self.name(sha256)
+        if name is None or (known is not None and (known.text == name.text or not name.renames)):
+            return
+        (self.root / NAMES).mkdir(exist_ok=True, mode=0o700)
+        temporary = self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
+        with temporary.open("xb") as file:
+            file.write(name.text.encode())
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(self.root / NAMES / sha256)
+        _sync_directory(self.root / NAMES)
+
     def files(self, after: str = "") -> Iterator[Stored]:
         """The whole files behind the name ``after``, in the order of their names."""
         for folder in sorted(self.root.iterdir()):
@@ -150,14 +177,15 @@ class Store:
     def remove(self, sha256: str) -> None:
         """Forget the file; one that is not here is forgotten already."""
         self.path(sha256).unlink(missing_ok=True)
+        (self.root / NAMES / sha256).unlink(missing_ok=True)
 
     def keep(self, source: Path, uid: int | None = None) -> Stored:
-        """Take a copy of a file that lies elsewhere on this machine, with ``uid`` only of that user's. Raises
-        StoreError."""
+        """Take a copy of a file that lies elsewhere on this machine, with ``uid`` only of that user's. It keeps its
+        name. Raises StoreError."""
         self.sweep(time.time())
         with open_plain(source, uid) as file:
             size = os.fstat(file.fileno()).st_size
-            self._check_room(size, source.name)
+            self.check_room(size, source.name)
             digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{id(file):x}"
             try:
                 with temporary.open("xb") as target:
@@ -166,13 +194,14 @@ class Store:
                         target.write(chunk)
                     target.flush()
                     os.fsync(target.fileno())
+                self.set_name(digest.hexdigest(), FileName.of(source.name))
                 return self._name(temporary, digest.hexdigest())
             finally:
                 temporary.unlink(missing_ok=True)
 
     def begin(self, sha256: str, size_bytes: int) -> Partial:
         """Take a file from elsewhere in pieces, going on where an earlier try stopped. Raises StoreError."""
-        self._check_room(size_bytes, sha256)
+        self.check_room(size_bytes, sha256)
         path = self.root / PARTIAL / checked(sha256)
         if not path.exists() and self._partials() >= PARTIALS_MAX:
             self.sweep(time.time())
@@ -196,7 +225,8 @@ class Store:
                 if is_left:
                     path.unlink()
 
-    def _check_room(self, size_bytes: int, name: str) -> None:
+    def check_room(self, size_bytes: int, name: str) -> None:
+        """Raises NoRoom unless a file of this size may be written."""
         if size_bytes > self._file_bytes_max:
             raise NoRoom(f"{name} has {size_bytes} bytes, the most of a file is {self._file_bytes_max}")
         usage = os.statvfs(self.root)
@@ -245,7 +275,7 @@ class Partial:
             raise NotThatContent(f"{self._sha256} was said to have {self._size_bytes} bytes, and more came")
         self._file.write(chunk)
 
-    def finish(self) -> Stored:
+    def finish(self, name: FileName | None = None) -> Stored:
         """Verify and give it its name. Raises NotThatContent, and what was wrong is gone."""
         self._file.flush()
         os.fsync(self._file.fileno())
@@ -261,6 +291,7 @@ class Partial:
             self._file.close()
             raise NotThatContent(f"{self._sha256} was begun anew by somebody else meanwhile")
         self._file.close()
+        self._store.set_name(self._sha256, name)
         return self._store._name(self._path, self._sha256)
 
     def _is_mine(self) -> bool:

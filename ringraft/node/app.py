@@ -20,6 +20,7 @@ from ringraft.clock import SystemClock
 from ringraft.consensus.led import LedLog
 from ringraft.consensus.roll import Self
 from ringraft.data.announcer import Announcer
+from ringraft.data.courier import Courier
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.gossip.driver import Gossiper
@@ -160,6 +161,11 @@ class Node:
         """The files this node holds."""
         assert self._files is not None, "start comes first"
         return self._files
+
+    @property
+    def courier(self) -> Courier:
+        """Moves files between this node and others."""
+        return self.announcer.courier
 
     @property
     def load(self) -> Load:

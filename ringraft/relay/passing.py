@@ -7,8 +7,8 @@ from typing import Final
 from urllib.parse import unquote
 
 REQUEST_HEADERS: Final = (
-    "Accept", "Content-Type", "Content-Range", "Idempotency-Key", "If-Modified-Since", "If-None-Match", "If-Range",
-    "Range", "X-Ringraft-Timeout",
+    "Accept", "Content-Disposition", "Content-Type", "Content-Range", "Idempotency-Key", "If-Modified-Since",
+    "If-None-Match", "If-Range", "Range", "X-Ringraft-Timeout",
 )  # fmt: skip
 """Never a credential: the relay says who asks, and is believed for its signature."""
 

@@ -147,6 +147,11 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
             f"node.bind {node.bind} can be reached from other machines, and there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or bind to 127.0.0.1"
         )
+    if settings.worker.allow_code and not settings.knows_callers:
+        yield (
+            "worker.allow_code would let every user of this machine run code here, because there is no cluster secret; "
+            "set auth.secret_file (a worker: --token-file), or use ringraft dev"
+        )
     if node.is_worker and not node.is_voter and not cluster.join:
         yield (
             f"node {node.node_id} is a worker and knows nobody to ask; name a voter with --join host:port "

@@ -380,6 +380,9 @@ class WorkerSettings:
     all_gpus: bool
     isolate_gpus: bool
     executors: Mapping[str, Mapping[str, Any]]
+    allow_code: bool
+    setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
+    bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -401,6 +401,15 @@ def _listed(names: Sequence[str]) -> str:
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
+def capable_workers(tables: Tables, one: Item, unwell: Unwell) -> list[dict[str, Any]]:
+    """The workers that could be granted the item now or when their work ends, with the number of leases of each."""
+    return [
+        {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
+        for name, node in sorted(tables.nodes.items())
+        if node.is_worker and _rejection(tables, one.spec.shape, node, None, unwell) in (None, LEASES, NODE_LIMIT, BUSY)
+    ]
+
+
 def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
     """node -> the first reason why it would not get the item, for the workers with one."""
     held = _held_for_a_gang(tables, one) if tables.gatherings else None

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from ringraft.data.courier import NotCarried
 from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
+from ringraft.endings import ERROR_CHARS_MAX
+from ringraft.worker.artifacts import BadArtifacts, Sources, find_artifacts
 from ringraft.worker.output import mark
-from ringraft.worker.user import User
+from ringraft.worker.workdir import copy_file
 
 PROGRESS_FILES_MAX: Final = 8
 BROUGHT_AT_ONCE: Final = 4
@@ -28,6 +31,16 @@ class Carrier(Protocol):
     async def fetch(self, sha256: str) -> None: ...
 
     async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> Sequence[str]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """The artifacts of an attempt in this node's store."""
+
+    artifacts: Any
+    """The item's list."""
+    files: tuple[str, ...] = ()
+    """What has to be on other nodes before the item is completed."""
 
 
 class Cargo:
@@ -75,41 +88,70 @@ class Cargo:
                 group.create_task(fetch(name))
         return missing
 
-    async def send(self, names: Iterable[str]) -> None:
+    async def stage(self, names: Iterable[str], directory: Path) -> dict[str, Path]:
+        """Copy the files that are here to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
+
+        A link would let a program that runs as root, or as the worker's user, change the store's copy.
+        """
+        staged = {sha256: await asyncio.to_thread(self._stage, sha256, directory) for sha256 in names}
+        return {sha256: path for sha256, path in staged.items() if path is not None}
+
+    def _stage(self, sha256: str, directory: Path) -> Path | None:
+        store = self.files.store
+        if not store.has(sha256):
+            return None
+        name = store.name(sha256)
+        path = directory / sha256 / (sha256 if name is None else name.text)
+        store.check_room(store.size(sha256), f"the copy of the input {path.name}")
+        directory.parent.mkdir(mode=0o700, exist_ok=True)
+        path.parent.mkdir(parents=True)
+        copy_file(store.path(sha256), path, 0o444)
+        path.parent.chmod(0o555)
+        return path
+
+    async def send(self, names: Sequence[str], *, is_learned_from: bool = False) -> None:
         """Have these files at other nodes too. Raises NotCarried, StoreError."""
         if self._carrier is None:
             return
-        for name in names:
-            await self._carrier.deliver(name)
+        for first in range(0, len(names), BROUGHT_AT_ONCE):
+            some = names[first : first + BROUGHT_AT_ONCE]
+            sent = (self._carrier.deliver(name, is_learned_from=is_learned_from) for name in some)
+            for outcome in await asyncio.gather(*sent, return_exceptions=True):
+                if isinstance(outcome, BaseException):
+                    raise outcome
 
-    async def settle(
-        self, output: Path, artifacts: Any, *, is_learned_from: bool = False, user: User | None = None
-    ) -> Any:
-        """Keep every artifact below ``output`` and send it out; the list with what was really there.
+    async def keep(self, listed: Any, sources: Sources, tell: Callable[[str], None]) -> Kept:
+        """Put the listed and the collected artifacts into this node's store. Raises StoreError, naming the file."""
+        if not isinstance(listed, list):
+            if not sources.collect:
+                return Kept(listed)
+            if listed is not None:
+                raise BadArtifacts("artifacts in the result is not a list; list the files, or leave it out")
+        found = await asyncio.to_thread(find_artifacts, listed or [], sources)
+        for note in found.notes:
+            tell(note)
+        entries, files = [], []
+        for artifact in found.artifacts:
+            entry = artifact.entry
+            if artifact.path is not None:
+                try:
+                    stored = await self.files.keep(artifact.path, sources.uid)
+                except StoreError as error:
+                    raise StoreError(f"{entry['name']}: {error}") from error
+                if not sources.collect and artifact.path.is_relative_to(sources.output):
+                    await self.files.on_disk(mark, artifact.path)
+                entry = entry | {"sha256": stored.sha256, "bytes": stored.size_bytes}
+            sha256 = entry.get("sha256") if isinstance(entry, dict) else None
+            if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):
+                files.append(sha256)
+            entries.append(entry)
+        return Kept(entries, tuple(dict.fromkeys(files)))
 
-        A file elsewhere is the program's own affair; one that is not ``user``'s, as whom it ran, is refused. Raises
-        NotCarried, StoreError.
-        """
-        if not isinstance(artifacts, list):
-            return artifacts
-        found = []
-        for artifact in artifacts:
-            path = artifact.get("path") if isinstance(artifact, dict) else None
-            if isinstance(path, str) and await self.files.on_disk(_is_below, Path(path), output):
-                stored = await self.files.keep(Path(path), None if user is None else user.uid)
-                if self._carrier is not None:
-                    await self._carrier.deliver(stored.sha256, is_learned_from=is_learned_from)
-                await self.files.on_disk(mark, Path(path))
-                artifact = artifact | {"sha256": stored.sha256, "bytes": stored.size_bytes}
-            found.append(artifact)
-        return found
 
-
-def _is_below(path: Path, folder: Path) -> bool:
-    try:
-        return path.resolve().is_relative_to(folder.resolve())
-    except (OSError, RuntimeError, ValueError):
-        return False  # A loop of links, or no name that any file can have.
+def failure_of(error: Exception) -> dict[str, Any]:
+    """The report of an attempt whose artifacts were not stored."""
+    message = f"an artifact cannot be kept: {error}"[:ERROR_CHARS_MAX]
+    return {"error": message, "retryable": not isinstance(error, BadArtifacts)}
 
 
 def named_files(progress: Any) -> list[str]:

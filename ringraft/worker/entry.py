@@ -22,6 +22,7 @@ from ringraft.payload import NotStorable, check_size
 from ringraft.worker.durable import write_durably
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, RESULT_FILE, enter
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
+from ringraft.worker.workdir import populate
 
 EXIT_S: Final = 5
 """How long ``atexit`` functions and the interpreter's own shutdown may take after the function has ended."""
@@ -46,6 +47,8 @@ def run(item: dict[str, Any], directory: Path) -> int:
     """Call the function and write what came of it; the exit code."""
     pid = os.getpid()
     try:
+        if "bundle" in item:
+            populate(Path(item["scratch"]), Path(item["bundle"]["directory"]), set(item["bundle"]["shared"]))
         fields = {"artifacts": [], **completion(call(item["entry_point"], task_of(item, directory)))}
         for name in ("result", "artifacts"):
             check_size(fields[name], name, PAYLOAD_BYTES_MAX)
@@ -76,6 +79,8 @@ def task_of(item: dict[str, Any], directory: Path) -> Task:
         reported=item["reported"],
         gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
         campaign=item.get("campaign"),
+        bundle=Path(item["scratch"]) if "bundle" in item else None,
+        inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
     )
 
 

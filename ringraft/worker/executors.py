@@ -1,7 +1,7 @@
 """Which program runs which type of work, and what its arguments must look like.
 
 An item chooses only the type; the program is fixed by the worker's own configuration. Nothing an
-item says becomes part of a command line or an environment variable: it arrives as data.
+item says becomes part of a command line: it arrives as data. Bundles are the exception, on a worker that allows code.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ DECLARATION: Final = schema.Checker(
             "entry_point": schema.Field(schema.String(256, 3)),
             "arguments": schema.Field(schema.Map(ARGUMENT, 256)),
             "environment": schema.Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256)),
+            "inputs": schema.Field(schema.Array(schema.String(256, 1), 256)),
+            "collect": schema.Field(schema.Boolean()),
             "games": schema.Field(schema.Array(schema.ID, 256, 1)),
         },
         one_of=("command", "entry_point"),
@@ -93,6 +95,8 @@ class Executor:
     """Fields of the config that name files by content, or agents that may be models: fetched before it runs."""
     collect: bool = False
     """The output directory is new for each attempt, and every file in it becomes an artifact."""
+    is_declared: bool = False
+    """The worker's own settings name it."""
     partial_input: str | None = None
     """An input field, a list, of which the program needs only one file at least."""
     resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
@@ -208,7 +212,19 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         if not name or "=" in name or "\0" in name + value:
             raise ExecutorError(f"{where}.environment: {name!r} is empty or has = or NUL in it; write NAME: value")
     games = tuple(declaration["games"]) if "games" in declaration else None
-    common = Executor(work_type, arguments=checker, environment=environment, games=games)
+    inputs = tuple(declaration.get("inputs") or ())
+    for name in inputs:
+        if arguments is not None and name not in arguments:
+            raise ExecutorError(f"{where}.inputs names {name!r}, which is not in {where}.arguments; add it there")
+    common = Executor(
+        work_type,
+        arguments=checker,
+        environment=environment,
+        games=games,
+        inputs=inputs,
+        collect=declaration.get("collect") is True,
+        is_declared=True,
+    )
     entry_point = declaration.get("entry_point")
     if entry_point is not None:
         if not ENTRY_POINT.match(entry_point):

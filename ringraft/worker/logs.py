@@ -39,6 +39,10 @@ class ItemLog:
         self._file.write(data)
         self._size += len(data)
 
+    def tell(self, text: str) -> None:
+        """Append a line of the worker's own."""
+        self.write(f"{text}\n".encode(errors="replace"))
+
     def last_line(self, chars_max: int) -> str:
         """The last line that is not empty, printable characters only."""
         self._file.seek(max(0, self._size - 4096))

@@ -11,12 +11,13 @@ import contextlib
 import json
 import logging
 import os
+import re
 import resource
 import signal
 import stat
 import sys
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -28,6 +29,7 @@ from ringraft.endings import ERROR_CHARS_MAX, Broken, exited
 from ringraft.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.trace import passed_on, traced_request
 from ringraft.worker import launch
+from ringraft.worker.artifacts import Sources
 from ringraft.worker.cargo import named_files
 from ringraft.worker.environment import inherited, python_path, search_path, thread_counts, user_name, writable_home
 from ringraft.worker.executors import Executor
@@ -38,12 +40,17 @@ from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
+from ringraft.worker.workdir import Prepared
 
 logger = logging.getLogger(__name__)
 
 PROCESS_FILE: Final = "process.json"
 CONFIG_FILE: Final = "config.json"
 SCRATCH_DIRECTORY: Final = "work"
+COLLECTED_DIRECTORY: Final = "out"
+INPUTS_DIRECTORY: Final = "inputs"
+FINISHED_FILE: Final = "finished.json"
+"""The worker's record of a success whose artifacts are being stored, for its next start."""
 TEMPORARY_DIRECTORY: Final = "tmp"
 FILE_BYTES_MAX: Final = 1_000_000
 """A result file with what it spawns is not even read beyond this: the cluster takes no larger body."""
@@ -65,7 +72,7 @@ class Places:
     run: Path
     """Its own directory; gone when its ending is reported."""
     output: Path
-    """Files that stay, of all items of its type."""
+    """The output directory: shared by all items of its type, or inside ``run`` for an executor that collects."""
     files: Path
     """This node's content store."""
     user: User | None = None
@@ -76,11 +83,23 @@ class Places:
     """The worker's variables that its program gets besides the usual ones."""
     spare_home: Path | None = None
     """``HOME`` for a user who cannot write to their own, shared by all items; None: one inside ``run``."""
+    inputs: Mapping[str, Path] = field(default_factory=dict)
+    """The attempt's own copies of its input files, by SHA-256."""
+    bundle: Prepared | None = None
+    """What the working directory is filled from."""
+    workdir: Path | None = None
+    """Where the program starts instead of a new directory."""
+
+    @property
+    def sources(self) -> Sources:
+        """Where the program's artifacts may lie."""
+        collect = self.output == self.run / COLLECTED_DIRECTORY
+        return Sources(self.run, self.scratch, self.output, collect, None if self.user is None else self.user.uid)
 
     @property
     def scratch(self) -> Path:
         """The directory that the program starts in. It is empty, so no file of the program collides with ours."""
-        return self.run / SCRATCH_DIRECTORY
+        return self.workdir or self.run / SCRATCH_DIRECTORY
 
     @property
     def home(self) -> Path:
@@ -169,6 +188,7 @@ class ItemProcess:
         ]
         link = make_short_link(directory)
         cpus = (item.get("requirements") or {}).get("cpus")
+        of_item = input_variables(executor, item.get("config") or {}, places) | traced()
         try:
             with (directory / CONFIG_FILE).open("rb") as config:
                 process, told = await asyncio.get_running_loop().subprocess_exec(
@@ -179,7 +199,7 @@ class ItemProcess:
                     stderr=asyncio.subprocess.STDOUT,
                     cwd=places.scratch,
                     env=environment(executor, places, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
-                    | traced(),
+                    | of_item,
                     start_new_session=True,
                 )
         except BaseException:
@@ -256,8 +276,8 @@ def prepare(
     executor: Executor, item: Mapping[str, Any], places: Places, surroundings: Mapping[str, Any] | None
 ) -> None:
     """Write what the process reads at its start."""
-    places.run.mkdir(parents=True, mode=0o700)
-    places.scratch.mkdir()
+    places.run.mkdir(parents=True, mode=0o700, exist_ok=True)
+    places.scratch.mkdir(exist_ok=True)
     (places.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
     places.output.mkdir(parents=True, exist_ok=True)
     if (mode := places.output.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
@@ -280,9 +300,12 @@ def prepare(
         "open_files": OPEN_FILES,
         "output_dir": str(places.output),
         "files": str(places.files),
+        "inputs": {sha256: str(path) for sha256, path in places.inputs.items()},
         "reported": item.get("progress"),
         "campaign": item.get("campaign"),
     }
+    if places.bundle is not None:
+        description["bundle"] = {"directory": str(places.bundle.directory), "shared": places.bundle.shared}
     gang = item.get("gang")
     if gang is not None:
         description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
@@ -329,6 +352,15 @@ def environment(
         "RINGRAFT_ERROR_FILE": str(places.run / ERROR_FILE),
         "RINGRAFT_PROGRESS_FILE": str(places.run / PROGRESS_FILE),
         "RINGRAFT_OUTPUT_DIR": str(places.output),
+    }
+
+
+def input_variables(executor: Executor, config: Mapping[str, Any], places: Places) -> dict[str, str]:
+    """``RINGRAFT_INPUT_<FIELD>`` for each input field that names one file. A list may be too long for a variable."""
+    return {
+        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(places.inputs[value[:64]])
+        for name in executor.inputs
+        if isinstance(value := config.get(name), str) and value[:64] in places.inputs
     }
 
 
@@ -443,6 +475,28 @@ class Leftover:
     directory: Path
 
 
+def boot_id() -> str:
+    """Changes with each start of the machine. Files that were never fsynced are whole only while it stays the same."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return str(round(psutil.boot_time()))
+
+
+def note_finished(directory: Path, finished: Finished) -> None:
+    """Let the next start of the worker store the artifacts if this one is killed. Without the note it runs again."""
+    with contextlib.suppress(OSError):
+        note(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
+
+
+def noted_finish(directory: Path) -> Finished | None:
+    """What ``note_finished`` has recorded since the machine started."""
+    match read_json(directory / FINISHED_FILE, os.geteuid()):
+        case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
+            return Finished(**body)
+    return None
+
+
 def clear_leftovers(runs: Path) -> list[Leftover]:
     """End what an older self left running, remove its directories, return whole results.
 
@@ -458,7 +512,9 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
         # entry point. Items without "scratch" are of a release that wrote no exit file.
         whole = isinstance(item, dict) and item.get("entry_point") and os.path.lexists(directory / RESULT_FILE)
         whole = whole and token.isdecimal() and ("scratch" not in item or entry_point_code(directory) == 0)
-        result = read_result(directory / RESULT_FILE) if whole else None
+        whole = whole and not os.path.lexists(directory / COLLECTED_DIRECTORY)  # A power cut may have cut its files.
+        noted = noted_finish(directory) if token.isdecimal() else None
+        result = noted or (read_result(directory / RESULT_FILE) if whole else None)
         if isinstance(result, Finished):
             found.append(Leftover(work_id, int(token), result, directory))
         else:

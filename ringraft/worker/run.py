@@ -5,19 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from ringraft import trace
 from ringraft.client import ApiError, ClientError
+from ringraft.data.bundle import BundleError
 from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
-from ringraft.worker.cargo import LEARNED_FROM, Cargo, named_files
+from ringraft.endings import ERROR_CHARS_MAX
+from ringraft.worker.bundles import Bundles, SetupFailed
+from ringraft.worker.cargo import LEARNED_FROM, Cargo, failure_of, named_files
 from ringraft.worker.executors import Executor, Resolved
 from ringraft.worker.gpus import Gpus
+from ringraft.worker.handover import Handover
 from ringraft.worker.logs import ItemLog, Logs
-from ringraft.worker.process import Finished, ItemProcess, Places, attempt_of
+from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, Places, attempt_of, note_finished
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.task import ArgumentError
@@ -38,7 +42,15 @@ class Run:
     """An item that this node holds: its process and why it was stopped, if it was."""
 
     def __init__(
-        self, item: dict[str, Any], executor: Executor | None, places: Places, cargo: Cargo, gpus: Gpus, since_s: float
+        self,
+        item: dict[str, Any],
+        executor: Executor | None,
+        places: Places,
+        cargo: Cargo,
+        gpus: Gpus,
+        since_s: float,
+        bundles: Bundles,
+        handover: Handover,
     ) -> None:
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
@@ -48,6 +60,14 @@ class Run:
         self.directory = places.run
         self.progress: Any = None
         self.task: asyncio.Task[None] | None = None
+        self.is_passed_on = False
+        """It was released because this worker cannot run it."""
+        self._bundles = bundles
+        self._handover = handover
+        self._bundle: str | None = None
+        """The SHA-256 of the bundle that it runs. A declared executor ignores an item's bundle."""
+        if item.get("game") and not (executor is not None and executor.is_declared):
+            self._bundle = item["game"]["bundle"]
         self._item = item
         self._executor = executor
         self._places = places
@@ -118,25 +138,30 @@ class Run:
         span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, place=within)
         trace.serve(span.place)
         try:
-            await self._run(cluster, reports, logs)
+            with contextlib.nullcontext() if self._bundle is None else self._bundles.in_use(self._bundle):
+                await self._run(cluster, reports, logs)
+            await self._bundles.evict()
         finally:
             outcome = self._reported or self._stopped or "lost"
             span.end({"ringraft.outcome": outcome}, has_failed=outcome == "fail")
 
     async def _run(self, cluster: Cluster, reports: Reports, logs: Logs) -> None:
+        if await self._is_for_another_worker():
+            await self._report(reports, *self._pass_on())
+            return
         fault = self._fault()
         if fault is not None:
             logger.warning("cannot run an item action=bad_item work_id=%s error=%s", self.work_id, fault)
             await self._report(reports, "fail", {"error": fault, "retryable": False})
             return
-        if not await self._start(cluster):
-            if self._release:
-                await self._report(reports, "release", {})
-            return
         try:
             with await reports.on_disk(logs.open, self.work_id, self.token) as log:
+                # Before the start: a setup does not count against the item's time limit.
+                ending = await self._prepare_bundle(log)
+                if ending is None and not await self._start(cluster):
+                    ending = ("release" if self._release else None), {}
                 begun_s = asyncio.get_running_loop().time()
-                verb, body = await self._execute(cluster, log)
+                verb, body = ending or await self._execute(cluster, log)
         finally:
             if self._sending is not None:
                 self._sending.cancel()
@@ -150,6 +175,40 @@ class Run:
     async def _report(self, reports: Reports, verb: str, body: dict[str, Any]) -> None:
         await reports.put(verb, self.work_id, self.token, body)
         self._reported = verb
+
+    async def _is_for_another_worker(self) -> bool:
+        """Whether this worker allows no code, or has failed at the item's setup while another has not tried."""
+        if self._bundle is None:
+            return False
+        if self._executor is None or self._executor.setup is None:
+            return True
+        has_failed = self._bundles.has_failed(self._bundle) and self._handover.has_tried(self._item)
+        return has_failed and await self._handover.should_release(self._item)
+
+    def _pass_on(self) -> tuple[str, dict[str, Any]]:
+        logger.info("leaves an item to another worker action=passed_on work_id=%s", self.work_id)
+        self.is_passed_on = True
+        return "release", {}
+
+    async def _prepare_bundle(self, log: ItemLog) -> tuple[str | None, dict[str, Any]] | None:
+        """Wait for the item's bundle. None when the item can run, else how the attempt ends."""
+        if self._bundle is None:
+            return None
+        assert self._executor is not None and self._executor.setup is not None
+        try:
+            preparing = self._bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
+            self._places = replace(self._places, bundle=await self._unless_stopped(preparing))
+        except _Stopped:
+            return self._stopped_ending()
+        except SetupFailed as error:
+            if await self._handover.should_release(self._item):
+                return self._pass_on()
+            return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": True}
+        except (NotCarried, BundleError, ArgumentError) as error:
+            log.tell(str(error))
+            return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, NotCarried)}
+        await self._bundles.evict()
+        return None
 
     def _fault(self) -> str | None:
         if self._executor is None:
@@ -178,10 +237,7 @@ class Run:
     async def _bring(self, log: ItemLog) -> None:
         """Have the files here that the item names; its log says what is waited for. Raises NotCarried."""
         assert self._executor is not None
-
-        def tell(text: str) -> None:
-            log.write(f"{text}\n".encode())
-
+        tell = log.tell
         config = self._item.get("config") or {}
         missing = await self._cargo.bring(self._executor.files(config), tell)
         if missing and not self._executor.can_do_without(config, missing):
@@ -192,30 +248,33 @@ class Run:
         for error in (await self._cargo.bring(named_files(self._item.get("progress")), tell)).values():
             # Without its checkpoint a run begins anew.
             logger.warning("a checkpoint is lost action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
+        if self._executor.within is None:
+            inputs = await self._cargo.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
+            self._places = replace(self._places, inputs=inputs)
 
-    async def _settle(self, ending: Finished) -> tuple[str | None, dict[str, Any]]:
+    async def _settle(self, ending: Finished, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Have everything it made where it outlives this node, however long that takes; then it is completed."""
         self._has_finished = True
+        sources = self._places.sources
+        if ending.artifacts or sources.collect:
+            await asyncio.to_thread(note_finished, self.directory, ending)
+        try:
+            kept = await self._unless_stopped(self._cargo.keep(ending.artifacts, sources, log.tell))
+            await self._unless_stopped(self._replicate(kept.files))
+        except _Stopped:
+            return self._stopped_ending()
+        except StoreError as error:
+            return "fail", failure_of(error)
+        return "complete", replace(ending, artifacts=kept.artifacts).body()
+
+    async def _replicate(self, files: Sequence[str]) -> None:
         while True:
             try:
-                settled = await self._unless_stopped(self._settled(ending))
-                return "complete", replace(ending, artifacts=settled).body()
-            except _Stopped:
-                return self._stopped_ending()
-            except StoreError as error:
-                return "fail", {"error": f"an artifact cannot be kept: {error}", "retryable": True}
+                return await self._cargo.send(files, is_learned_from=self.work_type in LEARNED_FROM)
             except NotCarried as error:
                 told = "what it made lies here only action=not_carried work_id=%s error=%s"
                 logger.warning(told, self.work_id, error)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CARRY_RETRY_S):
-                    await self._halt.wait()
-
-    async def _settled(self, ending: Finished) -> Any:
-        is_learned_from = self.work_type in LEARNED_FROM
-        return await self._cargo.settle(
-            self._places.output, ending.artifacts, is_learned_from=is_learned_from, user=self._places.user
-        )
+            await asyncio.sleep(CARRY_RETRY_S)
 
     async def _unless_stopped(self, work: Coroutine[Any, Any, T]) -> T:
         """What ``work`` gives, or it is cancelled. Raises _Stopped."""
@@ -312,7 +371,7 @@ class Run:
         ending = process.ending(code)
         logger.info("ended action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
         if isinstance(ending, Finished) and code == 0 and (self._stopped is None or self._release):
-            return await self._settle(ending)
+            return await self._settle(ending, log)
         if self._stopped is not None or self._ending:
             return self._stopped_ending()
         assert not isinstance(ending, Finished)

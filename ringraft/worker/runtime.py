@@ -25,14 +25,16 @@ from ringraft.data.courier import NotCarried
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
 from ringraft.worker import resources
-from ringraft.worker.cargo import Cargo
+from ringraft.worker.bundles import Bundles
+from ringraft.worker.cargo import Cargo, failure_of
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.groups import GroupConfig, Groups, NoGroups, divide
+from ringraft.worker.handover import PAUSE_S, Handover
 from ringraft.worker.health import Health, HealthConfig
 from ringraft.worker.logs import Logs
 from ringraft.worker.output import tidy
-from ringraft.worker.process import Leftover, Places, clear_leftovers, read_progress
+from ringraft.worker.process import COLLECTED_DIRECTORY, Leftover, Places, clear_leftovers, read_progress
 from ringraft.worker.reports import Cluster, Reports
 from ringraft.worker.run import Run
 from ringraft.worker.scratch import remove_tree
@@ -80,6 +82,12 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     def isolate_gpus(self) -> bool: ...
     @property
     def executors(self) -> Mapping[str, Mapping[str, Any]]: ...
+    @property
+    def allow_code(self) -> bool: ...
+    @property
+    def setup_timeout_s(self) -> float: ...
+    @property
+    def bundle_cache_gb(self) -> float: ...
 
 
 class Worker:
@@ -115,9 +123,10 @@ class Worker:
         self._poll_s = poll_s
         self._clock = clock or SystemClock()
         self._slots = config.slots or resources.default_slots()
-        self._executors = Executors.load(config.executors, config.work_types, built_in)
+        self._executors = Executors.load(config.executors, config.work_types, built_in, allow_code=config.allow_code)
         data_dir = data_dir.absolute()
         self._output_dir = data_dir / "output"
+        self._bundles_dir = data_dir / "bundles"
         self._home_dir = data_dir / "home"
         self._cargo = cargo or Cargo(Files(Store(data_dir / "files")))
         self._runs_dir = data_dir / "runs"
@@ -149,6 +158,15 @@ class Worker:
         self._admitted = admitted
         self._on_registered = on_registered
         self._speeds = Speeds()
+        self._bundles = Bundles(
+            self._bundles_dir,
+            self._cargo,
+            self._places,
+            bytes_max=int(config.bundle_cache_gb * 2**30),
+            setup_timeout_s=config.setup_timeout_s,
+        )
+        self._handover = Handover(node_id, client)
+        self._has_passed_on = False
 
     def _let_in(self, data_dir: Path) -> User | None:
         """Whom programs run as, able to reach what they work with. Raises ExecutorError."""
@@ -159,7 +177,9 @@ class Worker:
         except NoSuchUser as error:
             raise ExecutorError(str(error)) from None
         self._output_dir.mkdir(exist_ok=True)
-        user.let_in(data_dir, (self._runs_dir.name, self._output_dir.name, self._cargo.root.name))
+        self._bundles_dir.mkdir(exist_ok=True)
+        ways = (self._runs_dir, self._output_dir, self._bundles_dir, self._cargo.root)
+        user.let_in(data_dir, [way.name for way in ways])
         return user
 
     async def start(self) -> None:
@@ -241,6 +261,7 @@ class Worker:
             self._phase = "registering"
             await self._admitted()
         await self._clear_leftovers()
+        await self._reports.on_disk(self._bundles.load)
         self._phase = "handing_in"
         await self._reports.hand_in()
         self._phase = "registering"
@@ -268,8 +289,7 @@ class Worker:
             try:
                 artifacts = await self._settle(leftover)
             except (StoreError, NotCarried) as error:
-                told = {"error": f"an artifact cannot be kept: {error}", "retryable": True}
-                await self._reports.put("fail", leftover.work_id, leftover.token, told)
+                await self._reports.put("fail", leftover.work_id, leftover.token, failure_of(error))
             else:
                 body = replace(finished, artifacts=artifacts).body()
                 await self._reports.put("complete", leftover.work_id, leftover.token, body)
@@ -277,9 +297,14 @@ class Worker:
 
     async def _settle(self, leftover: Leftover) -> Any:
         """The artifacts, brought to where they outlive this node. Raises StoreError; NotCarried when it is too late."""
+        places = self._places(leftover.directory.name)
+        if not places.output.is_dir():
+            places = replace(places, output=self._output_dir)
+        kept = await self._cargo.keep(leftover.finished.artifacts, places.sources, logger.info)
         while True:
             try:
-                return await self._cargo.settle(self._output_dir, leftover.finished.artifacts, user=self._user)
+                await self._cargo.send(kept.files)
+                return kept.artifacts
             except NotCarried as error:
                 if await self._is_lost(leftover):
                     raise
@@ -332,6 +357,9 @@ class Worker:
             return
         while self._phase == "working":
             await self._slot_free.wait()
+            if self._has_passed_on:
+                await asyncio.sleep(PAUSE_S)
+                self._has_passed_on = False
             self._slot_free.clear()
             free = min(self._slots - len(self._runs), CLAIM_ITEMS_MAX)
             if len(self._reports) + len(self._runs) + free > REPORTS_MAX:
@@ -412,15 +440,21 @@ class Worker:
             logger.info("%s action=%s running=%d", told, "drained" if is_drained else "undrained", len(self._runs))
         self._is_drained = is_drained
 
+    def _places(self, name: str) -> Places:
+        """The places of the run ``name``, with an output directory of its own."""
+        run, groups = self._runs_dir / name, self._groups if isinstance(self._groups, Groups) else None
+        places = Places(run, run / COLLECTED_DIRECTORY, self._cargo.root, self._user, groups)
+        return replace(places, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
+
     def _begin(self, item: dict[str, Any]) -> None:
         """Run an item in a task of its own."""
         token = item["lease"]["token"]
-        directory = self._runs_dir / f"{item['work_id']}.{token}"
         executor = self._executors.for_item(item)
-        groups = self._groups if isinstance(self._groups, Groups) else None
-        places = Places(directory, self._output_dir / item["work_type"], self._cargo.root, self._user, groups)
-        places = replace(places, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
-        run = Run(item, executor, places, self._cargo, self._gpus, self._clock.monotonic_s())
+        places = self._places(f"{item['work_id']}.{token}")
+        if executor is None or not executor.collect:
+            places = replace(places, output=self._output_dir / item["work_type"])
+        since_s = self._clock.monotonic_s()
+        run = Run(item, executor, places, self._cargo, self._gpus, since_s, self._bundles, self._handover)
         self._runs[token] = run
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
@@ -429,6 +463,7 @@ class Worker:
     def _ended(self, token: int, task: asyncio.Task[None]) -> None:
         run = self._runs.pop(token)
         self._gpus.give_back(token)
+        self._has_passed_on |= run.is_passed_on
         self._slot_free.set()
         if run.completed_in_s is not None:
             self._speeds.note(run.work_type, run.completed_in_s)

@@ -58,7 +58,7 @@ class Task:
     directory: Path
     """Scratch space; gone when the process ends."""
     output_dir: Path
-    """Where files that stay are written; the same for every attempt on this node."""
+    """Where files that stay are written. With ``collect`` it is new for each attempt, else shared on this node."""
     files: Path | None = None
     """This node's content store; a file of it is ``files/ab/abcd…``."""
     reported: Any = None
@@ -76,6 +76,8 @@ class Task:
 
     def file(self, sha256: str) -> Path:
         """Where the file with this content lies. Raises FileMissing."""
+        if sha256 in self.inputs:
+            return self.inputs[sha256]
         path = self.files / sha256[:2] / sha256 if self.files is not None else None
         if path is None or not path.is_file():
             raise FileMissing(f"file {sha256} is not on this node")

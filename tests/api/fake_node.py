@@ -26,6 +26,8 @@ from ringraft.api.service import Service
 from ringraft.clock import TurnableClock
 from ringraft.config import load_settings
 from ringraft.consensus.base import Indeterminate, Logged, Made, NotLeader, Role, Status, Unavailable, VoterStatus
+from ringraft.data.courier import Courier
+from ringraft.data.download import Place
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.gossip.core import Gossip
@@ -279,6 +281,7 @@ class FakeNode:
     metrics: Any = None
     history: Any = None
     files: Any = None
+    courier: Any = None
     book: Book = field(default_factory=lambda: Book(time.monotonic))
     gossip: Any = None
     channel: Channel = CLEAR
@@ -442,6 +445,14 @@ class FakeCluster:
             node.results = Results(node.shelf)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()
+        node.courier = Courier(
+            node.files,
+            node.client,
+            nodes=lambda: [Place(other.url, name) for name, other in self.nodes.items() if other is not node],
+            credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+            copies=3,
+            outlives=True,
+        )
         node.metrics = Metrics(node, version="test", node_id=node_id)
         node.history = History(Path("/nonexistent/metrics.json"), node.metrics_snapshot, node.rates, self.clock)
         (self.guests if is_worker else self.nodes)[node_id] = node

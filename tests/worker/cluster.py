@@ -40,6 +40,8 @@ class FakeCluster:
         """Items that their next renewal takes back."""
         self.reports: dict[str, list[dict[str, Any]]] = {"complete": [], "fail": [], "release": []}
         """Accepted reports by verb."""
+        self.capable: list[dict[str, Any]] = []
+        """The workers that could run any item."""
         self.progress: dict[str, Any] = {}
         self._tokens = itertools.count(4096)
         self._granted: dict[str, list[dict[str, Any]]] = {}
@@ -80,6 +82,8 @@ class FakeCluster:
         self.calls.append((path, {}))
         if self.away:
             raise Unreachable("nobody there", "not_applied")
+        if path.startswith("/work/capable/"):
+            return {"items": self.capable}
         if path.startswith("/work/item/"):
             return self._item(path.removeprefix("/work/item/"))
         node_id = path.removeprefix("/work/for-node/")

@@ -12,6 +12,7 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.cargo import Cargo, Carrier
+from ringraft.worker.executors import Executors
 from ringraft.worker.runtime import Worker
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start
@@ -34,6 +35,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
         clock: Clock | None = None,
         carrier: Carrier | None = None,
         wait_s: float = 0.0,
+        built_in: Executors | None = None,
     ) -> Worker:
         worker = Worker(
             node_id="w1",
@@ -43,7 +45,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
             config=config or Config(WORKLOADS),
             poll_s=0.05,
             clock=clock,
-            built_in=built_in_executors(),
+            built_in=built_in or built_in_executors(),
             cargo=Cargo(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), carrier, wait_s=wait_s),
         )
         made.append(worker)

@@ -36,6 +36,9 @@ class Config:
     item_processes_max: int = 2048
     item_cpus: float | None = None
     pass_environment: tuple[str, ...] = ()
+    allow_code: bool = False
+    setup_timeout_s: float = 60.0
+    bundle_cache_gb: float = 1.0
     work_types: tuple[str, ...] | None = None
     capabilities: Mapping[str, Any] = field(default_factory=lambda: {"gpus": []})
     all_gpus: bool = False

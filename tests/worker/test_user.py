@@ -14,6 +14,7 @@ import pytest
 
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
+from ringraft.worker.artifacts import Sources
 from ringraft.worker.cargo import Cargo
 from ringraft.worker.user import NoSuchUser, User
 from tests.defences.fort import SECRET
@@ -127,8 +128,9 @@ async def test_what_is_another_users_is_no_artifact(open_path: Path) -> None:
     (open_path / "other").write_text("other")
     os.chown(open_path / "own", user.uid, user.gid)
     cargo = Cargo(Files(store))
-    (kept,) = await cargo.settle(open_path, [{"path": str(open_path / "own")}], user=user)
+    sources = Sources(open_path, open_path, open_path, collect=False, uid=user.uid)
+    (kept,) = (await cargo.keep([{"path": str(open_path / "own")}], sources, print)).artifacts
     assert store.has(kept["sha256"])
     with pytest.raises(StoreError, match="other is another user's"):
-        await cargo.settle(open_path, [{"path": str(open_path / "other")}], user=user)
+        await cargo.keep([{"path": str(open_path / "other")}], sources, print)
     cargo.files.close()

@@ -64,3 +64,9 @@ def large(task: Task) -> dict[str, Any]:
 
 def environment(task: Task) -> dict[str, Any]:
     return {"environment": dict(os.environ), "arguments": sys.argv, "group": os.getpgid(0) == os.getpid()}
+
+
+def shell(task: Task) -> dict[str, Any]:
+    """Runs the item's script as a game's stage would."""
+    done = subprocess.run(["sh", "-ec", task.config["script"]], cwd=task.bundle, stdout=subprocess.PIPE, check=True)
+    return {"printed": done.stdout.decode().split()}

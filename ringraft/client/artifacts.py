@@ -1,0 +1,173 @@
+"""Downloading the artifacts of items into a directory. Names come from programs, so none is trusted as a path."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import shutil
+import tarfile
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.client.cluster import Client
+from ringraft.client.errors import ApiError, TransferError
+from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
+from ringraft.filenames import OVERFLOW_NAME, safe_name
+
+PAGE_MAX: Final = 1000
+MISSING_SHOWN: Final = 5
+
+Item = Mapping[str, Any]
+
+
+class _Paths:
+    """Gives each artifact of an item a path of its own inside one directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._files: set[Path] = set()
+        self._directories: set[Path] = set()
+
+    def take(self, name: str) -> Path:
+        """``..`` and a leading ``/`` are dropped. A name that is taken gets a number: ``model.2.pt``."""
+        *parents, last = [part for part in map(safe_name, name.split("/")) if part] or ["artifact"]
+        path = self._directory
+        for part in parents:
+            path = next(free for free in _numbered(path, part) if free not in self._files)
+            self._directories.add(path)
+        path = next(free for free in _numbered(path, last) if free not in self._files and free not in self._directories)
+        self._files.add(path)
+        return path
+
+
+def _numbered(directory: Path, name: str) -> Iterator[Path]:
+    yield directory / name
+    stem, dot, extension = name.partition(".")
+    for number in itertools.count(2):
+        yield directory / safe_name(f"{stem}.{number}{dot}{extension}")
+
+
+@dataclass(frozen=True, slots=True)
+class Artifact:
+    """A file of an item, and its place on this machine."""
+
+    work_id: str
+    name: str
+    sha256: str
+    size_bytes: int
+    path: Path
+    unpack_to: _Paths | None = None
+    """Set for the archive of the files that the item's list had no room for."""
+
+
+def completed(item: Item) -> Item:
+    """``item`` itself. Raises TransferError unless it is completed."""
+    if item["state"] != "COMPLETED":
+        raise TransferError(f"item {item['work_id']} is {item['state']}; only a completed item has artifacts")
+    return item
+
+
+async def group_items(client: Client, group: str) -> list[Item]:
+    """The items of a group, the archived ones too. Raises TransferError when it has none."""
+    found: dict[str, Item] = {}
+    # The live ones first: an item that is retired in between is then in the archive.
+    for path, fresh in (("/work/items", {"consistency": "leader"}), ("/work/history", {})):
+        query = {"group": group, "limit": str(PAGE_MAX), **fresh}
+        while True:
+            page = await client.get(path, params=query)
+            for item in page["items"]:
+                found.setdefault(item["work_id"], item)
+            if page["next_cursor"] is None:
+                break
+            query["cursor"] = page["next_cursor"]
+    if not found:
+        raise TransferError(f"there is no item in the group {group}")
+    return list(found.values())
+
+
+def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
+    """The stored artifacts of ``items``. An entry without a SHA-256, such as a URL, names no stored file."""
+    wanted = []
+    for item in items:
+        paths = _Paths(to / (safe_name(item["work_id"]) or "item") if by_item else to)
+        for entry in item["artifacts"] if isinstance(item.get("artifacts"), list) else ():
+            sha256 = entry.get("sha256") if isinstance(entry, dict) else None
+            if isinstance(sha256, str) and SHA256.match(sha256):
+                name = str(entry.get("name") or str(entry.get("path") or sha256).rpartition("/")[2])
+                size = entry["bytes"] if isinstance(entry.get("bytes"), int) else 0
+                unpack_to = paths if name == OVERFLOW_NAME and "packed" in entry else None
+                wanted.append(Artifact(item["work_id"], name, sha256, size, paths.take(name), unpack_to))
+    return wanted
+
+
+async def download(client: Client, wanted: list[Artifact], to: Path, progress: Progress | None) -> list[Artifact]:
+    """Download them, except those that are there already. Files that no node has are reported after the rest."""
+    total, done = sum(artifact.size_bytes for artifact in wanted), 0
+    saved: list[Artifact] = []
+    missing: list[Artifact] = []
+
+    def tell(part: int, _size: int = 0) -> None:
+        if progress is not None:
+            progress(done + part, max(total, done + part))
+
+    await asyncio.to_thread(to.mkdir, parents=True, exist_ok=True)
+    for artifact in wanted:
+        await asyncio.to_thread(_make_room, artifact.path, to)
+        try:
+            if not await asyncio.to_thread(_is_there, artifact):
+                await get_file(client, artifact.sha256, artifact.path, tell)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            missing.append(artifact)
+        else:
+            saved += await asyncio.to_thread(_unpack, artifact, to) if artifact.unpack_to else [artifact]
+        done += artifact.size_bytes
+        tell(0)
+    if missing:
+        names = ", ".join(f"{one.name} of {one.work_id}" for one in missing[:MISSING_SHOWN])
+        raise TransferError(
+            f"no node that answers has {len(missing)} of the files ({names}); {len(saved)} others are in {to}. "
+            "Files expire after data.retention_s"
+        )
+    return saved
+
+
+def _make_room(path: Path, to: Path) -> None:
+    """Make the directory of ``path``. A link that is already in ``to`` must not lead out of it."""
+    if not path.parent.resolve().is_relative_to(to.resolve()):
+        raise TransferError(f"{path.parent} leads out of {to} by a symbolic link; download into another directory")
+    if path.is_dir():
+        raise TransferError(f"{path} is a directory, and an artifact has that name; download into another directory")
+    path.parent.mkdir(parents=True, exist_ok=True)
+
+
+def _is_there(artifact: Artifact) -> bool:
+    if not artifact.path.is_file() or artifact.path.stat().st_size != artifact.size_bytes:
+        return False
+    with artifact.path.open("rb") as file:
+        return hash_file(file) == artifact.sha256
+
+
+def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
+    """Replace the archive by its files. It is not compressed, so they are no larger than it is."""
+    assert archive.unpack_to is not None
+    saved = []
+    try:
+        with tarfile.open(archive.path, "r:") as tar:
+            for member in tar:
+                content = tar.extractfile(member) if member.isreg() and not member.issparse() else None
+                if content is None:
+                    raise tarfile.ReadError(f"{member.name!r} is not a regular file")
+                path = archive.unpack_to.take(member.name)
+                _make_room(path, to)
+                path.unlink(missing_ok=True)
+                with path.open("x+b") as file:
+                    shutil.copyfileobj(content, file)
+                    saved.append(Artifact(archive.work_id, member.name, hash_file(file), member.size, path))
+    except tarfile.TarError as error:
+        raise TransferError(f"{archive.path} cannot be unpacked: {error}") from None
+    archive.path.unlink()
+    return saved

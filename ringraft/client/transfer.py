@@ -1,0 +1,279 @@
+"""Uploading and downloading one file: in pieces, resumable, verified, through whichever address answers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import hashlib
+import json
+import os
+import re
+import stat
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, Final
+from urllib.parse import urlencode
+
+from ringraft.client.cluster import Answer, Client
+from ringraft.client.errors import ApiError, ClientError, TransferError
+from ringraft.filenames import HEADER, FileName, name_header
+
+Progress = Callable[[int, int], None]
+"""Called with the bytes done and the total."""
+
+SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
+PIECE_BYTES_MIN: Final = 64 << 10
+PIECE_BYTES_MAX: Final = 4 << 20
+PIECE_S: Final = 1.0
+"""Pieces grow while they take less than this. A node allows a body 10 s, so a slow link needs small ones."""
+PIECE_TIMEOUT_S: Final = 12.0
+VERIFIED_BYTES_PER_S: Final = 20 << 20
+"""A node answers the last piece after it has hashed the whole file; a slow disk reads this much."""
+REPLICATE_TIMEOUT_S: Final = 60.0
+LOCK_RETRY_S: Final = 0.2
+DOWNLOADS_MAX: Final = 4
+"""Tries at a file that does not match its hash: the first may resume a damaged part, the others skip damaged copies."""
+
+
+class _Session:
+    """The requests of one transfer: which address they go to, how large a piece is, and when to give up."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._addresses = list(client.addresses)
+        """The one in use first."""
+        self._failures = 0
+        self._progress_s = time.monotonic()
+        self._took_s = 0.0
+        self.piece_bytes = 4 * PIECE_BYTES_MIN
+
+    async def send(
+        self, method: str, target: str, data: bytes | None, headers: dict[str, str], timeout_s: float = PIECE_TIMEOUT_S
+    ) -> Answer:
+        begun_s = time.monotonic()
+        answer = await self._client.send(method, self._addresses[0], target, data, headers, timeout_s)
+        self._took_s = time.monotonic() - begun_s
+        return answer
+
+    def advanced(self) -> None:
+        """The last request has moved the transfer forward."""
+        self._failures, self._progress_s = 0, time.monotonic()
+        wanted = self.piece_bytes * 2 if self._took_s < PIECE_S else self.piece_bytes // 2
+        self.piece_bytes = max(PIECE_BYTES_MIN, min(PIECE_BYTES_MAX, wanted))
+
+    async def failed(self, error: ClientError, *, stays: bool = False) -> None:
+        """Wait and turn to the next address. Raises ``error`` once all have had their turn and the timeout is over."""
+        if isinstance(error, ApiError) and error.status in (401, 403):
+            raise error
+        self._failures += 1
+        rounds = self._failures if stays else self._failures // len(self._addresses)
+        if rounds and self._failures > 1 and time.monotonic() - self._progress_s > self._client.timeout_s:
+            raise error
+        self.piece_bytes = max(PIECE_BYTES_MIN, self.piece_bytes // 4)
+        if not stays and not (isinstance(error, ApiError) and error.status == 429):
+            self._addresses.append(self._addresses.pop(0))
+        if rounds:
+            await asyncio.sleep(self._client.backoff_s(rounds))
+
+    def refused(self, error: ClientError) -> None:
+        """The address in use will never do it: drop it. Raises ``error`` when it is the last."""
+        del self._addresses[0]
+        if not self._addresses:
+            raise error
+
+
+def hash_file(file: BinaryIO) -> str:
+    """The SHA-256 of an open file. Blocks on the disk."""
+    file.seek(0)
+    digest = hashlib.sha256()
+    while chunk := file.read(1 << 20):
+        digest.update(chunk)
+    return digest.hexdigest()
+
+
+async def put_file(client: Client, path: Path, progress: Progress | None = None) -> str:
+    """Upload a file to one node and have that node replicate it; its SHA-256."""
+    with await asyncio.to_thread(_open_regular, path) as file:
+        before = os.fstat(file.fileno())
+        sha256 = await asyncio.to_thread(hash_file, file)
+        session, name = _Session(client), FileName.of(path.name)
+        furthest = -1
+
+        def moved(offset: int) -> None:
+            nonlocal furthest
+            if offset > furthest:
+                furthest = offset
+                session.advanced()
+            if progress is not None:
+                progress(offset, before.st_size)
+
+        while True:
+            try:
+                await _upload(session, file, sha256, before.st_size, name, moved)
+                if await _replicate(session, sha256, name):
+                    return sha256
+            except ClientError as error:
+                now = os.fstat(file.fileno())
+                if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
+                    raise TransferError(f"{path} changed during the upload; upload it when it is complete") from None
+                code = error.code if isinstance(error, ApiError) else None
+                if isinstance(error, TransferError) or code in ("disk_full", "too_large"):
+                    session.refused(error)
+                else:
+                    await session.failed(error, stays=code == "conflict")
+
+
+def _open_regular(path: Path) -> BinaryIO:
+    if not stat.S_ISREG(path.stat().st_mode):
+        raise TransferError(f"{path} is not a regular file; pack a directory with tar, and save a pipe to a file")
+    return path.open("rb")
+
+
+async def _upload(
+    session: _Session, file: BinaryIO, sha256: str, size: int, name: FileName | None, moved: Callable[[int], None]
+) -> None:
+    """Send what the node lacks. It answers the first piece with the offset to resume from."""
+    offset = 0
+    while True:
+        piece = await asyncio.to_thread(os.pread, file.fileno(), min(session.piece_bytes, size - offset), offset)
+        headers = {"Content-Type": "application/octet-stream", **name_header(name)}
+        if size:
+            headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
+        timeout_s = PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)
+        try:
+            taken = (await session.send("PUT", f"/data/file/{sha256}", piece, headers, timeout_s)).body
+        except ApiError as error:
+            taken = error.problem
+            if not isinstance(taken.get("offset"), int):
+                raise
+        if taken.get("is_whole"):
+            moved(size)
+            return
+        offset = taken["offset"]
+        moved(offset)
+
+
+async def _replicate(session: _Session, sha256: str, name: FileName | None) -> bool:
+    body = json.dumps({"sha256": sha256, "name": "" if name is None else name.text}).encode()
+    try:
+        headers = {"Content-Type": "application/json"}
+        answer = await session.send("POST", "/data/replicate", body, headers, REPLICATE_TIMEOUT_S)
+    except ApiError as error:
+        if error.status == 404 and sha256 not in error.detail:
+            old = "its version cannot replicate an upload; upgrade it, or ask a node that is upgraded"
+            raise TransferError(f"the node has stored file {sha256}, but {old}") from None
+        raise
+    return bool(answer.body["is_replicated"])
+
+
+async def get_file(client: Client, sha256: str, to: Path, progress: Progress | None = None) -> Path:
+    """Download a file to ``to``, or under its original name into the directory ``to``; its path.
+
+    It grows in a hidden file beside its place, and takes that place only when it matches its hash.
+    """
+    if not SHA256.match(sha256 := sha256.lower()):
+        raise ValueError(f"{sha256[:80]!r} is not a SHA-256: that has 64 hexadecimal digits")
+    is_directory = await asyncio.to_thread(_is_directory, to)
+    partial = (to if is_directory else to.parent) / f".ringraft-{sha256}.part"
+    with await _lock_partial(partial) as file:
+        try:
+            name = await _download_verified(client, sha256, file, progress or (lambda done, total: None))
+        except BaseException:
+            if not os.fstat(file.fileno()).st_size:
+                partial.unlink()
+            raise
+        path = to / (sha256 if name is None else name.text) if is_directory else to
+        await asyncio.to_thread(partial.replace, path)
+    return path
+
+
+async def _lock_partial(path: Path) -> BinaryIO:
+    """Open and lock it; waits for another download of the same file into the same directory."""
+    while True:
+        file = await asyncio.to_thread(_try_partial, path)
+        if file is not None:
+            return file
+        await asyncio.sleep(LOCK_RETRY_S)
+
+
+def _try_partial(path: Path) -> BinaryIO | None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    file = os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o666), "a+b")
+    with contextlib.suppress(BlockingIOError, FileNotFoundError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if os.path.samestat(path.stat(), os.fstat(file.fileno())):
+            return file
+    file.close()
+    return None
+
+
+def _is_directory(to: Path) -> bool:
+    if to.exists() and not to.is_dir() and not to.is_file():
+        raise TransferError(f"{to} is a device or a pipe; download to a regular file")
+    return to.is_dir()
+
+
+async def _download_verified(client: Client, sha256: str, file: BinaryIO, progress: Progress) -> FileName | None:
+    damaged: set[str] = set()
+    for _ in range(DOWNLOADS_MAX):
+        is_resumed, sources = file.seek(0, os.SEEK_END) > 0, set[str]()
+        try:
+            name = await _download(_Session(client), sha256, file, damaged, sources, progress)
+        except ApiError as error:
+            if error.status != 404 or not damaged:
+                raise
+            break
+        if await asyncio.to_thread(hash_file, file) == sha256:
+            return name
+        file.truncate(0)
+        if not is_resumed:
+            damaged |= sources
+    raise TransferError(f"file {sha256} does not match its hash: the copy on {', '.join(sorted(damaged))} is damaged")
+
+
+async def _download(
+    session: _Session, sha256: str, file: BinaryIO, skip: set[str], sources: set[str], progress: Progress
+) -> FileName | None:
+    """Append what ``file`` lacks; the original name. ``sources`` gets the nodes that the bytes came from."""
+    query = "?" + urlencode({"anywhere": "true"} | ({"skip": ",".join(sorted(skip))} if skip else {}))
+    offset, name = max(0, file.tell() - 1), None
+    file.truncate(offset)  # A whole file would leave no range to ask for, and so no answer with its name.
+    while True:
+        try:
+            answer = await _get_piece(session, f"/data/file/{sha256}", query, offset)
+        except ClientError as error:
+            if isinstance(error, ApiError) and error.status == 416:
+                return name or FileName.parse(error.headers.get(HEADER))
+            if isinstance(error, ApiError) and error.status == 404:
+                session.refused(error)
+            else:
+                await session.failed(error)
+            continue
+        size = answer.headers.get("Content-Range", "").rpartition("/")[2]
+        if answer.status != 206 or not size.isdecimal() or not answer.content:
+            raise TransferError(f"the answer for file {sha256} is not the range asked for; is a proxy in between?")
+        await asyncio.to_thread(_append, file, answer.content)
+        offset += len(answer.content)
+        name = FileName.parse(answer.headers.get(HEADER)) or name
+        sources.add(answer.headers.get("X-Ringraft-Served-By") or answer.headers.get("X-Ringraft-Node", "?"))
+        session.advanced()
+        progress(offset, int(size))
+        if offset >= int(size):
+            return name
+
+
+async def _get_piece(session: _Session, path: str, query: str, offset: int) -> Answer:
+    headers = {"Range": f"bytes={offset}-{offset + session.piece_bytes - 1}"}
+    try:
+        return await session.send("GET", path + query, None, headers)
+    except ApiError as error:
+        if error.status != 422:
+            raise
+    return await session.send("GET", path, None, headers)  # A node of the previous release serves only its own files.
+
+
+def _append(file: BinaryIO, data: bytes) -> None:
+    file.write(data)
+    file.flush()

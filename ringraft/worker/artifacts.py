@@ -1,0 +1,170 @@
+"""The artifacts of an attempt: the files that its result lists, and those collected from its output directory."""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+import stat
+import tarfile
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.data.store import NoSuchFile, StoreError, open_plain
+from ringraft.filenames import OVERFLOW_NAME, safe_name
+from ringraft.worker.task import PAYLOAD_BYTES_MAX
+
+FILES_MAX: Final = 100_000
+"""Files of one attempt."""
+OVERFLOW_ENTRY_BYTES: Final = 256
+
+
+class BadArtifacts(StoreError):
+    """The program's files cannot be stored as they are, and another attempt would leave the same."""
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """Where an attempt's files may lie."""
+
+    run: Path
+    """All that belongs to this attempt is below it."""
+    workdir: Path
+    output: Path
+    collect: bool
+    uid: int | None = None
+    """The program's user, when that is not the worker's. Files of other users are refused."""
+
+
+@dataclass(frozen=True, slots=True)
+class Artifact:
+    """An entry of the item's list, and the file to store for it."""
+
+    entry: Any
+    path: Path | None = None
+    size_bytes: int = 0
+    is_listed: bool = True
+
+
+@dataclass(slots=True)
+class Found:
+    """The artifacts in the order of the item's list."""
+
+    artifacts: list[Artifact] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    """Lines for the item's log."""
+
+
+def find_artifacts(listed: list[Any], sources: Sources) -> Found:
+    """Resolve the listed artifacts and add the collected ones. Blocks on the disk. Raises StoreError."""
+    found = Found()
+    try:
+        for entry in listed:
+            found.artifacts += _listed(entry, sources, found.notes)
+        if sources.collect:
+            named = {one.entry["name"] for one in found.artifacts if one.path and "path" not in one.entry}
+            collected = _walk(sources.output, "", sources, found.notes)
+            found.artifacts += [one for one in collected if one.entry["name"] not in named]
+        if sum(map(_entry_bytes, found.artifacts)) >= PAYLOAD_BYTES_MAX:
+            _pack_overflow(found, sources)
+    except OSError as error:
+        raise NoSuchFile(str(error)) from error
+    return found
+
+
+def _listed(entry: Any, sources: Sources, notes: list[str]) -> list[Artifact]:
+    """An entry that names no file, such as a URL, stays as it is."""
+    if isinstance(entry, str) and entry and os.path.exists(sources.workdir / entry):
+        entry = {"path": entry}
+    given = entry.get("path") if isinstance(entry, dict) else None
+    if not isinstance(given, str) or "://" in given:
+        return [Artifact(entry)]
+    path = sources.workdir / given
+    if not given or not os.path.exists(path):
+        hint = "" if os.path.isabs(given) else "; a relative path starts at the program's working directory"
+        raise NoSuchFile(f"the listed file {given[:500]!r} does not exist{hint}")
+    place = Path(os.path.realpath(path.parent), path.name)
+    inside = [root for root in (sources.output, sources.workdir) if place.is_relative_to(os.path.realpath(root))]
+    is_collected = sources.collect and inside[:1] == [sources.output]
+    name = path.name
+    if is_collected or (inside and not os.path.isabs(given)):
+        name = str(place.relative_to(os.path.realpath(inside[0])))
+    if isinstance(entry.get("name"), str) and entry["name"]:
+        name = entry["name"]
+    target = _target(path, name, sources)
+    if target.is_dir():
+        return [] if is_collected else list(_walk(target, f"{name}/".removeprefix("./"), sources, notes))
+    kept = {key: value for key, value in entry.items() if key != "path" or not is_collected}
+    return [Artifact(kept | {"name": name}, target, target.stat().st_size)]
+
+
+def _walk(top: Path, top_name: str, sources: Sources, notes: list[str]) -> Iterator[Artifact]:
+    pending, count = [(_target(top, top_name or "the output directory", sources), top_name)], 0
+    while pending:
+        directory, prefix = pending.pop()
+        for path in sorted(directory.iterdir()):
+            name = prefix + safe_name(path.name)
+            if (count := count + 1) > FILES_MAX:
+                raise BadArtifacts(f"{top_name or 'the output'} has more than {FILES_MAX} files; write an archive")
+            if not os.path.exists(path):
+                notes.append(f"{name} is not stored: it is a symbolic link to nothing")
+                continue
+            target = _target(path, name, sources)
+            found = target.stat()
+            if stat.S_ISREG(found.st_mode):
+                yield Artifact({"name": name}, target, found.st_size, is_listed=False)
+            elif not stat.S_ISDIR(found.st_mode):
+                notes.append(f"{name} is not stored: it is a socket, a pipe or a device")
+            elif not path.is_symlink():
+                pending.append((path, f"{name}/"))
+            elif target.is_relative_to(os.path.realpath(top)):
+                notes.append(f"{name} is not stored: it is a symbolic link to a directory that is")
+            else:
+                raise BadArtifacts(f"{name} is a symbolic link to a directory; copy the directory instead")
+
+
+def _target(path: Path, name: str, sources: Sources) -> Path:
+    """The file itself. A symbolic link counts as its target, which has to be one of the attempt's own files."""
+    if not path.is_symlink():
+        return path
+    target = Path(os.path.realpath(path))
+    output = Path(os.path.realpath(sources.output.parent), sources.output.name)
+    if not (target.is_relative_to(os.path.realpath(sources.run)) or target.is_relative_to(output)):
+        raise BadArtifacts(f"{name} is a symbolic link to {target}, outside the item's directories; copy the file")
+    return target
+
+
+def _entry_bytes(artifact: Artifact) -> int:
+    """The room that it takes in the list: JSON is never shorter than MessagePack here."""
+    entry = artifact.entry
+    if artifact.path is not None:
+        entry = entry | {"sha256": "0" * 64, "bytes": artifact.size_bytes}
+    return len(json.dumps(entry, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")) + 1
+
+
+def _pack_overflow(found: Found, sources: Sources) -> None:
+    """Keep the listed and the largest files in the list, and put the others into one tar archive."""
+    room = PAYLOAD_BYTES_MAX - OVERFLOW_ENTRY_BYTES
+    packed: list[Artifact] = []
+    for artifact in sorted(found.artifacts, key=lambda one: (not one.is_listed, -one.size_bytes)):
+        room -= _entry_bytes(artifact)
+        if room < 0 and artifact.is_listed:
+            raise BadArtifacts(f"the list of artifacts is over {PAYLOAD_BYTES_MAX} bytes; list their directory instead")
+        if room < 0:
+            packed.append(artifact)
+    path = sources.run / f"overflow-{secrets.token_hex(8)}.tar"
+    with path.open("xb") as file, tarfile.open(fileobj=file, mode="w") as archive:
+        for artifact in packed:
+            assert artifact.path is not None
+            with open_plain(artifact.path, sources.uid) as content:
+                member = tarfile.TarInfo(artifact.entry["name"])
+                member.size = os.fstat(content.fileno()).st_size
+                archive.addfile(member, content)
+        if sources.uid is not None:
+            os.fchown(file.fileno(), sources.uid, -1)
+    gone = set(map(id, packed))
+    found.artifacts = [artifact for artifact in found.artifacts if id(artifact) not in gone]
+    found.artifacts.append(Artifact({"name": OVERFLOW_NAME, "packed": len(packed)}, path))
+    found.notes.append(f"the {len(packed)} smallest files are stored in {OVERFLOW_NAME}; work download unpacks it")

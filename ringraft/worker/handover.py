@@ -1,0 +1,67 @@
+"""What a worker does with an item whose bundle it cannot set up.
+
+While a capable worker has not tried, the item spends at most one attempt, which records the setup's output, and is
+released after that. Once all have tried, every failure spends an attempt, so the item soon ends FAILED.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.client import ApiError, ClientError
+from ringraft.worker.bundles import SETUP_FAILED
+from ringraft.worker.process import attempt_of
+from ringraft.worker.reports import Cluster
+
+PAUSE_S: Final = 1.0
+"""A worker that has passed an item on claims nothing for this long, so that another one gets the item."""
+IDLE_PATIENCE_S: Final = 30.0
+"""How long an item is left to workers that look capable and idle, and do not claim it."""
+ITEMS_MAX: Final = 4096
+
+
+class Handover:
+    """Decides between releasing and failing."""
+
+    def __init__(self, node_id: str, cluster: Cluster) -> None:
+        self._node_id = node_id.lower()
+        self._cluster = cluster
+        self._idle_since_s: dict[str, float] = {}
+        """By item: since when all the workers that could take it have been idle."""
+
+    def has_tried(self, item: Mapping[str, Any]) -> bool:
+        """Whether this worker has given the item up before."""
+        return self._node_id in _tried_by(item)
+
+    async def should_release(self, item: Mapping[str, Any]) -> bool:
+        """Whether the item is released to another worker rather than failed."""
+        is_recorded = any(SETUP_FAILED in (entry["reason"] or "") for entry in item.get("history") or ())
+        is_last = attempt_of(item) >= item.get("max_attempts", 1)
+        return (is_recorded or is_last or self.has_tried(item)) and await self._has_other_worker(item)
+
+    async def _has_other_worker(self, item: Mapping[str, Any]) -> bool:
+        work_id = item["work_id"]
+        try:
+            capable = (await self._cluster.get(f"/work/capable/{work_id}"))["items"]
+        except ClientError as error:
+            return not isinstance(error, ApiError) or error.retryable
+        tried = _tried_by(item) | {self._node_id}
+        others = [worker for worker in capable if worker["node_id"].lower() not in tried]
+        if not others or any(worker["leases"] for worker in others):
+            self._idle_since_s.pop(work_id, None)
+            return bool(others)
+        if len(self._idle_since_s) >= ITEMS_MAX:
+            del self._idle_since_s[next(iter(self._idle_since_s))]
+        now_s = time.monotonic()
+        return now_s - self._idle_since_s.setdefault(work_id, now_s) < IDLE_PATIENCE_S
+
+
+def _tried_by(item: Mapping[str, Any]) -> set[str]:
+    """The workers that gave the item up. A release has no reason, and the history may hold nothing but releases."""
+    return {
+        entry["node_id"].lower()
+        for entry in item.get("history") or ()
+        if entry["outcome"] == "released" or SETUP_FAILED in (entry["reason"] or "")
+    }

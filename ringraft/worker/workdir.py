@@ -1,0 +1,104 @@
+"""The working directory of one attempt at an item with a bundle.
+
+It is a copy of the cached bundle, so a program may write anywhere in it. Only what would be slow to copy is shared by
+symbolic links: virtual environments, and large files and directories that the setup made.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import stat
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+COPIED_BYTES_MAX: Final = 64 << 20
+"""Of the files that a setup made, the smallest are copied for each attempt, up to this size in all."""
+COPIED_ENTRIES_MAX: Final = 1000
+"""A directory that a setup made is shared when it holds more files and directories."""
+FICLONE: Final = 0x40049409
+"""The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl`` has its name from Python 3.12 on."""
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """A bundle in the cache, after its setup."""
+
+    directory: Path
+    shared: tuple[str, ...]
+    """The relative paths that are linked instead of copied."""
+    size_bytes: int
+
+
+def list_tree(directory: Path) -> dict[str, os.stat_result]:
+    """Everything below ``directory`` by relative path. Links are not followed. Raises OSError."""
+    found: dict[str, os.stat_result] = {}
+    pending = [""]
+    while pending:
+        prefix = pending.pop()
+        with os.scandir(directory / prefix) as entries:
+            for entry in entries:
+                found[prefix + entry.name] = entry.stat(follow_symlinks=False)
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(f"{prefix}{entry.name}/")
+    return found
+
+
+def survey(directory: Path, unpacked: Collection[str], markers: Collection[str]) -> Prepared:
+    """Decide what attempts share. ``unpacked`` are the bundle's own paths, which are always copied. A directory
+    that holds one of ``markers`` is a virtual environment."""
+    tree = list_tree(directory)
+    made = {name: found for name, found in tree.items() if name not in unpacked}
+    by_top: dict[str, list[str]] = {}
+    for name in made:
+        top = name
+        while (parent := top.rpartition("/")[0]) in made:
+            top = parent
+        by_top.setdefault(top, []).append(name)
+    shared, files = [], []
+    for top, names in by_top.items():
+        if len(names) > COPIED_ENTRIES_MAX or any(f"{top}/{marker}" in made for marker in markers):
+            shared.append(top)
+        else:
+            files += [(made[name].st_size, name) for name in names if stat.S_ISREG(made[name].st_mode)]
+    copied_bytes = 0
+    for size, name in sorted(files):
+        copied_bytes += size
+        if copied_bytes > COPIED_BYTES_MAX:
+            shared.append(name)
+    return Prepared(directory, tuple(sorted(shared)), sum(found.st_size for found in tree.values()))
+
+
+def populate(workdir: Path, directory: Path, shared: Collection[str]) -> None:
+    """Fill the empty ``workdir`` from a prepared bundle. The item's own process calls it, as the program's user."""
+    pending = [""]
+    while pending:
+        prefix = pending.pop()
+        with os.scandir(directory / prefix) as entries:
+            for entry in entries:
+                name, found = prefix + entry.name, entry.stat(follow_symlinks=False)
+                if entry.is_symlink():
+                    (workdir / name).symlink_to(os.readlink(entry))
+                elif name in shared:
+                    if entry.is_file():
+                        os.chmod(entry, found.st_mode & 0o555)
+                    (workdir / name).symlink_to(entry.path)
+                elif entry.is_dir():
+                    (workdir / name).mkdir()
+                    pending.append(f"{name}/")
+                elif entry.is_file():
+                    copy_file(Path(entry), workdir / name, found.st_mode & 0o777)
+                    os.utime(workdir / name, ns=(found.st_atime_ns, found.st_mtime_ns))  # make compares times
+
+
+def copy_file(source: Path, target: Path, mode: int) -> None:
+    """Make an independent copy, which costs no time or space where the file system can share blocks."""
+    try:
+        with source.open("rb") as original, target.open("xb") as copy:
+            fcntl.ioctl(copy, FICLONE, original.fileno())
+    except OSError:
+        shutil.copyfile(source, target)
+    target.chmod(mode)
