@@ -13,6 +13,7 @@ import click
 import yaml
 
 from ringraft.cli.exits import CommandFailed, ExitCode
+from ringraft.settings.strict_yaml import parse_yaml
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
@@ -49,14 +50,14 @@ def path() -> Path:
 def read() -> Contexts:
     """What the file says; nothing where there is none. Raises CommandFailed when it cannot be understood."""
     try:
-        found = yaml.safe_load(path().read_text("utf-8"))
+        found = parse_yaml(path().read_bytes())
     except FileNotFoundError:
         return Contexts()
-    except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
+    except (OSError, ValueError) as error:
         raise _unread(str(error)) from None
     try:
         places = {str(name): Place(**place) for name, place in found["contexts"].items()}
-        return Contexts(places, found.get("current"))
+        return Contexts(places, None if found.get("current") is None else str(found["current"]))
     except (AttributeError, KeyError, TypeError) as error:
         raise _unread(f"{type(error).__name__}: {error}") from None
 

@@ -11,7 +11,7 @@ from typing import Any
 import yaml
 
 from ringraft.config import ConfigError
-from ringraft.settings.convert import Fault, nearest, node_entry
+from ringraft.settings.convert import Fault, convert, nearest, node_entry, setting_types
 from ringraft.settings.document import read_document
 from ringraft.settings.tree import NodeEntry
 
@@ -157,7 +157,7 @@ def cluster_file(cluster: Cluster) -> str:
     sections: dict[str, dict[str, Any]] = {}
     for key, value in cluster.settings.items():
         section, _, name = key.partition(".")
-        sections.setdefault(section, {})[name] = value
+        sections.setdefault(section, {})[name] = _for_any_release(key, value)
     listed = {
         host.name: {
             name: dict(value) if isinstance(value, Mapping) else value
@@ -170,6 +170,15 @@ def cluster_file(cluster: Cluster) -> str:
     voters = {host.name: host.api_address for host in cluster.voters}
     content = {"voters": voters if is_mapped else list(voters), "nodes": listed, **sections}
     return str(yaml.safe_dump(content, sort_keys=False))
+
+
+def _for_any_release(key: str, value: Any) -> Any:
+    """Numbers and truth values in their plain spelling: an older release refuses them as text."""
+    try:
+        converted = convert(key, value, text=False) if key in setting_types() else value
+    except Fault:
+        return value  # The node says what is wrong with it.
+    return converted if isinstance(converted, int | float | dict) else value
 
 
 def node_file(

@@ -6,9 +6,10 @@ Every function raises ``Fault`` with a sentence that goes after the key's name: 
 from __future__ import annotations
 
 import ipaddress
+import math
 import re
 import types
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, fields
 from difflib import get_close_matches
 from enum import StrEnum
@@ -30,6 +31,9 @@ ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 ID_CHARS_MAX = 64
 NODE_ID_CHARS_MAX = 48
 RATE_MAX = 1e12
+TYPO_SIMILARITY = 0.75
+"""Two swapped letters in a name of four, as in ``prot``."""
+NOTE_NAMES = frozenset({"note", "notes", "comment", "comments", "description"})
 TRUE_TEXTS = frozenset({"true", "yes", "on", "1"})
 FALSE_TEXTS = frozenset({"false", "no", "off", "0"})
 NONE_TEXTS = frozenset({"", "null", "none", "~"})
@@ -101,13 +105,13 @@ def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
     if origin is tuple:
         return _tuple(get_args(hint)[0], raw, text=text)
     if hint is bool:
-        return _bool(raw, text=text)
+        return _bool(raw)
     if hint is int or hint is float:
-        return _number(hint, raw, text=text, unit=unit)
+        return _number(hint, raw, unit=unit)
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return _choice(hint, raw)
     if origin is Mapping or origin is dict:
-        return {str(k): _text(v) for k, v in _mapping(raw).items()}
+        return {_spelled(k): _text(v) for k, v in _mapping(raw).items()}
     value = _text(raw)
     if hint is Path:
         return Path(value).expanduser()
@@ -121,7 +125,13 @@ def _secret(value: str) -> Secret:
         raise Fault(str(error)) from None
 
 
+def _spelled(raw: Any) -> Any:
+    """A number or truth value as it was typed, for a field that holds text; anything else unchanged."""
+    return str(raw).lower() if isinstance(raw, int | float) else raw
+
+
 def _text(raw: Any) -> str:
+    raw = _spelled(raw)
     if not isinstance(raw, str):
         raise Fault(f"must be a text, not {_kind(raw)} {raw!r}; put it in quotes")
     if not raw.strip():
@@ -129,22 +139,23 @@ def _text(raw: Any) -> str:
     return raw.strip()
 
 
-def _bool(raw: Any, *, text: bool) -> bool:
-    if isinstance(raw, bool):
-        return raw
-    if text and raw.strip().lower() in TRUE_TEXTS | FALSE_TEXTS:
-        return raw.strip().lower() in TRUE_TEXTS
-    raise Fault(f"must be true or false, not {raw!r}")
+def _bool(raw: Any) -> bool:
+    word = str(raw).strip().lower()
+    if word not in TRUE_TEXTS | FALSE_TEXTS:
+        raise Fault(f"must be true or false, not {raw!r}")
+    return word in TRUE_TEXTS
 
 
-def _number(hint: type[int] | type[float], raw: Any, *, text: bool, unit: str) -> int | float:
-    value = raw
-    if isinstance(raw, str) and (text or (unit in ("s", "ms") and raw.endswith(unit))):
-        try:
-            digits = raw.strip().removesuffix(unit if unit in ("s", "ms") else "").strip().replace("_", "")
-            value = int(digits) if digits.lstrip("+-").isdecimal() else float(digits)
-        except ValueError:
-            value = raw
+def _parse_number(text: str) -> int | float:
+    """Decimal whatever zeros lead, unless it starts with 0x, 0o or 0b. Raises ValueError."""
+    digits = text.strip().replace("_", "")
+    if digits.lstrip("+-")[:2] in ("0x", "0o", "0b"):
+        return int(digits, 0)
+    return int(digits) if digits.lstrip("+-").isdecimal() else float(digits)
+
+
+def _number(hint: type[int] | type[float], raw: Any, *, unit: str = "") -> int | float:
+    value = _number_if_any(raw.strip().removesuffix(unit) if isinstance(raw, str) and unit in ("s", "ms") else raw)
     if (
         isinstance(value, bool) or not isinstance(value, int | float) or value - value != 0
     ):  # bool is an int, and neither inf nor nan is a number here
@@ -152,6 +163,33 @@ def _number(hint: type[int] | type[float], raw: Any, *, text: bool, unit: str) -
     if hint is int and value != int(value):
         raise Fault(f"must be a whole number, not {raw!r}")
     return hint(value)
+
+
+def _number_if_any(raw: Any) -> Any:
+    """The number that a text spells; anything else unchanged, for the caller's own check to refuse."""
+    try:
+        number = _parse_number(raw) if isinstance(raw, str) else raw
+    except ValueError:
+        return raw
+    return raw if isinstance(number, float) and not math.isfinite(number) else number
+
+
+def _with(given: Any, **converters: Callable[[Any], Any]) -> Any:
+    """A map with some of its fields converted; anything else unchanged."""
+    if not isinstance(given, Mapping):
+        return given
+    return {name: converters[name](value) if name in converters else value for name, value in given.items()}
+
+
+def _each(converter: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """A converter for each element of a list or value of a map."""
+
+    def convert_each(given: Any) -> Any:
+        if isinstance(given, Mapping):
+            return {_spelled(name): converter(value) for name, value in given.items()}
+        return [converter(value) for value in given] if isinstance(given, list) else given
+
+    return convert_each
 
 
 def _choice(hint: type[StrEnum], raw: Any) -> StrEnum:
@@ -272,8 +310,16 @@ def _nodes(raw: Any) -> dict[str, NodeEntry]:
     }
 
 
+def is_note(name: Any) -> bool:
+    """Whether the name of a field or section says that it is the user's own."""
+    return str(name).lower() in NOTE_NAMES or str(name).startswith(("x-", "_"))
+
+
 def node_entry(name: str, raw: Any) -> NodeEntry:
-    """One machine of the ``nodes`` map. Fault names the node and the field."""
+    """One machine of the ``nodes`` map. Fault names the node and the field.
+
+    An unknown field is the user's own and ignored, unless it looks like a typo for a field that the entry lacks.
+    """
     hints = {name: hint for name, hint in get_type_hints(NodeEntry).items() if name != "is_port_given"}
     values: dict[str, Any] = {}
     try:
@@ -282,7 +328,12 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
         raise Fault(f"entry {name} {fault}") from None
     for field, value in given.items():
         if field not in hints:
-            raise Fault(f"entry {name} has an unknown field {field}{nearest(str(field), list(hints))}")
+            absent = [one for one in hints if one not in given]
+            if meant := get_close_matches(str(field).lower(), absent, n=1, cutoff=TYPO_SIMILARITY):
+                advice = f"(did you mean {meant[0]}?); start the name with x- if it is a note of your own"
+                if not is_note(field):
+                    raise Fault(f"entry {name} has an unknown field {field} {advice}")
+            continue
         try:
             values[field] = typed(hints[field], value)
         except Fault as fault:
@@ -298,7 +349,12 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
 
 def _capabilities(raw: Any) -> dict[str, Any]:
     known = ["gpus", "cpus", "memory_gb", "labels"]
-    found = dict(_mapping(raw))
+    found: dict[str, Any] = _with(
+        _mapping(raw),
+        gpus=_each(lambda gpu: _with(gpu, name=_spelled, vram_gb=_number_if_any)),
+        cpus=_number_if_any,
+        memory_gb=_number_if_any,
+    )
     for field in found:
         if field not in known:
             raise Fault(f"has an unknown field {field}{nearest(str(field), known)}")
@@ -315,7 +371,8 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
     executors: dict[str, dict[str, Any]] = {}
     for work_type, given in _mapping(raw).items():
         name = _id(_text(work_type), ID_CHARS_MAX)
-        executor = dict(_mapping(given))
+        words = _each(_spelled)
+        executor = _with(_mapping(given), command=words, environment=words, games=words, arguments=_each(_argument))
         if len({"command", "entry_point"} & set(executor)) != 1:
             raise Fault(f"entry {name} must have either command or entry_point")
         command = executor.get("command")
@@ -325,6 +382,12 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
             raise Fault(f"entry {name}: command must be a list of texts, [program, argument…]; no shell reads it")
         executors[name] = executor
     return executors
+
+
+def _argument(given: Any) -> Any:
+    """One of an executor's ``arguments``."""
+    numbers = dict.fromkeys(("minimum", "maximum", "max_chars", "max_items"), _number_if_any)
+    return _with(given, required=_bool, choices=_each(_spelled), **numbers)
 
 
 def _rates(raw: Any) -> dict[str, float]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from ringraft.settings.convert import Fault, closest, nearest, node_entry
+from ringraft.settings.convert import Fault, closest, is_note, nearest, node_entry
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, section_names
 
@@ -43,7 +43,7 @@ def read_document(path: Path) -> Document:
         raw = path.read_bytes()
         if len(raw) > FILE_BYTES_MAX:
             return _unreadable(path, f"{len(raw)} bytes, at most {FILE_BYTES_MAX}")
-        content = parse_yaml(raw.decode("utf-8"))
+        content = parse_yaml(raw)
     except OSError as error:
         return _unreadable(path, f"cannot be read: {error.strerror or error}")
     except ValueError as error:
@@ -69,7 +69,7 @@ def settings_document(content: Any) -> Document:
         return document
     sections = section_names()
     for section, values in content.items():
-        if section in HOST_LISTS:
+        if section in HOST_LISTS or is_note(section):
             continue
         if section in IGNORED_TOP:
             document.warnings.append(f"{section} has no meaning here and is ignored")
@@ -115,24 +115,27 @@ def _read_host_lists(content: Mapping[Any, Any], document: Document) -> None:
 
 
 def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], document: Document) -> None:
+    ignored: list[str] = []
     if isinstance(entry, Mapping):
         known = {f.name for f in fields(NodeEntry)}
         entry = {RENAMED.get(str(key), key): value for key, value in entry.items()}
+        ignored = sorted(str(key) for key in entry if key not in known and not is_note(key))
         if form == "hosts":
             # The older form carries dozens of fields that mean nothing here; a mistyped one cannot be told apart.
-            ignored = sorted(str(key) for key in entry if key not in known)
             entry = {key: value for key, value in entry.items() if key in known and value is not None}
-            if ignored:
-                document.warnings.append(f"hosts entry {name}: {', '.join(ignored)} not used")
     try:
         nodes[name] = node_entry(name, entry)
     except Fault as fault:
         document.faults.append(f"{form} {fault}")
+        return
+    if ignored:
+        advice = "; start a name with x- to mark it as your own" if form == "nodes" else ""
+        document.warnings.append(f"{form} entry {name}: {', '.join(ignored)} not used{advice}")
 
 
 def _voter_addresses(voters: list[Any], nodes: Mapping[str, NodeEntry], document: Document) -> dict[str, str]:
     addresses: dict[str, str] = {}
-    for voter in voters:
+    for voter in (str(one) if isinstance(one, int | float) else one for one in voters):
         if not isinstance(voter, str):
             document.faults.append(f"voters must be a list of node names, and {voter!r} is not a text")
         elif voter in addresses:

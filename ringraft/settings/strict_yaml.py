@@ -1,4 +1,9 @@
-"""YAML's safe subset, with nothing said twice."""
+"""YAML's safe subset, with no repeated keys and with values as they were typed.
+
+YAML 1.1 reads ``022`` as 18, ``1:30`` as 90, ``3.10`` as 3.1 and ``no`` as false. Here a value is a number only if
+that number is spelled the same way, and a truth value only if it is ``true`` or ``false``. Everything else stays
+text, and ``convert`` turns it into the type of its field.
+"""
 
 from __future__ import annotations
 
@@ -6,32 +11,60 @@ from typing import Any
 
 import yaml
 
-
-class _NoRepeats(yaml.SafeLoader):
-    """YAML's safe subset; a key that stands twice in a map is refused instead of silently winning."""
-
-    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        seen: dict[Any, int] = {}
-        for key_node, _ in node.value:
-            key = self.construct_object(key_node, deep=True)
-            line = key_node.start_mark.line + 1
-            if isinstance(key, str | int) and key in seen:
-                raise yaml.MarkedYAMLError(problem=f"{key!r} stands in line {seen[key]} and again in line {line}")
-            if isinstance(key, str | int):
-                seen[key] = line
-        return super().construct_mapping(node, deep=deep)
+TAG = "tag:yaml.org,2002:"
+TRUTH_VALUES = {"true": True, "false": False}
 
 
-def parse_yaml(text: str) -> Any:
-    """The value of one YAML document. ValueError says what is wrong and where."""
+class _AsTyped(yaml.SafeLoader):
+    def __init__(self, stream: str | bytes) -> None:
+        super().__init__(stream)
+        self._checked: set[yaml.Node] = set()
+
+    def flatten_mapping(self, node: yaml.MappingNode) -> None:
+        """Refuse a repeated key. A key may override one that ``<<`` merges in, so each map is checked before that."""
+        if node not in self._checked:
+            self._checked.add(node)
+            seen: dict[str, int] = {}
+            for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
+                line = key.start_mark.line + 1
+                if key.value in seen:
+                    problem = f"{key.value!r} stands in line {seen[key.value]} and again in line {line}"
+                    raise yaml.MarkedYAMLError(problem=problem)
+                seen[key.value] = line
+        super().flatten_mapping(node)
+
+
+def _scalar(loader: _AsTyped, node: yaml.ScalarNode) -> Any:
+    text = str(loader.construct_scalar(node))
+    kind = node.tag.removeprefix(TAG)
+    if kind == "bool":
+        return TRUTH_VALUES.get(text.lower(), text)
     try:
-        loader = _NoRepeats(text)
+        number = int(text) if kind == "int" else float(text)
+    except ValueError:
+        return text
+    return number if str(number) == text else text
+
+
+for _kind in ("int", "float", "bool", "timestamp", "value"):
+    _AsTyped.add_constructor(TAG + _kind, _scalar)
+
+
+def parse_yaml(text: str | bytes) -> Any:
+    """The value of one YAML document; bytes are UTF-8 or UTF-16. ValueError says what is wrong and where."""
+    try:
+        loader = _AsTyped(text)
         try:
             return loader.get_single_data()
         finally:
             loader.dispose()
     except yaml.MarkedYAMLError as error:
         where = f" in line {error.problem_mark.line + 1}" if error.problem_mark else ""
-        raise ValueError(f"{error.problem}{where}") from None
+        hint = "; indent with spaces, not tabs" if "'\\t'" in str(error.problem) else ""
+        raise ValueError(f"{error.problem}{where}{hint}") from None
+    except yaml.reader.ReaderError as error:
+        raise ValueError(f"is not text at position {error.position} ({error.reason}); save it as UTF-8") from None
     except yaml.YAMLError as error:
         raise ValueError(" ".join(str(error).split())) from None
+    except RecursionError:
+        raise ValueError("is nested too deeply") from None

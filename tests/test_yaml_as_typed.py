@@ -1,0 +1,124 @@
+"""Settings and host lists mean what was typed, whatever YAML 1.1 would make of it."""
+
+from __future__ import annotations
+
+import pytest
+import yaml
+
+from ringraft.config import ConfigError, load_settings
+from ringraft.fleet.hosts import cluster_file, read_cluster
+
+TEXTS = [
+    "022",
+    "007",
+    "08",
+    "7",
+    "3.10",
+    "1.5",
+    "1e3",
+    "1:30",
+    "0x1F",
+    "1_000",
+    "no",
+    "on",
+    "Off",
+    "true",
+    "2026-01-01",
+]
+
+
+@pytest.fixture
+def saved(tmp_path):
+    def save(text, encoding="utf-8"):
+        (tmp_path / "saved.yaml").write_bytes(text.encode(encoding))
+        return tmp_path / "saved.yaml"
+
+    return save
+
+
+def settings_of(path):
+    return load_settings({}, env={}, files=[path])
+
+
+def hosts(entry, name="a"):
+    return f"voters: [{name}]\nnodes:\n  {name}: {{host: 127.0.0.1, {entry}}}\n"
+
+
+@pytest.mark.parametrize("typed", ["22", "022", "0022", '"22"', "'022'", "+22", "22.0", "2.2e1", "22e0", "0x16", "2_2"])
+def test_a_number_is_decimal_however_it_is_spelled(saved, typed):
+    assert read_cluster(saved(hosts(f"port: {typed}"))).hosts[0].entry.port == 22
+    assert settings_of(saved(f"node: {{priority: {typed}}}")).node.priority == 22
+    assert load_settings({"worker.capabilities": f"{{cpus: {typed}}}"}, env={}).worker.capabilities == {"cpus": 22}
+
+
+@pytest.mark.parametrize("typed", ["1:30", "yes", "true", ".inf", ".nan", "2026-01-01"])
+def test_what_is_no_number_is_refused_by_field(saved, typed):
+    with pytest.raises(ConfigError, match="entry a: port must be a number"):
+        read_cluster(saved(hosts(f"port: {typed}")))
+
+
+@pytest.mark.parametrize("typed", TEXTS)
+def test_text_keeps_its_spelling(saved, typed):
+    listed = read_cluster(saved(hosts(f"user: {typed}, gpu: {typed}, labels: {{{typed}: {typed}}}")))
+    entry = listed.hosts[0].entry
+    assert (entry.user, entry.gpu, entry.labels) == (typed, typed, {typed: typed})
+    on_the_node = read_cluster(saved(cluster_file(listed))).hosts[0].entry
+    assert (on_the_node.gpu, on_the_node.labels) == (typed, {typed: typed})
+    worker = settings_of(
+        saved(f"worker: {{executors: {{t: {{command: [run, {typed}], environment: {{X: {typed}}}}}}}}}")
+    ).worker
+    assert worker.executors["t"] == {"command": ["run", typed], "environment": {"X": typed}}
+
+
+@pytest.mark.parametrize("name", ["01", "010", "7", "no", "1e3"])
+def test_a_host_may_have_a_name_that_looks_like_something_else(saved, name):
+    listed = read_cluster(saved(hosts("port: 22", name)))
+    assert [host.name for host in listed.voters] == [name]
+    assert settings_of(saved(f"node: {{node_id: {name}}}")).node.node_id == name
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"), [("yes", True), ("On", True), ('"true"', True), ("no", False), ("0", False)]
+)
+def test_a_switch_takes_every_usual_word(saved, typed, meant):
+    argument = f"{{type: number, required: {typed}, maximum: 1e3}}"
+    text = f"gossip: {{trace: {typed}}}\nworker: {{executors: {{t: {{command: [x], arguments: {{n: {argument}}}}}}}}}"
+    settings = settings_of(saved(text))
+    assert settings.gossip.trace is meant
+    assert settings.worker.executors["t"]["arguments"]["n"] == {"type": "number", "required": meant, "maximum": 1000}
+
+
+def test_a_workers_labels_are_numbers_only_where_the_spelling_survives(saved):
+    text = "worker: {capabilities: {gpus: [{name: 4090, vram_gb: '24'}], labels: {a: no, b: 3.10, c: 2, d: true}}}"
+    assert settings_of(saved(text)).worker.capabilities == {
+        "gpus": [{"name": "4090", "vram_gb": 24}],
+        "labels": {"a": "no", "b": "3.10", "c": 2, "d": True},
+    }
+
+
+def test_hosts_get_settings_in_a_spelling_that_any_yaml_reader_takes(saved):
+    listed = read_cluster(saved(hosts("port: 22") + "queue: {retention_s: 0600}\ngossip: {trace: yes}"))
+    written = yaml.safe_load(cluster_file(listed))
+    assert (written["queue"], written["gossip"]) == ({"retention_s": 600}, {"trace": True})
+
+
+def test_a_host_may_have_notes_and_a_typo_is_still_found(saved):
+    assert read_cluster(saved(hosts("note: rented until May, comment: [a], x-port: 1"))).warnings == ()
+    (warning,) = read_cluster(saved(hosts("cost: 0.4, owner: kim"))).warnings
+    assert "nodes entry a: cost, owner not used" in warning
+    for typo, meant in (("prot", "port"), ("Port", "port"), ("usr", "user"), ("keyfile", "key_file")):
+        with pytest.raises(ConfigError, match=f"unknown field {typo} .did you mean {meant}"):
+            read_cluster(saved(hosts(f"{typo}: 1")))
+
+
+def test_anchors_merge_and_a_repeated_key_is_refused(saved):
+    text = "x-all: &all {user: me, port: 022}\n" + hosts("<<: *all, user: you")
+    entry = read_cluster(saved(text)).hosts[0].entry
+    assert (entry.user, entry.port) == ("you", 22)
+    with pytest.raises(ConfigError, match="'port' stands in line 3 and again in line 3"):
+        read_cluster(saved(hosts("port: 1, port: 2")))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_saved_on_windows_is_read(saved, encoding):
+    assert read_cluster(saved(hosts("user: rené").replace("\n", "\r\n"), encoding)).hosts[0].entry.user == "rené"
