@@ -7,10 +7,12 @@ What has ended stays there: only work to do is brought over.
 from __future__ import annotations
 
 import json
+import math
+import re
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -22,8 +24,12 @@ from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.output import counted, data_console, print_json, say, table
 from ringraft.client import ApiError, Client
 
-WAITING, UNDER_WAY = "pending", ("claimed", "running")
-DONE = "completed"
+WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
+UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress"})
+DONE = frozenset({"completed", "complete", "done", "succeeded", "success", "finished"})
+ENDED = DONE | {"failed", "error", "timeout", "timed_out", "cancelled", "canceled"}
+NAMED_MAX = 100
+"""Ended rows of one status that the text names; ``--json`` has all."""
 PRIORITY, PRIORITY_MAX = 50, 100
 BATCH_ITEMS = 500
 BATCH_BYTES = 4 * 1024 * 1024
@@ -39,6 +45,8 @@ class Found:
     items: list[dict[str, Any]] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
     """Why, by id."""
+    ended: dict[str, str] = field(default_factory=dict)
+    """The status of each row that needs no more work, by id."""
     changed: list[str] = field(default_factory=list)
     """Sentences about items that are not brought over to the letter."""
 
@@ -62,7 +70,7 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
     added, existing = count["added"], count["exists"]
     summary = {
         "found": found.by_status, "to_add": len(found.items), "added": added, "existing": existing,
-        "skipped": found.skipped, "changed": found.changed,
+        "skipped": found.skipped, "ended": found.ended, "changed": found.changed,
     }  # fmt: skip
     if target.as_json:
         print_json(summary)
@@ -75,21 +83,27 @@ def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
     data_console().print(table(("THERE", "ITEMS#"), sorted(found.by_status.items())))
     for sentence in found.changed:
         say(sentence)
+    for status in sorted(set(found.ended.values())):
+        names = [work_id for work_id, its in found.ended.items() if its == status]
+        more = f" and {len(names) - NAMED_MAX} more (--json names all)" if len(names) > NAMED_MAX else ""
+        say(f"not brought over, {status} already: {', '.join(names[:NAMED_MAX])}{more}")
     for work_id, reason in found.skipped.items():
         say(f"{work_id} is not brought over: {reason}")
+    ended = f", {len(found.ended)} had ended" if found.ended else ""
     verb = "would be added" if dry_run else f"to add: {added} added, {existing} were here already"
-    say(f"{counted(len(found.items), 'item')} {verb}; {len(found.skipped)} left out")
+    say(f"{counted(len(found.items), 'item')} {verb}; {len(found.skipped)} left out{ended}")
 
 
 def read_queue(path: Path) -> Found:
     """What is in a queue's file. CommandFailed when it is none."""
     try:
         with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
-            database.row_factory = sqlite3.Row
             (count,) = database.execute("SELECT count(*) FROM work_items").fetchone()
             if count > ROWS_MAX:
                 raise CommandFailed(ExitCode.ERROR, f"{path}: {count} rows, at most {ROWS_MAX}")
-            rows = [dict(row) for row in database.execute("SELECT * FROM work_items ORDER BY created_at, work_id")]
+            cursor = database.execute("SELECT * FROM work_items ORDER BY created_at, work_id")
+            columns = [column[0].lower() for column in cursor.description]
+            rows = [dict(zip(columns, map(_decoded, row), strict=True)) for row in cursor]
     except sqlite3.Error as error:
         raise CommandFailed(ExitCode.ERROR, f"{path} is no queue of an earlier installation: {error}") from None
     lacking = [name for name in ("work_id", "work_type", "status") if rows and name not in rows[0]]
@@ -98,23 +112,38 @@ def read_queue(path: Path) -> Found:
     return sort_out(rows)
 
 
+def _decoded(value: Any) -> Any:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+
+
+def _status(row: Mapping[str, Any]) -> str:
+    """A row's status in lower case, also where Python stored an enum as ``WorkStatus.PENDING``."""
+    return re.sub(r"[\s-]+", "_", str(row["status"] or "").strip().rpartition(".")[2].lower()) or "(empty)"
+
+
 def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
-    """Rows of ``work_items``, oldest first, as items to add."""
-    found = Found()
-    status = {str(row["work_id"]): str(row["status"]) for row in rows}
+    """Rows of ``work_items``, oldest first, as items to add. Each row ends up in items, skipped or ended."""
+    found = Found(dict(Counter(map(_status, rows))))
+    status = {str(row["work_id"]): _status(row) for row in rows}
     waiting: dict[str, dict[str, Any]] = {}
-    for row in rows:
+    taken: dict[str, str] = {}
+    for number, row in enumerate(rows, 1):
         work_id = str(row["work_id"])
-        found.by_status[status[work_id]] = found.by_status.get(status[work_id], 0) + 1
-        if status[work_id] not in (WAITING, *UNDER_WAY):
-            continue
-        try:
-            item = _item(row, found)
-        except ValueError as error:
-            found.skipped[work_id] = str(error)
-            continue
-        item["depends_on"] = [other for other in item["depends_on"] if status.get(other) != DONE]
-        waiting[work_id] = item
+        if _status(row) in ENDED:
+            found.ended[work_id] = _status(row)
+        elif row["work_id"] in (None, ""):
+            found.skipped[f"row {number}"] = "it has no work_id"
+        elif work_id.lower() in taken:
+            found.skipped[f"{work_id} (row {number})"] = f"{taken[work_id.lower()]} has the same id; case is ignored"
+        else:
+            taken[work_id.lower()] = work_id
+            try:
+                item = _item(row, found)
+            except ValueError as error:
+                found.skipped[work_id] = str(error)
+                continue
+            item["depends_on"] = [other for other in item["depends_on"] if status.get(other) not in DONE]
+            waiting[work_id] = item
     _order(waiting, status, found)
     return found
 
@@ -149,9 +178,12 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
 def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
     """One row as the body of an add. ValueError says what cannot be read."""
     work_id = str(row["work_id"])
+    if _status(row) not in WAITING | UNDER_WAY:
+        raise ValueError(f"its status {row['status']!r} is unknown; set it to pending, or to cancelled")
+    if not row["work_type"]:
+        raise ValueError("it has no work_type")
     config = _parsed(row, "config", dict, {})
-    given = row.get("priority")
-    priority = PRIORITY if given is None else int(given)
+    priority = int(_number(row, "priority", PRIORITY))
     if not 0 <= priority <= PRIORITY_MAX:
         found.changed.append(f"{work_id}: priority {priority} becomes {min(max(priority, 0), PRIORITY_MAX)}")
         priority = min(max(priority, 0), PRIORITY_MAX)
@@ -164,16 +196,27 @@ def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
     }
     excluded = config.pop("_excluded_nodes", None)
     if excluded:
-        item["excluded_nodes"] = [str(node) for node in excluded]
+        item["excluded_nodes"] = [str(node) for node in (excluded if isinstance(excluded, list) else [excluded])]
     if config.pop("requires_gpu", False):
         item["requirements"] = {"gpu": {"count": 1}}
-    timeout_s = row.get("timeout_seconds")
-    if timeout_s:
-        item["timeout_s"] = float(timeout_s)
+    if timeout_s := _number(row, "timeout_seconds", 0):
+        item["timeout_s"] = timeout_s
     # A claim spent an attempt there, also one whose run is given up by coming here.
-    spent = int(row.get("attempts") or 0) - (row["status"] in UNDER_WAY)
-    item["max_attempts"] = max(1, int(row.get("max_attempts") or 3) - max(0, spent))
+    spent = int(_number(row, "attempts", 0)) - (_status(row) in UNDER_WAY)
+    item["max_attempts"] = max(1, int(_number(row, "max_attempts", 0) or 3) - max(0, spent))
     return item
+
+
+def _number(row: Mapping[str, Any], name: str, default: float) -> float:
+    raw = row.get(name)
+    with suppress(ValueError):
+        if math.isfinite(value := default if raw is None or raw == "" else float(raw)):
+            return value
+    raise ValueError(f"its {name} {raw!r} is not a number")
+
+
+def _refuse_constant(name: str) -> None:
+    raise ValueError(name)
 
 
 def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
@@ -181,9 +224,11 @@ def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
     if raw in (None, ""):
         return default
     try:
-        value = json.loads(raw) if isinstance(raw, str | bytes) else raw
+        value = json.loads(raw, parse_constant=_refuse_constant) if isinstance(raw, str | bytes) else raw
     except ValueError:
         raise ValueError(f"its {name} is no JSON") from None
+    if value is None:
+        return default
     if not isinstance(value, kind):
         raise ValueError(f"its {name} is no {kind.__name__}")
     return value

@@ -119,6 +119,35 @@ def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
     }
 
 
+def test_any_letter_case_and_every_state_name_is_taken(tmp_path: Path) -> None:
+    live = ["PENDING", "assigned", " Running ", "BLOCKED", "Claimed", "WorkStatus.PENDING", "in progress", b"pending"]
+    rows = [row(f"w{number}", status, depends_on=["done"], attempts=2) for number, status in enumerate(live)]
+    found = read_queue(write(tmp_path / "q.db", *rows, row("done", "COMPLETED"), row("gone", "Canceled")))
+    assert [item["max_attempts"] for item in found.items] == [1, 2, 2, 1, 2, 1, 2, 1]
+    assert (found.skipped, found.ended) == ({}, {"done": "completed", "gone": "canceled"})
+
+
+def test_each_row_left_out_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    rows = [row("a"), row("A"), row("odd", "paused"), row("none", None), row("text", priority="high"),
+            row("untyped", work_type=None), row("nan", config='{"x": NaN}'), row(None),
+            row("over", "FAILED")]  # fmt: skip
+    path = write(tmp_path / "q.db", *rows)
+    assert import_queue.main([str(path), "--dry-run"], standalone_mode=False) == ExitCode.ERROR
+    said = " ".join(capsys.readouterr().err.split())
+    for words in (
+        "row 1 is not brought over: it has no work_id",
+        "a (row 3) is not brought over: A has the same id",
+        "odd is not brought over: its status 'paused' is unknown",
+        "none is not brought over: its status None is unknown",
+        "text is not brought over: its priority 'high' is not a number",
+        "untyped is not brought over: it has no work_type",
+        "nan is not brought over: its config is no JSON",
+        "failed already: over",
+        "1 item would be added; 7 left out, 1 had ended",
+    ):
+        assert words in said
+
+
 def test_hints_in_the_config_become_fields() -> None:
     config = {"board_type": "hex8", "_excluded_nodes": ["n9"], "requires_gpu": True}
     (item,) = sort_out([row("a", config=config, priority=250)]).items
