@@ -102,14 +102,13 @@ class Report:
         if counts.repeated:
             rows.append(("played again, not counted", str(counts.repeated)))
         if self.kill is not None:
-            killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {self.kill.games_done} games"
+            killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {counted(self.kill.games_done, 'game')}"
             rows.append(("leader killed with -9", killed))
             rows.append(("leader since then", self.kill.successor or "none"))
-            rows.append(
-                ("longest time without a write", f"{span(self.gap_s)} (before the kill {span(self.quiet_gap_s)})")
-            )
+            before = "" if self.quiet_gap_s is None else f" (before the kill {span(self.quiet_gap_s)})"
+            rows.append(("longest time without a write", f"{span(self.gap_s) or 'not measured'}{before}"))
         elif self.kill_wanted:
-            rows.append(("leader killed with -9", "not: the games were over before"))
+            rows.append(("leader killed with -9", "no: that takes at least 2 games"))
         rows.append(("took", span(self.took_s) or "-"))
         rows.append(("data", self.directory))
         return rows
@@ -128,11 +127,15 @@ class Plan:
     games: int
     kill: bool
 
+    @property
+    def slots(self) -> int:
+        """Items that each worker runs at once."""
+        return max(1, (usable_cpus() - 1) // self.workers)
+
     def work(self) -> list[dict[str, Any]]:
-        """The items to add: ten games each, the last one what is left, every one with a seed of its own."""
-        sizes = [GAMES_PER_ITEM] * (self.games // GAMES_PER_ITEM)
-        if self.games % GAMES_PER_ITEM:
-            sizes.append(self.games % GAMES_PER_ITEM)
+        """The items to add, each with its own seed: ten games each, or fewer so that every slot plays twice."""
+        each = min(GAMES_PER_ITEM, max(1, self.games // (2 * self.workers * self.slots)))
+        sizes = [min(each, self.games - first) for first in range(0, self.games, each)]
         first_seed = secrets.randbits(32)
         return [
             {
@@ -210,8 +213,8 @@ async def _interruptible(playing: Coroutine[Any, Any, T]) -> T:
 
 
 async def _play(plan: Plan, directory: RunDirectory) -> Report:
-    slots = max(1, (usable_cpus() - 1) // plan.workers)
-    cluster = LocalCluster(directory.path, plan.voters, plan.workers, worker_assignments={"worker.slots": str(slots)})
+    assignments = {"worker.slots": str(plan.slots)}
+    cluster = LocalCluster(directory.path, plan.voters, plan.workers, worker_assignments=assignments)
     say(f"starting {counted(plan.voters, 'voter')} and {counted(plan.workers, 'worker')} on this machine")
     start_s = time.monotonic()
     await cluster.start()
@@ -250,12 +253,16 @@ class _Run:
         self.prober = prober
         self.kill: Kill | None = None
         self.start_s = time.monotonic()
+        self._after_kill: list[dict[str, Any]] = []
+        """The last item. It is added after the kill, so even a short run has games on both sides of it."""
 
     async def play(self) -> list[items.Item]:
         """Add the work and follow it; the items as the cluster knows them at the end."""
         work = self.plan.work()
+        say(f"playing {counted(self.plan.games, 'game')} of {BOARD} in {counted(len(work), 'item')}")
+        if self.plan.kill and len(work) > 1:
+            self._after_kill = [work.pop()]
         await self.client.post("/work/add_batch", {"items": work})
-        say(f"added {counted(self.plan.games, 'game')} of {BOARD} in {counted(len(work), 'item')}")
         give_up_s = FINISH_BASE_S + FINISH_PER_GAME_S * self.plan.games
         try:
             async with asyncio.timeout(give_up_s):
@@ -281,10 +288,14 @@ class _Run:
             done = games_done(found)
             self._note_successor(status)
             screen.show(status, found, done, self.kill.node_id if self.kill else None)
-            if found and all(item["state"] in items.FINAL for item in found):
+            is_over = bool(found) and all(item["state"] in items.FINAL for item in found)
+            if is_over and not self._after_kill:
                 return
-            if self.plan.kill and self.kill is None and is_half_way(found, done, self.plan.games):
+            if self._after_kill and (is_over or 2 * done >= self.plan.games):
                 self._kill_leader(status["leader_id"], done, screen)
+            if self._after_kill and self.kill is not None:
+                await self.client.post("/work/add_batch", {"items": self._after_kill}, deadline_s=LEADER_S)
+                self._after_kill = []
             await asyncio.sleep(LOOK_S)
 
     def _kill_leader(self, leader_id: str | None, done: int, screen: Screen) -> None:
@@ -293,17 +304,12 @@ class _Run:
         node = self.cluster.nodes[leader_id]
         node.kill()
         self.kill = Kill(leader_id, node.pid, time.monotonic(), done)
-        screen.note(f"kill -9 {node.pid}: the leader {leader_id} is dead, {done} games played")
+        screen.note(f"kill -9 {node.pid}: the leader {leader_id} is dead, {counted(done, 'game')} played")
 
     def _note_successor(self, status: dict[str, Any]) -> None:
         kill, leader_id = self.kill, status["leader_id"]
         if kill is not None and kill.successor is None and leader_id not in (None, kill.node_id):
             self.kill = Kill(kill.node_id, kill.pid, kill.at_s, kill.games_done, leader_id)
-
-
-def is_half_way(found: list[items.Item], done: int, games: int) -> bool:
-    """Half of the games are played; or the last ones are being played, where so few items leave no half way."""
-    return 2 * done >= games or (bool(found) and all(item["state"] in ("RUNNING", *items.FINAL) for item in found))
 
 
 def games_done(found: list[items.Item]) -> int:

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.cli.demo import Plan, games_done, is_half_way
+from ringraft.cli.audit import audit
+from ringraft.cli.demo import Kill, Plan, Report, games_done
 from ringraft.cli.dev import read_running
 from ringraft.cli.exits import CommandFailed
 from ringraft.cli.local import free_ports, ports_if_free
@@ -45,8 +46,9 @@ def test_spans_are_said_as_people_do(seconds: float | None, said: str | None) ->
     assert span(seconds) == said
 
 
-@pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (7, [7]), (25, [10, 10, 5])])
-def test_demo_asks_for_exactly_the_games(games: int, sizes: list[int]) -> None:
+@pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
+def test_demo_asks_for_exactly_the_games(games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringraft.cli.demo.usable_cpus", lambda: 2)
     work = Plan(3, 2, games, True).work()
     assert [one["config"]["num_games"] for one in work] == sizes
     assert len({one["config"]["seed"] for one in work}) == len(work)
@@ -59,14 +61,10 @@ def test_games_done_counts_running_progress() -> None:
     assert games_done([running, ended, waiting, {**running, "progress": None}]) == 13
 
 
-def test_half_way_comes_even_with_few_items() -> None:
-    running = {"state": "RUNNING"}
-    ended = {"state": "COMPLETED"}
-    waiting = {"state": "PENDING"}
-    assert is_half_way([ended, ended, waiting, waiting], 20, 40)
-    assert not is_half_way([ended, running, waiting, waiting], 10, 40)
-    assert is_half_way([running, running, running], 0, 25)
-    assert not is_half_way([], 0, 25)
+def test_demo_prints_no_none_for_what_it_could_not_measure(tmp_path: Path) -> None:
+    report = Report(audit(tmp_path, []), Kill("n1", 7, 1.0, 10), True, None, None, 0, 1.0, "data")
+    assert dict(report.rows())["longest time without a write"] == "not measured"
+    assert "None" not in str(report.rows())
 
 
 def test_run_directory_takes_away_what_nobody_holds_or_keeps(tmp_path: Path) -> None:

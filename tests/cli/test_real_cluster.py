@@ -88,14 +88,15 @@ def test_second_node_on_the_same_port_or_directory_is_refused(
 def test_demo_kills_the_leader_and_every_game_is_there_once(tmp_path: Path) -> None:
     pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
     before = set(psutil.Process().children(recursive=True))
-    played = run(tmp_path, "demo", "--games", "40", "--json")
+    played = run(tmp_path, "demo", "--games", "20", "--json")
     assert played.returncode == 0, played.stderr
     report = json.loads(played.stdout)
     games = report["games"]
-    assert (games["asked"], games["played"], games["lost"], games["twice"]) == (40, 40, 0, 0)
+    assert (games["asked"], games["played"], games["lost"], games["twice"]) == (20, 20, 0, 0)
+    assert 10 <= report["killed"]["games_done"] < 20
     assert report["killed"]["successor"] not in (None, report["killed"]["node_id"])
     assert report["write_gap_ms"] > 0
-    assert len(list(Path(report["data"]).rglob("*.npz"))) == games["files"] == 4
+    assert len(list(Path(report["data"]).rglob("*.npz"))) == games["files"] >= 4
     assert set(psutil.Process().children(recursive=True)) <= before
 
 
