@@ -18,6 +18,7 @@ import pytest
 
 from ringraft import credentials
 from ringraft.fleet import onhost
+from ringraft.fleet.onhost import verbs
 from ringraft.fleet.onhost.here import born
 from ringraft.fleet.ssh import program
 from tests.cli.fake_node import FakeNode
@@ -133,6 +134,16 @@ def test_a_node_is_started_once_and_ended_in_order(host: Host) -> None:
     assert host.ok("probe", url=NOWHERE)["pid"] == pid
     assert host.ok("stop", wait_s=20) == {"ok": True, "stopped": True, "killed": False}
     assert host.ok("stop", wait_s=20)["stopped"] is False
+
+
+def test_a_unit_that_waits_for_its_restart_is_stopped_too(tmp_path, monkeypatch):
+    """Otherwise the crashed release starts again while a rollback replaces its files."""
+    calls = []
+    monkeypatch.setattr(verbs.Here, "has_unit", lambda _: True)
+    monkeypatch.setattr(verbs.Here, "pid", lambda _: None)
+    monkeypatch.setattr(verbs, "systemctl", lambda *words: calls.append(words))
+    assert verbs.do("stop", {"prefix": str(tmp_path), "wait_s": 1}) == {"ok": True, "stopped": False, "killed": False}
+    assert calls == [("stop", "ringraft-node")]
 
 
 def test_one_that_does_not_end_is_killed(host: Host) -> None:

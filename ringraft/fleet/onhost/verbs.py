@@ -141,11 +141,12 @@ def start(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     """End the node: SIGTERM, and SIGKILL when it has not ended ``wait_s`` later, which loses nothing acknowledged."""
     pid = here.pid()
+    if here.has_unit():
+        # Also without a process: systemd may be about to restart a node that crashed, from the release that is left.
+        systemctl("stop", UNIT)
+        return {"stopped": pid is not None, "killed": False}
     if pid is None:
         return {"stopped": False, "killed": False}
-    if here.has_unit():
-        systemctl("stop", UNIT)
-        return {"stopped": True, "killed": False}
     birth = born(pid)
     killed = False
     for number, wait_s in ((signal.SIGTERM, asked["wait_s"]), (signal.SIGKILL, 10.0)):
