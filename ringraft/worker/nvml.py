@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.extras import install_hint
+
 DRIVER_FILE: Final = Path("/proc/driver/nvidia/version")
 """There when the kernel has NVIDIA's driver, except under WSL and in some sandboxes."""
 GIB: Final = 1 << 30
@@ -67,7 +69,7 @@ def devices() -> list[Device]:
     try:
         nvml = importlib.import_module("pynvml")
     except ImportError:
-        raise NoLibrary("pynvml is not installed: pip install 'ringraft[gpu]'") from None
+        raise NoLibrary(f"pynvml is not installed, and listing GPUs needs {install_hint('gpu')}") from None
     try:
         nvml.nvmlInit()
         try:

@@ -172,4 +172,4 @@ def test_a_driver_without_pynvml_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(nvml_module, "DRIVER_FILE", tmp_path / "none")
     assert detect({}).notes == []
     monkeypatch.setattr(nvml_module, "DRIVER_FILE", tmp_path)
-    assert "pip install 'ringraft[gpu]'" in detect({}).notes[0]
+    assert "nvidia-ml-py" in detect({}).notes[0]
