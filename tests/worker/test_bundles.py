@@ -1,15 +1,20 @@
 """Bundles on a worker: one setup, a working directory for each attempt, a bounded cache, failing setups."""
 
+import os
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from ringraft.data.bundle import pack
+from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.worker import handover, workdir
 from ringraft.worker.bundles import SETUP_FAILED
+from ringraft.worker.cargo import Cargo
 from ringraft.worker.executors import Executor, Executors, Setup
+from ringraft.worker.runtime import Worker
 from tests.worker.kit import HERE, Config, alive, until
 
 
@@ -21,6 +26,13 @@ STAGE = Executor(
     "stage", entry_point="workloads:shell", environment={"PYTHONPATH": str(HERE)}, collect=True, setup=read_setup
 )
 BUILT_IN = Executors(offered={"stage": Executor("stage", entry_point="workloads:answer")}, bundled={"stage": STAGE})
+SHELL = """
+import os
+def shell(task):
+    assert os.system(f"({task.config['script']}) > printed") == 0
+    return {"printed": (task.bundle / "printed").read_text().split()}
+"""
+"""Imports nothing new: another user may be unable to read this checkout and this interpreter."""
 
 
 @pytest.fixture
@@ -194,3 +206,35 @@ async def test_the_cache_is_bounded_and_keeps_what_is_in_use(start, bundle, clus
     await until(lambda: cached(tmp_path) == {held["bundle"], newest["bundle"]})
     (tmp_path / "go").touch()
     await until(lambda: cached(tmp_path) == {newest["bundle"]})
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
+async def test_setup_and_program_run_as_the_user_of_programs(cluster):
+    with tempfile.TemporaryDirectory() as name:
+        top = Path(name)
+        os.chmod(top, 0o711)
+        (top / "game").mkdir()
+        (top / "game" / "setup.sh").write_text("id -un > who")
+        (top / "net.pt").write_text("weights")
+        (top / "workloads.py").write_text(SHELL)
+        pack(top / "game", top / "bundle.tar")
+        store = Store(top / "data" / "files", free_bytes_min=0)
+        game, net = ({"bundle": store.keep(top / "bundle.tar").sha256}, store.keep(top / "net.pt").sha256)
+        script = "id -un >> who; cat who $RINGRAFT_INPUT_NET; cp who $RINGRAFT_OUTPUT_DIR"
+        cluster.add("a", "stage", {"script": script, "net": net}, game=game)
+        stage = replace(STAGE, environment={"PYTHONPATH": name}, inputs=("net",))
+        worker = Worker(
+            node_id="w1",
+            incarnation=1,
+            data_dir=top / "data",
+            client=cluster,
+            config=Config(allow_code=True, user="nobody"),
+            cargo=Cargo(Files(store)),
+            built_in=Executors(bundled={"stage": stage}),
+        )
+        await worker.start()
+        try:
+            assert await printed(cluster, "a") == ["nobody", "nobody", "weights"]
+        finally:
+            await worker.stop(drain_s=0)
+        assert [one["name"] for one in cluster.reports["complete"][0]["artifacts"]] == ["who"]
