@@ -11,12 +11,17 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from ringraft.config import inherited_environment
 from ringraft.data import bundle
+from ringraft.data.store import StoreError
 from ringraft.games import child, manifest, stage
 from ringraft.games.child import Host, ProgramFailed
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
-from ringraft.worker import environment
+from ringraft.worker import workdir
+from ringraft.worker.artifacts import Found, find_artifacts
+from ringraft.worker.environment import find_program
+from ringraft.worker.executors import Executor
+from ringraft.worker.gpu_detection import given_gpus
+from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, Places, environment
 from ringraft.worker.task import ArgumentError, Task, artifact
 
 GAMES: Final = 4
@@ -120,7 +125,10 @@ class _Trial:
     def __init__(self, source: Path, root: Path, game: Manifest, options: Options, report: Report) -> None:
         self._source, self._root, self._game, self._options, self._report = source, root, game, options, report
         self._bundle = root / "bundle"
+        self._shared: tuple[str, ...] = ()
         self._inputs: dict[str, Path] = {}
+        self._latest: list[str] = []
+        """The SHA-256 of each file that the last run has left."""
         self._players = game.players[0]
 
     def setup(self) -> bool:
@@ -128,14 +136,20 @@ class _Trial:
         setup = stage.setup_of(self._bundle)
         if setup is None:
             return True
+        unpacked = set(workdir.list_tree(self._bundle))
+        host = self._host(replace(self._places(), workdir=self._bundle), None)
+        program, *arguments = setup.command
+        if find_program(program, setup.environment) is None and (self._bundle / program).is_file():
+            program = str(self._bundle / program)
         self._options.on_step("setup")
         started = time.monotonic()
         try:
-            child.run("setup", setup.command, self._bundle, setup.environment, self._host(None))
+            child.run("setup", [program, *arguments], self._bundle, setup.environment, host)
         except ProgramFailed as error:
             step = Step("setup", "failed", self._explained(error, setup.command))
         else:
             step = Step("setup", "ok", " ".join(setup.command))
+            self._shared = workdir.survey(self._bundle, unpacked, bundle.ENVIRONMENT_MARKERS).shared
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.state == "ok"
 
@@ -166,35 +180,28 @@ class _Trial:
 
     def _selfplay(self, name: str, config: Mapping[str, Any]) -> list[str]:
         """The SHA-256 of each file that the run has written."""
-        out = self._directory() / "out"
-        return self._keep(name, out) if self._run(name, "selfplay", config) else []
-
-    def _directory(self) -> Path:
-        """The directory of the next step."""
-        return self._root / str(len(self._report.steps))
+        return self._latest if self._run(name, "selfplay", config) else []
 
     def _named(self, name: str) -> str:
         return f"{name} ({self._players} players)" if len(self._game.players) > 1 else name
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run one item and record its step; its result, or None when it has failed."""
-        name, directory, stage_name = self._named(name), self._directory(), stage.STAGE_OF[work_type]
-        declared, work, out = self._game.stages[stage_name], directory / "work", directory / "out"
-        work.mkdir(parents=True)
-        out.mkdir()
-        for entry in self._bundle.iterdir():
-            (work / entry.name).symlink_to(entry)
+        name, places, stage_name = self._named(name), self._places(), stage.STAGE_OF[work_type]
+        declared, work, out = self._game.stages[stage_name], places.scratch, places.output
+        workdir.populate(work, self._bundle, self._shared)
         common = {
             "num_players": self._players,
             "num_games": self._options.num_games,
             "params": dict(self._options.params),
         }
-        task = Task(name, work_type, 1, {**common, **config}, directory, out, bundle=work, inputs=self._inputs)
+        task = Task(name, work_type, 1, {**common, **config}, places.run, out, bundle=work, inputs=self._inputs)
         self._options.on_step(name)
         started = time.monotonic()
         try:
-            result = stage.run(task, self._host(declared)).result
-        except (ArgumentError, ProgramFailed) as error:
+            result = stage.run(task, self._host(places, declared)).result
+            stored = find_artifacts([], places.sources)
+        except (ArgumentError, ProgramFailed, StoreError) as error:
             step = Step(name, "failed", self._explained(error, declared.command))
             if stage_name == "tune" and declared.weights is None and isinstance(error, ProgramFailed):
                 guess = (
@@ -203,42 +210,35 @@ class _Trial:
                 step = Step(name, "skipped", f"{step.detail}; {guess}")
         else:
             step = Step(name, "ok", _summary(work_type, result), result=result)
-            if work_type == "training":
-                self._keep(name, out)
+            self._keep(name, stored)
         self._report.steps.append(replace(step, seconds=round(time.monotonic() - started, 2)))
         return step.result
 
-    def _keep(self, name: str, out: Path) -> list[str]:
-        """Make the files in ``out`` read-only inputs; their hashes."""
-        hashes = []
-        for path in sorted(out.rglob("*")):
-            if path.is_file() and not path.is_symlink():
-                found = artifact(path)
-                if found["bytes"] == 0:
-                    self._report.warnings.append(f"{name} left the empty file {path.name}")
-                path.chmod(0o444)
-                self._inputs[found["sha256"]] = path
-                hashes.append(found["sha256"])
-        return hashes
+    def _keep(self, name: str, stored: Found) -> None:
+        """Make the artifacts of a run read-only inputs."""
+        self._report.warnings += [f"{name}: {note}" for note in stored.notes]
+        self._latest = []
+        for each in stored.artifacts:
+            assert each.path is not None
+            if each.size_bytes == 0:
+                self._report.warnings.append(f"{name} left the empty file {each.entry['name']}")
+            each.path.chmod(0o444)
+            self._latest.append(artifact(each.path)["sha256"])
+            self._inputs[self._latest[-1]] = each.path
 
-    def _host(self, declared: manifest.Stage | None) -> Host:
-        """The variables that a worker would give the stage, or the setup for None."""
+    def _places(self) -> Places:
+        """New directories for the next step."""
+        run = self._root / str(len(self._report.steps))
+        places = Places(run, run / COLLECTED_DIRECTORY, self._root)
+        for directory in (places.scratch, places.output, places.home, run / TEMPORARY_DIRECTORY):
+            directory.mkdir(parents=True, exist_ok=True)
+        return places
+
+    def _host(self, places: Places, declared: manifest.Stage | None) -> Host:
+        """With the variables that a worker would give the stage, or the setup for None."""
         needs = (declared.requirements if declared else None) or {}
-        variables = {
-            **environment.inherited(),
-            **environment.thread_counts(needs.get("cpus")),
-            "PATH": environment.search_path(),
-            "PYTHONPATH": environment.python_path({}),
-            "HOME": str(environment.writable_home(None) or self._root),
-            **dict.fromkeys(("USER", "LOGNAME"), environment.user_name(None)),
-            "LANG": "C.UTF-8",
-            "TMPDIR": str(self._root),
-            "PYTHONUNBUFFERED": "1",
-            "PYTHONHASHSEED": "0",
-        }
-        gpus = inherited_environment().get("CUDA_VISIBLE_DEVICES") if declared is None or "gpu" in needs else ""
-        if gpus is not None:
-            variables["CUDA_VISIBLE_DEVICES"] = gpus
+        gpus = given_gpus() if declared is None or "gpu" in needs else ()
+        variables = environment(Executor("check"), places, gpus, cpus=needs.get("cpus"))
         write = self._options.on_output
         return Host(variables, write, write, is_supervised=False, timeout_s=declared.timeout_s if declared else None)
 

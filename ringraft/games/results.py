@@ -143,19 +143,20 @@ class Run:
         return result
 
     def _files(self) -> list[str]:
-        """The regular files in ``out`` and below, by their relative names."""
-        paths = (path for path in self.out.rglob("*") if path.is_file() and not path.is_symlink())
-        return sorted(path.relative_to(self.out).as_posix() for path in paths)
+        """The files in ``out`` and below, by their relative names. A link to one of them is not another file."""
+        return sorted({name for path in self.out.rglob("*") if (name := self._name_in_out(str(path))) is not None})
 
     def _name_in_out(self, path: object) -> str | None:
         """The name in ``out`` of a file whose path is absolute, or relative to ``out`` or to the working directory."""
-        if not isinstance(path, str) or not path.isprintable():
+        if not isinstance(path, str):
             return None
         out = self.out.resolve()
-        for base in (out, self.directory):
-            found = Path(os.path.realpath(base / path))
-            if found.is_relative_to(out) and os.path.isfile(found):
-                return found.relative_to(out).as_posix()
+        for given in (out / path, self.directory / path):
+            if os.path.isfile(given):
+                # The worker stores a link to a file outside ``out`` under the link's own name.
+                for found in (given.resolve(), given.parent.resolve() / given.name):
+                    if found.is_relative_to(out):
+                        return found.relative_to(out).as_posix()
         return None
 
 

@@ -68,6 +68,7 @@ def test_each_generation_of_the_game_of_init_beats_the_one_before(cli, tmp_path,
         ({"game.yaml": "name: g\nsetup: sh -c 'echo no cc; exit 2'\nmatch: {command: x}"}, "exit code 2: no cc"),
         ({"game.yaml": "name: g\nselfplay: {command: 'true'}"}, "left no file in {out}"),
         ({"game.yaml": "name: g\nselfplay: {command: sleep 300, timeout_s: 0.2}"}, "timeout_s of 0.2"),
+        ({"game.yaml": "name: g\nselfplay: {command: 'ln -s /bin/sh {out}'}"}, "outside the item's directories"),
         ({"game.yaml": "name: g\ntune: {command: echo 1}"}, '{"fitness": 0.5}'),
         (
             {

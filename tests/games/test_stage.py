@@ -108,7 +108,15 @@ def test_training_gets_the_files_that_are_here_under_their_names(task):
     assert (result["model_name"], result["files_missing"], result["loss"]) == ("m/net.pt", [C], 0.5)
 
 
-@pytest.mark.parametrize("more", ["", 'touch "$out/log"; echo "{\\"model\\": \\"$out/net\\"}"'])
+@pytest.mark.parametrize(
+    "more",
+    [
+        "",
+        'ln -s net "$out/latest"',
+        'mv "$out/net" .; ln -s "$PWD/net" "$out"',
+        'touch "$out/log"; echo "{\\"model\\": \\"$out/net\\"}"',
+    ],
+)
 def test_the_model_is_the_only_file_or_is_named_by_its_path(task, more):
     assert stage.run(task("training", f'echo 1 > "$out/net"; {more}')).result["model_name"] == "net"
 
