@@ -39,7 +39,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
     "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
     "training": {"client", "data", "games", "worker", "schema", "config"},
-    "games": {"data", "worker", "payload", "schema", "config", "settings"},
+    "games": {"data", "worker", "payload", "filenames", "schema", "config", "settings"},
     "worker": {
         "endings", "filenames", "payload", "trace", "client", "data", "config", "settings", "schema", "clock", "cards",
     },

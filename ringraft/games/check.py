@@ -220,11 +220,14 @@ class _Trial:
         self._latest = []
         for each in stored.artifacts:
             assert each.path is not None
-            if each.size_bytes == 0:
+            if each.size_bytes == 0 and each.entry.get("packed") is None:
                 self._report.warnings.append(f"{name} left the empty file {each.entry['name']}")
-            each.path.chmod(0o444)
-            self._latest.append(artifact(each.path)["sha256"])
-            self._inputs[self._latest[-1]] = each.path
+            sha256 = artifact(each.path)["sha256"]
+            self._latest.append(sha256)
+            if sha256 not in self._inputs:
+                path = self._inputs[sha256] = self._root / "inputs" / sha256 / Path(each.entry["name"]).name
+                path.parent.mkdir(parents=True)
+                workdir.copy_file(each.path, path, 0o444)
 
     def _places(self) -> Places:
         """New directories for the next step."""

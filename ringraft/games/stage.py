@@ -7,13 +7,16 @@ import hashlib
 import json
 import os
 import re
+import shutil
+import tarfile
 import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft import schema
+from ringraft.filenames import OVERFLOW_NAME, FileName
 from ringraft.games import child, command, manifest
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
@@ -192,6 +195,7 @@ def _training(item: _Item) -> dict[str, Any]:
     files = [item.task.inputs[sha256] for sha256 in wanted if sha256 in item.task.inputs]
     if not files:
         raise FileMissing(f"none of the {len(wanted)} files to train on is on this node")
+    files = [path for stored in files for path in _unpacked(stored, item.scratch)]
     files_dir = item.scratch / "files"
     if "files_dir" in item.stage.placeholders:
         _link_all(files, files_dir)
@@ -266,6 +270,28 @@ def _text(value: Any) -> str:
 
 def _derived(*parts: object) -> int:
     return int(hashlib.sha256(json.dumps(parts).encode()).hexdigest(), 16) % SEED_LIMIT
+
+
+def _unpacked(path: Path, scratch: Path) -> Iterator[Path]:
+    """The file itself, or the files in it if it is the archive that a worker makes of too many artifacts."""
+    if path.name != OVERFLOW_NAME:
+        yield path
+        return
+    directory = Path(tempfile.mkdtemp(dir=scratch))
+    try:
+        with tarfile.open(path, "r:") as archive:
+            for number, member in enumerate(archive):
+                name = FileName.of(member.name)
+                if name is None or member.type != tarfile.REGTYPE or not (content := archive.extractfile(member)):
+                    raise tarfile.ReadError(f"{member.name!r} is not a file")
+                target = directory / str(number) / name.text
+                target.parent.mkdir()
+                with target.open("xb") as file:
+                    shutil.copyfileobj(content, file)
+                target.chmod(0o444)
+                yield target
+    except tarfile.TarError as error:
+        raise ArgumentError(f"/config/files: {OVERFLOW_NAME} is not an archive of artifacts: {error}") from None
 
 
 def _link_all(files: Iterable[Path], directory: Path) -> None:

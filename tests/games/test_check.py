@@ -102,3 +102,14 @@ def test_check_gives_stages_what_a_worker_would(cli, tmp_path, monkeypatch):
     assert code == 0 and "== selfplay\nengine [] []\n== train\nengine [] [3]\n" in err
     assert "selfplay.command has no {seed}" in err and "wrote the same bytes" in err
     assert not (tmp_path / "built").exists()
+
+
+def test_training_gets_every_file_of_a_selfplay_that_leaves_more_than_an_item_lists(cli, tmp_path):
+    (tmp_path / "play.sh").write_text('for n in $(seq 700); do echo "$2 $n" > "$1/$n.sgf"; done')
+    (tmp_path / "train.sh").write_text('cat "$2"/*.sgf > "$1/m"; echo "{\\"games\\": $(sort -u "$1/m" | wc -l)}"')
+    (tmp_path / "game.yaml").write_text(
+        "name: g\nselfplay: {command: 'sh play.sh {out} {seed}'}\ntrain: {command: 'sh train.sh {out} {files_dir}'}"
+    )
+    report = json.loads(cli("check", tmp_path, "--json")[1])
+    assert any("ringraft-artifacts.tar" in warning for warning in report["warnings"])
+    assert [step["result"]["games"] for step in report["steps"] if step["name"] == "train"] == [700]
