@@ -6,7 +6,7 @@ setup: [sh, setup.sh]
 params:
   simulations: 48        # for each move of self-play
   match_simulations: 16  # few, so that a match compares the networks more than the search
-  epochs: 3
+  epochs: 2
   channels: 32           # the size of a new network; a model keeps its own
   blocks: 2
 
