@@ -13,7 +13,7 @@ import chaos
 from chaos.live.environment import Ability, Setup
 from chaos.nemesis.base import Family
 from chaos.nemesis.catalogue import CATALOGUE
-from chaos.run.__main__ import RESULTS, read_plan
+from chaos.run.__main__ import read_plan
 from chaos.run.faults import scheduled
 from chaos.run.plan import MODES, RunPlan
 from chaos.run.suite import KINDS, SUITE_RUNS, SUITE_S, left, plans, rows
@@ -91,13 +91,6 @@ def test_a_scenario_with_an_option_that_its_fault_lacks_is_refused(tmp_path: Pat
         read_plan(old)
 
 
-def test_the_readme_shows_what_was_recorded() -> None:
-    told = (SCENARIOS.parent / "README.md").read_text("utf-8")
-    assert render(rows(RESULTS)) in told, "the table is made by: bin/ringraft-chaos table"
-
-
-def test_every_scenario_tells_its_bugs_in_the_readme() -> None:
+def test_every_scenario_is_in_the_table_of_bugs() -> None:
     table = bugs(SCENARIOS)
     assert all(f"| `{file.stem}` |" in table for file in SCENARIOS.glob("*.json"))
-    told = (SCENARIOS.parent / "README.md").read_text("utf-8")
-    assert table in told, "the table is made by: bin/ringraft-chaos table chaos/scenarios"

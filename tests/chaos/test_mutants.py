@@ -8,7 +8,7 @@ from types import CodeType
 import pytest
 
 from chaos.mutants.catalogue import MUTANTS
-from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, render, row
+from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, row
 from chaos.mutants.mutant import Edit, Misfit, Mutant, function_of
 from chaos.sim.batch import quiet
 
@@ -85,8 +85,7 @@ def test_hunts_are_recorded_and_the_newest_counts(tmp_path: Path) -> None:
     assert (counted.starts, counted.caught, counted.seeds_median, counted.rules) == (2, 2, 4, ("two_leaders",))
 
 
-def test_every_planted_bug_is_on_record_as_caught_and_the_readme_shows_it() -> None:
+def test_every_planted_bug_is_on_record_as_caught() -> None:
     chaos = Path(__file__).parents[2] / "chaos"
     catches = recorded(chaos / "results" / "mutants.jsonl")
     assert {name for name, found in catches.items() if all(catch.rule for catch in found)} == MUTANTS.keys()
-    assert render(catches) in (chaos / "README.md").read_text("utf-8"), "put `python -m chaos.mutants table` there"

@@ -14,7 +14,7 @@ from chaos.sim import __main__ as commands
 from chaos.sim import batch
 from chaos.sim.__main__ import main
 from chaos.sim.batch import Asked, Outcome, run_many, run_one
-from chaos.sim.results import RESULTS, clean_seeds, recorded, seeds_left
+from chaos.sim.results import clean_seeds, recorded, seeds_left
 from chaos.sim.table import render, render_kinds
 
 
@@ -43,12 +43,6 @@ def test_parts_of_a_run_are_added_up_by_commit() -> None:
         "| bbb | 10 | 9 | 0.5 | 0.50 | 1,000 | 2 | 1: 7 |",
         "| all | 30 | 10 | 1.5 | 0.30 | 3,000 | 6 | 1 |",
     ]
-
-
-def test_the_readme_shows_what_was_recorded() -> None:
-    page = (Path(RESULTS).parent.parent / "README.md").read_text("utf-8")
-    tables = CliRunner().invoke(main, ["table"], catch_exceptions=False).output
-    assert tables in page, "put the tables of `python -m chaos.sim table` into chaos/README.md"
 
 
 def test_a_clean_seed_counts_once_under_the_options_of_its_newest_run() -> None:

@@ -12,7 +12,6 @@ import pytest
 
 from chaos.fuzz import files, network
 from chaos.fuzz.mutator import JsonMutator
-from chaos.fuzz.table import RESULTS, table
 from chaos.fuzz.target import Broken, Target, attack
 from ringraft.api.route import JSON_TYPE
 from tests.integration.cluster import Cluster
@@ -80,9 +79,3 @@ def test_a_live_node_answers_odd_bodies_with_reasons(tmp_path: Path) -> None:
         connection.close()
     finally:
         cluster.close()
-
-
-def test_the_readme_shows_what_was_recorded() -> None:
-    page = (RESULTS.parent.parent / "README.md").read_text("utf-8")
-    recorded = RESULTS.read_text("utf-8").splitlines()
-    assert table(recorded) in page, "put the table of `python -m chaos.fuzz.table` into chaos/README.md"

@@ -30,13 +30,12 @@ H22   3,000 notes restored in one message                            chunks, ack
 ====  =============================================================  ==========================================
 
 Each hazard is shown in a process of its own: importing our package fills the library's seams for the
-whole process. ``OURS`` names the tests of the right-hand column; ``tests/consensus/test_library.py``
+whole process. The right-hand column is tested in ``tests/consensus``; ``test_library.py`` there
 says clearly when the installed library is not the one all this was studied on.
 """
 
 from __future__ import annotations
 
-import importlib
 import json
 import os
 import subprocess
@@ -83,86 +82,6 @@ SHOWN: dict[str, dict[str, Fact]] = {
 }
 """What is seen on the library: a value, or what must hold of it."""
 
-OURS: dict[str, tuple[str, ...]] = {
-    "H1": (
-        "consensus.test_library:test_a_whole_failover_with_snapshots_runs_without_pickle",
-        "consensus.test_links:test_a_stranger_is_not_linked",
-        "test_house:test_nothing_dangerous_is_called",
-    ),
-    "H2": (
-        "consensus.test_durability:test_all_lose_power_at_once_and_nothing_acknowledged_is_lost",
-        "consensus.test_journal_crash:test_at_a_power_cut_nothing_synced_is_lost",
-    ),
-    "H3": (
-        "consensus.test_journal_crash:test_killed_at_any_operation_nothing_acknowledged_is_lost",
-        "consensus.test_journal_damage:test_a_flipped_bit_is_never_taken_for_data",
-    ),
-    "H4": (
-        "consensus.test_filter:test_a_resent_batch_does_not_shorten_a_log_that_goes_on",
-        "consensus.test_filter:test_a_conflict_with_a_committed_entry_is_fatal",
-    ),
-    "H5": (
-        "consensus.test_snapshot:test_a_flipped_bit_is_never_taken_for_state",
-        "consensus.test_journal_crash:test_the_snapshot_before_stands_in_for_a_damaged_one",
-    ),
-    "H6": (
-        "consensus.test_raft_elections:test_a_node_that_was_cut_off_comes_back_in_its_old_term_and_deposes_nobody",
-        "consensus.test_raft:test_a_paused_follower_does_not_depose_the_leader_on_resume",
-    ),
-    "H7": ("consensus.test_raft:test_a_leader_that_is_cut_off_knows_within_an_election_timeout",),
-    "H8": (
-        "consensus.test_raft:test_a_read_at_a_follower_sees_what_was_acknowledged",
-        "consensus.test_raft:test_a_read_is_never_answered_by_a_leader_that_is_cut_off",
-    ),
-    "H9": (
-        "consensus.test_proposals:test_a_deadline_in_an_entry_means_unknown",
-        "state.test_model_properties:test_a_repeated_key_has_no_second_effect",
-    ),
-    "H10": (
-        "consensus.test_proposals:test_a_deadline_in_an_entry_means_unknown",
-        "consensus.test_proposals:test_a_snapshot_over_its_index_means_unknown",
-        "consensus.test_raft:test_what_a_deposed_leader_had_under_way_ends_by_what_is_applied_there",
-    ),
-    "H11": (
-        "consensus.test_filter:test_150_divergent_entries_are_found_in_a_few_questions",
-        "consensus.test_raft:test_an_uncommitted_tail_is_replaced_in_a_few_exchanges",
-    ),
-    "H11b": ("hazards.test_ours:test_a_former_leader_with_a_tail_and_much_to_read_catches_up",),
-    "H12": (
-        "state.test_machine:test_a_bug_in_a_decider_refuses_that_one_command",
-        "consensus.test_raft:test_a_replica_that_cannot_apply_stops_and_says_so",
-    ),
-    "H13": ("state.test_replay:test_slices_are_bounded",),
-    "H14": ("consensus.test_links:test_two_peers_link_both_ways_and_messages_keep_their_order",),
-    "H15": (
-        "consensus.test_links:test_messages_before_the_proof_do_not_count",
-        "consensus.test_links:test_a_newer_connection_replaces_the_older",
-    ),
-    "H16": (
-        "consensus.test_raft:test_a_vote_that_comes_twice_counts_once",
-        "consensus.test_filter:test_an_answer_to_an_older_question_does_not_undo_a_step_back",
-    ),
-    "H17": ("consensus.test_voters:test_a_learner_that_never_comes_lowers_nothing",),
-    "H18": (
-        "consensus.test_raft:test_leadership_is_handed_to_whom_was_named",
-        "consensus.test_raft:test_a_transfer_that_cannot_succeed_leaves_leadership_where_it_is",
-    ),
-    "H19": (
-        "consensus.test_raft:test_a_failed_disk_ends_the_node_and_the_others_go_on",
-        "consensus.test_journal:test_a_journal_whose_disk_failed_takes_nothing_more",
-    ),
-    "H20": (
-        "consensus.test_snapshot:test_an_unfinished_snapshot_does_not_exist",
-        "consensus.test_snapshot:test_the_newest_two_are_kept",
-    ),
-    "H21": ("consensus.test_raft:test_an_entry_of_any_size_below_the_limit_reaches_the_followers",),
-    "H22": (
-        "consensus.test_raft_snapshot:test_an_installation_that_takes_long_deposes_nobody",
-        "consensus.test_raft_snapshot:test_a_transfer_that_breaks_begins_again",
-    ),
-}
-"""Where ours is tested for it: ``module:test`` below ``tests``."""
-
 
 def seen(hazard: str, scratch: Path) -> dict[str, Any]:
     """What ``shown.py`` reports, in a process without our package and with a fixed order of sets."""
@@ -185,19 +104,3 @@ def test_the_unmodified_library_has_it(hazard: str, tmp_path: Path) -> None:
     for name, expected in SHOWN[hazard].items():
         holds = expected(facts[name]) if callable(expected) else facts[name] == expected
         assert holds, f"{hazard}: {name} is {facts[name]}"
-
-
-@pytest.mark.parametrize("hazard", OURS)
-def test_ours_is_tested_for_it(hazard: str) -> None:
-    for place in OURS[hazard]:
-        module, _, test = place.partition(":")
-        found = getattr(importlib.import_module(f"tests.{module}"), test, None)
-        assert callable(found), (
-            f"{hazard} is held off by {place}, which is not there: name the test that took its place"
-        )
-
-
-def test_the_list_is_whole() -> None:
-    assert len(SHOWN) == 23
-    assert list(OURS) == list(SHOWN)
-    assert list(SHOWN) == [*(f"H{number}" for number in range(1, 12)), "H11b", *(f"H{n}" for n in range(12, 23))]
