@@ -6,6 +6,8 @@ later over the earlier > ``config/defaults.yaml``. The only module that reads th
 
 from __future__ import annotations
 
+import copy
+import functools
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -186,8 +188,14 @@ def _without_services(environ: Mapping[str, str]) -> dict[str, str]:
     }
 
 
+@functools.lru_cache(maxsize=1)
+def _parsed_defaults(text: str) -> Any:
+    """Parsing is three quarters of what loading settings costs. The result is shared: copy it before a change."""
+    return parse_yaml(text)
+
+
 def _from_defaults(given: Sequence[_Given]) -> Iterator[_Given]:
-    content = parse_yaml(defaults_text())
+    content = copy.deepcopy(_parsed_defaults(defaults_text()))
     profiles = content.pop("profiles")
     for key, raw in settings_document(content).values.items():
         yield _Given(key, raw, "default", DEFAULT_RANK)
