@@ -108,7 +108,12 @@ def logging_is_as_before() -> Iterator[None]:
         handler.close()
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.path.parent.name == "worker" and {"make", "node"} & set(item.fixturenames):
+            # A worker starts its programs from a task of its own, where a skip would not reach the test.
+            item.add_marker(pytest.mark.process)
     if config.getoption("--long") or config.getoption("markexpr"):
         return
     skip = pytest.mark.skip(reason="breadth, or slow: run it with --long")

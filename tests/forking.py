@@ -3,7 +3,7 @@
 Imports are most of what a node costs in a short test. A forked node is a real process with its own descriptors,
 signals and exit code. It differs in three ways: its hash seed is that of its siblings, ``/proc`` shows the server's
 command line and environment, and its parent is the server. So a new interpreter is started instead with ``--long``,
-and for a test that gives the node another environment or working directory.
+and where a test's environment or working directory could make a difference before the imports are done.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ from pathlib import Path
 from typing import IO
 
 ROOT = Path(__file__).parents[1]
-MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker")
+MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "bench.member")
 """What may be forked."""
 IMPORTED = ("ringraft.cli.main", "ringraft.cli.node", "ringraft.node.run")
+READ_LATE = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
+"""How the names of variables begin that may differ from the server's: no import depends on them."""
 ORDER_BYTES_MAX = 200_000
 
 is_enabled = True
@@ -50,13 +52,14 @@ _ENVIRONMENT = clean_environment()
 class Forked:
     """The part of ``subprocess.Popen`` that tests use, for a child of the server."""
 
-    def __init__(self, command: Sequence[str], stderr: IO[str]) -> None:
+    def __init__(self, command: Sequence[str], stderr: IO[str], cwd: Path, environment: Mapping[str, str]) -> None:
         orders = server()
         self.args = list(command)
         self.returncode: int | None = None
         self._reading = threading.Lock()
         (out, out_end), (self._status, status_end) = os.pipe(), os.pipe()
-        socket.send_fds(orders, [json.dumps(self.args).encode()], [out_end, stderr.fileno(), status_end])
+        order = json.dumps([self.args, str(cwd), dict(environment)]).encode()
+        socket.send_fds(orders, [order], [out_end, stderr.fileno(), status_end])
         os.close(out_end)
         os.close(status_end)
         self.stdout = open(out)
@@ -101,19 +104,29 @@ def start(
 ) -> Forked | subprocess.Popen[str]:
     """Start ``python -m`` with ``command``, its standard output in a pipe."""
     environment = clean_environment() if environment is None else environment
-    if is_enabled and command[0] in MODULES and cwd == ROOT and environment == _ENVIRONMENT:
-        return Forked(command, stderr)
+    if is_enabled and _may_fork(command[0], cwd, environment):
+        return Forked(command, stderr, cwd, environment)
     return subprocess.Popen(
         [sys.executable, "-m", *command], cwd=cwd, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True
     )
 
 
+def _may_fork(module: str, cwd: Path, environment: Mapping[str, str]) -> bool:
+    changed = {name for name in (*environment, *_ENVIRONMENT) if environment.get(name) != _ENVIRONMENT.get(name)}
+    if module == "ringraft.cli.worker":
+        # A test of what programs can learn about their worker needs the real /proc/PID/environ.
+        return cwd == ROOT and not changed
+    if environment.get("PYTHONPATH") == str(ROOT) and not (cwd / "ringraft").exists():
+        cwd, changed = ROOT, changed - {"PYTHONPATH"}
+    return module in MODULES and cwd == ROOT and all(name.startswith(READ_LATE) for name in changed)
+
+
 def run(
-    *command: str, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
+    *command: str, cwd: Path = ROOT, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
 ) -> subprocess.CompletedProcess[str]:
     """Run ``python -m`` with ``command`` to its end, and keep what it printed."""
     with tempfile.TemporaryFile("w+") as errors:
-        process = start(command, errors, environment=environment)
+        process = start(command, errors, cwd=cwd, environment=environment)
         timer = threading.Timer(timeout_s, process.kill)
         timer.start()
         try:
@@ -182,7 +195,12 @@ def _serve() -> list[str]:
             os.dup2(source, target)
         for descriptor in (null, wakes, woken, *descriptors, *statuses.values()):
             os.close(descriptor)
-        return json.loads(order)
+        command, cwd, environment = json.loads(order)
+        os.chdir(cwd)
+        os.environ.clear()
+        os.environ.update(environment)
+        tempfile.tempdir = None
+        return command
 
 
 def _write_number(descriptor: int, number: int) -> None:
@@ -193,6 +211,8 @@ def _write_number(descriptor: int, number: int) -> None:
 if __name__ == "__main__":
     for name in IMPORTED:
         importlib.import_module(name)
+    # Parses the default settings, which every node would do otherwise.
+    importlib.import_module("ringraft.config").load_settings({}, env={})
     gc.collect()
     gc.freeze()
     sys.argv = _serve()

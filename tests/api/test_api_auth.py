@@ -16,6 +16,7 @@ from ringraft.api.hop import HOP_HEADER, HopSigner
 from ringraft.api.problems import Problem
 from ringraft.api.route import Route
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.breadth import sampled
 
 WEB = Path(__file__).resolve().parents[2] / "ringraft" / "web"
 TOKENS = {
@@ -257,7 +258,10 @@ class Broken(Credentials):
         raise self._fault
 
 
-@pytest.mark.parametrize("fault", [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisionError()])
+FAULTS = [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisionError()]
+
+
+@pytest.mark.parametrize("fault", sampled(FAULTS, usual=FAULTS[:1]))
 async def test_who_cannot_be_identified_may_nothing(fault: Exception) -> None:
     async with one_node(credentials=Broken(fault)) as node, Asker(node) as admin:
         before = node.cluster.index

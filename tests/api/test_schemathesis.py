@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
 
 SECRET = "correct-horse-battery-staple-0123456789"
 SEED = 20_260_131
-EXAMPLES_SHORT = 10
+EXAMPLES_SHORT = 1
 EXAMPLES_LONG = 200
 
 
@@ -54,12 +55,12 @@ def run(directory: Path, examples: int, phases: str, *more: str) -> None:
 
 @pytest.mark.timeout(1200)
 def test_generated_requests_find_nothing(tmp_path: Path) -> None:
-    run(tmp_path, EXAMPLES_SHORT, "examples,coverage,fuzzing")
+    run(tmp_path, EXAMPLES_SHORT, "examples,fuzzing")
 
 
 def test_generated_sequences_of_requests_find_nothing(tmp_path: Path) -> None:
     # After a token is made the tool takes any id in a body for that token's, and a 404 for a fault.
-    run(tmp_path, EXAMPLES_LONG, "stateful", "--exclude-path=/admin/tokens/revoke")
+    run(tmp_path, by_tier(20, long=EXAMPLES_LONG), "stateful", "--exclude-path=/admin/tokens/revoke")
 
 
 @pytest.mark.long

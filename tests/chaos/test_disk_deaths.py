@@ -30,6 +30,7 @@ def test_a_log_that_dies_or_is_refused_at_a_system_call_keeps_what_it_acknowledg
     assert figures.strikes == sum(figures.kinds.values()) > 40
 
 
+@pytest.mark.long
 @needs_strace
 @pytest.mark.parametrize("disk", [BufferedDisk(), DeafDisk()])
 def test_a_careless_disk_is_found_out(tmp_path: Path, disk: Disk) -> None:

@@ -125,6 +125,7 @@ def test_voters_keep_through_power_cuts_what_they_acknowledged() -> None:
     assert "lost 0, violations 0" in said
 
 
+@pytest.mark.long
 @needs_volumes
 def test_voters_that_do_not_sync_are_found_out() -> None:
     code, said = power("--nodes", "1", "--cuts", "20", "--seed", "5", "--mutant", "sync_that_syncs_nothing")

@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import os
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.node.processes import ROOT, VoterProcess, free_ports
+from tests import forking
+from tests.node.processes import VoterProcess, free_ports
 
 READY_S = 60.0
 
 
 def run_voter(directory: Path, failpoint: str) -> tuple[int, str]:
     """A voter alone with a failpoint, to its end: exit code and what it said on stderr."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGRAFT_", "P2P_"))}
-    ended = subprocess.run(
-        [sys.executable, "-m", "ringraft.cli.voter", "--node-id", "n1", "--bind", "127.0.0.1:0",
-         "--data-dir", str(directory / "n1")],
-        cwd=ROOT, env=environment | {"RINGRAFT_FAILPOINT": failpoint}, capture_output=True, text=True,
-        timeout=READY_S, check=False,
+    ended = forking.run(
+        "ringraft.cli.voter", "--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(directory / "n1"),
+        environment=forking.clean_environment() | {"RINGRAFT_FAILPOINT": failpoint}, timeout_s=READY_S,
     )  # fmt: skip
     return ended.returncode, ended.stderr
 

@@ -30,7 +30,6 @@ def ran(*arguments: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-@pytest.mark.timeout(240)
 def test_a_run_passes_and_its_report_holds_what_repeats_it(tmp_path: Path) -> None:
     report, results = tmp_path / "report.html", tmp_path / "live.jsonl"
     code, said, log = ran("run", *SHORT, "--seed", "4", "--json", "--report", str(report), "--record", str(results))

@@ -11,6 +11,7 @@ from chaos.mutants.catalogue import MUTANTS
 from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, row
 from chaos.mutants.mutant import Edit, Misfit, Mutant, function_of
 from chaos.sim.batch import quiet
+from tests.breadth import sampled
 
 
 def facts(code: CodeType) -> tuple[object, ...]:
@@ -69,7 +70,7 @@ SAMPLE = (
 Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run``, which hunts for all."""
 
 
-@pytest.mark.parametrize("name", SAMPLE)
+@pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "key_not_remembered", "term_not_kept")))
 def test_the_simulator_finds_it(name: str) -> None:
     with quiet():
         catch = hunt(Hunt(name, first=0, seeds_max=12, seconds=20.0))

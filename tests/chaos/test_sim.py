@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from chaos.sim.batch import Asked, play, quiet
+from tests.breadth import sampled
 
 
 @pytest.fixture(autouse=True)
@@ -13,7 +14,7 @@ def _quiet() -> object:
         yield
 
 
-@pytest.mark.parametrize("seed", [3, 104, 110])
+@pytest.mark.parametrize("seed", sampled([3, 104, 110], usual=[3]))
 def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
     asked = Asked(seed, 20.0, None)
     first, second = play(asked), play(asked)
@@ -26,7 +27,7 @@ def test_another_seed_gives_another_trace() -> None:
     assert play(Asked(1, 5.0, 3)).trace != play(Asked(2, 5.0, 3)).trace
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", sampled(range(10), usual=range(2)))
 def test_no_seed_breaks_a_promise(seed: int) -> None:
     """A taste: the checks on a change run more seeds, for longer (``.ci/run``)."""
     result = play(Asked(seed, 30.0, None))
@@ -34,7 +35,7 @@ def test_no_seed_breaks_a_promise(seed: int) -> None:
     assert result.endings["done"] > 20
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", sampled(range(5), usual=[0]))
 def test_faults_within_the_recovery_from_others_break_no_promise(seed: int) -> None:
     result = play(Asked(seed, 20.0, None, ops_per_s=4.0, is_dense=True))
     assert len(result.plan.faults) > 15

@@ -14,15 +14,20 @@ from ringraft import failpoints
 from ringraft.consensus.replog.files import LOCAL_DISK
 from ringraft.consensus.replog.journal import Journal
 from ringraft.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
+from tests.breadth import sampled
 
 
 def _death(step: str, moment: str, at_s: float) -> Fault:
     return Fault("die_in_disk", at_s, 2.0, (0,), {"step": step, "count": 1, "moment": moment})
 
 
-@pytest.mark.parametrize("step", STEPS)
-@pytest.mark.parametrize("moment", ["before", "after"])
-def test_a_process_that_dies_at_any_point_comes_back(step: str, moment: str) -> None:
+# Without --long: just before each sync of a directory and each rename, when most has been written and is not yet safe.
+USUAL = [point for point in POINTS if point.endswith(("rename.before", "sync_directory.before", "segment.sync.before"))]
+
+
+@pytest.mark.parametrize("point", sampled(POINTS, usual=USUAL))
+def test_a_process_that_dies_at_any_point_comes_back(point: str) -> None:
+    step, _, moment = point.rpartition(".")
     deaths = tuple(_death(step, moment, at_s) for at_s in (0.0, 4.0))
     if step == "segment.cut":
         # There is something to cut after a death in the middle of an append only.

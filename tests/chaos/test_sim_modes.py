@@ -20,10 +20,11 @@ from ringraft.consensus.election.messages import Granted, Victory
 from ringraft.consensus.election.voter import Ground
 from ringraft.consensus.election.wire import encode
 from ringraft.consensus.replog.grant import GRANT, GRANT_NAME
+from tests.breadth import sampled
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("seed", [11, 12])
+@pytest.mark.parametrize("seed", sampled([11, 12], usual=[11]))
 def test_no_seed_breaks_a_promise(mode: str, seed: int) -> None:
     with quiet():
         result = play(Asked(seed, 20.0, 3, mode=mode))

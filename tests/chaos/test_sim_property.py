@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from chaos.sim.batch import quiet
 from chaos.sim.plan import LEADER, MODES, Fault, Plan
 from chaos.sim.world import World
+from tests.breadth import by_tier
 
 FAULT_S = 10.0
 
@@ -55,7 +56,7 @@ def plans(draw: Any, mode: str) -> Plan:
 
 
 @pytest.mark.parametrize("mode", MODES)
-@settings(max_examples=8, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=by_tier(2, long=8), deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_no_schedule_of_failures_breaks_a_promise(mode: str, data: st.DataObject) -> None:
     plan = data.draw(plans(mode))

@@ -12,6 +12,7 @@ from chaos.sim.plan import LEADER, MODES, REPLACE_VOTER, RESIZE, Fault, Plan, dr
 from chaos.sim.replacing import BLOWS
 from chaos.sim.voterbook import VoterBook
 from chaos.sim.world import World
+from tests.breadth import sampled
 
 
 def plan(*faults: Fault) -> Plan:
@@ -41,7 +42,7 @@ def test_other_faults_of_a_seed_do_not_depend_on_replacements() -> None:
         assert without.faults == tuple(fault for fault in one.faults if fault.kind != REPLACE_VOTER)
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
 def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: str) -> None:
     resize = Fault(RESIZE, 2.5, nodes=(0, 1, 2, 4), args={"away_s": 9.0, "lingers_s": 1.0, "struck": 1.0})
     world = World(Plan(seed=3, voters=5, fault_s=18.0, mode=mode, ops_per_s=4.0, faults=(resize,)))

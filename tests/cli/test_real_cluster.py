@@ -15,6 +15,7 @@ import psutil
 import pytest
 
 from ringraft.cli.local import free_ports
+from tests import forking
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 DEADLINE_S = 60.0
@@ -28,10 +29,7 @@ def environment(tmp_path: Path) -> dict[str, str]:
 
 
 def run(tmp_path: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "ringraft", *words]
-    return subprocess.run(
-        command, env=environment(tmp_path), cwd=tmp_path, text=True, capture_output=True, timeout=DEADLINE_S
-    )
+    return forking.run("ringraft", *words, cwd=tmp_path, environment=environment(tmp_path), timeout_s=DEADLINE_S)
 
 
 def begin(tmp_path: Path, *words: str) -> subprocess.Popen[str]:

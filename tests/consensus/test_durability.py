@@ -13,7 +13,7 @@ from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.raft_config import RaftConfig
 from ringraft.consensus.replog.codec import Append, Appended, ChunkTaken, RequestVote, Vote
 from ringraft.state.model import Done
-from tests.breadth import examples
+from tests.breadth import by_tier, examples
 from tests.consensus.raft_kit import Cluster, cluster, note, run
 from tests.consensus.test_raft import virtual
 from tests.consensus.test_raft_faults import Watchdog
@@ -281,7 +281,7 @@ def test_whatever_faults_come_what_was_acknowledged_stays(
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(by_tier(1, long=4)))
 def test_power_comes_and_goes_and_what_was_acknowledged_stays(count: int, seed: int) -> None:
     rng = random.Random(f"{count} {seed}")
     everybody = 2**count - 1
@@ -332,7 +332,7 @@ async def test_how_long_syncs_commits_and_applies_take_is_told() -> None:
         assert len(times.syncs) >= 3, "one may cover two writes"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(by_tier(2, long=6)))
 def test_disks_slower_than_the_election_time_out_delay_an_election_and_do_not_prevent_it(seed: int) -> None:
     """Nobody goes on to the next term while its own disk still has the one before to keep."""
     sync_ms = 3 * RaftConfig().election_max_ms

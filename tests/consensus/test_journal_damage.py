@@ -12,6 +12,7 @@ from ringraft.consensus.replog.journal import Journal, JournalDamaged
 from ringraft.consensus.replog.recovery import LogEntry
 from ringraft.consensus.replog.segment import RECORD_MAGIC, SEGMENT_HEADER
 from ringraft.consensus.replog.snapshot import Base
+from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/j")
@@ -228,7 +229,7 @@ def test_a_later_record_that_states_it_proves_what_was_synced() -> None:
             assert 6 <= len(got) < 9
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(by_tier(15, long=60)))
 def test_a_power_cut_may_keep_any_sectors_of_what_was_not_synced(seed: int) -> None:
     chance = random.Random(seed)
     disk, _starts = batches([4, 4, chance.randint(1, 30)], payload=chance.choice([1, 60, 400]))

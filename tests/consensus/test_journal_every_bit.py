@@ -14,6 +14,7 @@ from ringraft.consensus.replog.recovery import LogEntry
 from ringraft.consensus.replog.rot import SECTOR_BYTES
 from ringraft.consensus.replog.segment import RECORD_MAGIC
 from ringraft.consensus.replog.snapshot import SnapshotDamaged, SnapshotStore
+from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 
 LOG, SNAPSHOTS = Path("/d/log"), Path("/d/snapshot")
@@ -110,9 +111,12 @@ def test_no_damage_to_a_journal_gives_wrong_entries(is_synced: bool) -> None:
     for path, content in written.contents.items():
         if path.name == "mark":
             continue
-        for what, changed in changes(content):
-            got = opened({**written.contents, path: changed})
+        for number, (what, changed) in enumerate(changes(content)):
             cases += path.suffix == ".seg"
+            # Every seventh case still turns a bit of each byte.
+            if number % by_tier(7, long=1):
+                continue
+            got = opened({**written.contents, path: changed})
             if got is None:
                 continue
             assert path == written.newest and what.startswith("cut"), f"{path} {what} went unnoticed"

@@ -7,6 +7,7 @@ import pytest
 
 from ringraft.consensus.base import Role
 from ringraft.consensus.replog.codec import PreVote, PreVoted, RequestVote, TimeoutNow, Vote
+from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, LoopClock, cluster, note, run
 from tests.consensus.test_raft import virtual
 
@@ -140,7 +141,7 @@ def bridge(c: Cluster) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("shape", [ring, bridge])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(by_tier(2, long=4)))
 def test_whom_only_some_can_see_settles_and_stays(shape: object, seed: int) -> None:
     async def scenario() -> None:
         async with cluster(5, seed=seed) as c:

@@ -8,6 +8,7 @@ import pytest
 from ringraft.consensus.base import Indeterminate, NotLeader, Role, Unavailable
 from ringraft.consensus.raft_config import RaftConfig
 from ringraft.state.model import Done
+from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, cluster, note, run
 
 RUN_S = 20.0
@@ -80,7 +81,7 @@ async def disturb(c: Cluster, rng: random.Random) -> None:
                 await c.start()
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(by_tier(1, long=6)))
 @pytest.mark.parametrize("count", [3, 5])
 def test_nothing_acknowledged_is_lost(seed: int, count: int) -> None:
     async def scenario() -> None:

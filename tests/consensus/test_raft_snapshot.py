@@ -12,6 +12,7 @@ from ringraft.consensus.replog import install, taking
 from ringraft.consensus.replog.codec import Chunk, Message
 from ringraft.consensus.replog.sending import PATIENCE_S
 from ringraft.state.model import Applied, Entry
+from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, LoopClock, Notes, Rebuilding, cluster, run
 
@@ -413,7 +414,7 @@ def test_a_node_that_dies_at_any_piece_of_an_installation_starts_again(monkeypat
             image = c.disks[away].contents()
             pieces = 0
             while True:
-                pieces += 1
+                pieces += by_tier(3, long=1)
                 c.disks[away] = MemoryDisk.holding(image)
                 await c.start(away)
                 thread, died = SlowThread(c, away, 0.001), []

@@ -21,6 +21,7 @@ from ringraft.consensus.replog.sending import PATIENCE_S
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Outcome, Rejected
 from ringraft.state.opcodes import COMMAND_VERSION, SINCE
+from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
 
@@ -414,7 +415,7 @@ async def test_a_kind_that_a_voter_does_not_know_is_refused_until_it_does() -> N
     await c.stop()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(by_tier(3, long=12)))
 def test_storms_of_coming_going_and_wiping_lose_nothing(seed: int) -> None:
     run(storm(seed))
 

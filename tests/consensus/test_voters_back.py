@@ -14,6 +14,7 @@ from ringraft.consensus.replog.vote import MARK_NAME
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
 from ringraft.state.records import VoterRecord
+from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
 from tests.consensus.test_voters import add, admitted, change, standing, virtual
@@ -162,7 +163,7 @@ async def test_a_founder_that_is_a_moment_late_has_its_vote_when_the_first_leade
     await c.stop()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(by_tier(1, long=4)))
 def test_the_last_voter_leads_after_a_power_cut_as_the_other_ones_removal_is_answered(seed: int) -> None:
     """Only the one that has left could tell it again that the removal is committed."""
     run(last_voter(seed))

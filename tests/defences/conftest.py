@@ -1,4 +1,4 @@
-"""One cluster that would be worth attacking, for all tests of this folder: none of them may harm it."""
+"""One cluster that would be worth attacking, for all tests of one file: none of them may harm it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.defences.fort import SECRET, Fort
 from tests.integration.cluster import Cluster
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def fort(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fort]:
     """Three voters with a secret and SWIM, a worker with a token of its own, and a token of each role."""
     directory = tmp_path_factory.mktemp("fort")

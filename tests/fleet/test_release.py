@@ -105,6 +105,7 @@ def install(tmp_path: Path, release: Release, *, is_there: bool = False) -> Path
     return tmp_path / "opt" / "releases" / release.release_id / "venv"
 
 
+@pytest.mark.long
 def test_a_release_shares_the_packages_that_did_not_change(tmp_path: Path) -> None:
     locks, _ = make_locks(tmp_path)
     first = install(tmp_path, release_of(tmp_path, make_wheel(tmp_path, "7.0.0"), "a"))

@@ -78,6 +78,7 @@ def test_a_release_that_does_not_run_is_put_back_and_a_lost_machine_restored(alo
     restore(alone, "--wheel", str(alone.directory / "ringraft-7.0.0-py3-none-any.whl"), *options)
 
 
+@pytest.mark.long
 def test_a_machine_that_was_given_a_key_takes_signed_releases_only(alone: Machines) -> None:
     alone.write_hosts(["n1"])
     options = release_options(alone)

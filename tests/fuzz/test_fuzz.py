@@ -14,6 +14,7 @@ from chaos.fuzz import files, network
 from chaos.fuzz.mutator import JsonMutator
 from chaos.fuzz.target import Broken, Target, attack
 from ringraft.api.route import JSON_TYPE
+from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
 
 SEED = 20_261
@@ -21,8 +22,8 @@ COUNTS = {
     "bodies": 100_000, "frames": 50_000, "relay": 10_000, "gossip": 5_000,
     "journal": 4_000, "snapshot": 6_000, "backup": 5_000, "image": 2_500, "entry": 2_000, "settings": 500,
 }  # fmt: skip
-"""Inputs of each kind; 20,000 of the last six, which are files."""
-LIVE = 3_000
+"""Inputs of each kind with ``--long``, else a tenth of them. The last six are files."""
+LIVE = by_tier(500, long=3_000)
 ENDS_IT = ("/admin/shutdown", "/admin/reset")
 
 
@@ -32,9 +33,11 @@ def known(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target
         yield {target.name: target for target in (*network.targets(), *on_disk)}
 
 
+# A stall is measured for each input, in processor time. The time limit is for the sum on a busy machine.
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", COUNTS)
 def test_every_input_is_taken_or_refused_without_a_stall(known: dict[str, Target], name: str) -> None:
-    tried = attack(known[name], SEED, inputs=COUNTS[name])
+    tried = attack(known[name], SEED, inputs=by_tier(COUNTS[name] // 10, long=COUNTS[name]))
     assert 0 < tried.taken < tried.inputs, "inputs that are all good, or all bad, try nothing"
 
 

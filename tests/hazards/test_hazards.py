@@ -98,6 +98,7 @@ def seen(hazard: str, scratch: Path) -> dict[str, Any]:
     return dict(json.loads(done.stdout))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hazard", SHOWN)
 def test_the_unmodified_library_has_it(hazard: str, tmp_path: Path) -> None:
     facts = seen(hazard, tmp_path)

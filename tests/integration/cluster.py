@@ -19,15 +19,12 @@ from urllib.parse import urlsplit
 
 from tests import forking
 from tests.forking import clean_environment
-from tests.node.processes import ROOT, free_ports
+from tests.node.processes import ROOT, STEADY, free_ports
 
 T = TypeVar("T")
 
 FAST = ("--set", "raft.heartbeat_ms=50", "--set", "raft.election_min_ms=200", "--set", "raft.election_max_ms=400")
 """For a test that waits for many election time-outs. A busy machine may elect with these at any moment."""
-STEADY = ("--set", "raft.heartbeat_ms=100", "--set", "raft.election_min_ms=1500", "--set", "raft.election_max_ms=2000")
-"""A busy machine starts no election with these. Founding, and the election after a leader's process has ended, do not
-wait for the time-out."""
 END_S = 30.0
 
 

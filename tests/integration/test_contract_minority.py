@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.breadth import sampled
 from tests.integration.cluster import Cluster, eventually, fresh
 
 RUNS = "t-minority"
@@ -77,7 +78,7 @@ def test_it_shows_who_stands_first_takes_no_write_and_reads_on(cluster: Cluster)
     assert float(answer.headers["x-ringraft-lag"]) > 0
 
 
-@pytest.mark.parametrize("cluster", ["raft", "bully", "hybrid"], indirect=True)
+@pytest.mark.parametrize("cluster", sampled(["raft", "bully", "hybrid"], usual=["raft"]), indirect=True)
 def test_what_it_keeps_outlives_its_own_death_and_counts_once(cluster: Cluster) -> None:
     cluster.add("n1", work_type=fresh(), work_id="before")
     cut_off(cluster, "n1")

@@ -6,7 +6,6 @@ import json
 import os
 import socket
 import subprocess
-import sys
 import tarfile
 from pathlib import Path
 from typing import Any
@@ -14,9 +13,8 @@ from typing import Any
 import pytest
 
 from ringraft.cli.nodechecks import disk_findings
+from tests import forking
 from tests.integration.cluster import ROOT, Cluster, clean_environment, eventually, fresh
-
-pytestmark = pytest.mark.timeout(180)
 
 
 def ringraft(cluster: Cluster, *words: str, env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
@@ -27,11 +25,8 @@ def ringraft(cluster: Cluster, *words: str, env: dict[str, str] | None = None) -
         "XDG_CONFIG_HOME": str(cluster.directory / "xdg"),
         "RINGRAFT_ADDR": addresses,
     }
-    return subprocess.run(
-        [sys.executable, "-m", "ringraft", *words],
-        cwd=cluster.directory, env=clean_environment() | home | {"PYTHONPATH": str(ROOT)} | (env or {}),
-        capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+    environment = clean_environment() | home | {"PYTHONPATH": str(ROOT)} | (env or {})
+    return forking.run("ringraft", *words, cwd=cluster.directory, environment=environment)
 
 
 def test_status_says_what_is_wrong_while_voters_die(cluster: Cluster) -> None:

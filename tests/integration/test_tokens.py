@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
 
+from tests import forking
 from tests.integration.cluster import Cluster, clean_environment, eventually
-from tests.node.processes import ROOT
 
 SECRET = "a-cluster-secret-of-forty-characters-000"
 RUNS = "t-run"
@@ -37,10 +36,7 @@ def ringraft(cluster: Cluster, *words: str) -> str:
         "RINGRAFT_ADDR": cluster.nodes["n2"].url.partition("://")[2],
         "RINGRAFT_TOKEN_FILE": str(cluster.directory / "secret"),
     }
-    done = subprocess.run(
-        [sys.executable, "-m", "ringraft", *words],
-        cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+    done = forking.run("ringraft", *words, environment=environment)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

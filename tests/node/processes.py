@@ -21,6 +21,9 @@ from tests import forking
 ROOT = Path(__file__).parents[2]
 
 READY_S = 30.0
+STEADY = ("--set", "raft.heartbeat_ms=100", "--set", "raft.election_min_ms=1500", "--set", "raft.election_max_ms=2000")
+"""A busy machine starts no election with these. Founding, and the election after a leader's process has ended, do not
+wait for the time-out."""
 
 # Below those that the system gives to whoever asks for any, in another order for each process that runs tests.
 _PORTS = iter(random.Random(os.getpid()).sample(range(10_000, 32_768), 32_768 - 10_000))
@@ -98,15 +101,17 @@ class Cluster:
         ports = free_ports(voters)
         peers = ",".join(f"n{i + 1}=127.0.0.1:{port}" for i, port in enumerate(ports))
         self.voters = {
-            f"n{i + 1}": VoterProcess(directory, f"n{i + 1}", f"127.0.0.1:{port}", peers, *flags)
+            f"n{i + 1}": VoterProcess(directory, f"n{i + 1}", f"127.0.0.1:{port}", peers, *STEADY, *flags)
             for i, port in enumerate(ports)
         }
         self.session: aiohttp.ClientSession
 
     async def __aenter__(self) -> Cluster:
-        self.session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=10))
+        self.session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=40))
         try:
             self.start()
+            # A founder that came late follows the leader before it has a vote.
+            await eventually_some(self._are_ready)
         except BaseException:
             await self.__aexit__()
             raise
@@ -122,6 +127,13 @@ class Cluster:
             voter.start()
         for voter in self.voters.values():
             voter.wait_ready()
+
+    async def _are_ready(self) -> bool:
+        for voter in self.voters.values():
+            async with self.session.get(voter.url + "/readyz") as answer:
+                if answer.status != 200:
+                    return False
+        return True
 
     async def get(self, node_id: str, path: str) -> Any:
         async with self.session.get(self.voters[node_id].url + path) as answer:
@@ -151,7 +163,7 @@ class Cluster:
         return found
 
 
-async def eventually_some(look: Any, timeout_s: float = 15.0) -> Any:
+async def eventually_some(look: Any, timeout_s: float = 40.0) -> Any:
     """The first true answer of ``look()``, failing after ``timeout_s``."""
     until_s = time.monotonic() + timeout_s
     while True:

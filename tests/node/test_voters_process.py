@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 from tests import forking
+from tests.integration.cluster import FAST
 from tests.node.processes import Cluster, VoterProcess, eventually_some, free_ports
 from tests.node.test_cluster_process import add, held
 
@@ -25,7 +26,7 @@ async def agree(cluster: Cluster) -> None:
 
 
 async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up(tmp_path: Path) -> None:
-    async with Cluster(tmp_path) as cluster:
+    async with Cluster(tmp_path, *FAST) as cluster:
         await cluster.leader()
         assert await add(cluster, "n1", "a")
         await agree(cluster)

@@ -23,6 +23,7 @@ from chaos.run.__main__ import read_plan
 from chaos.run.faults import CannotRun
 from chaos.run.plan import MODES, RunPlan
 from chaos.run.trial import Trial
+from tests.breadth import sampled
 
 SECONDS = 4.0
 SCENARIOS = sorted((Path(chaos.__file__).parent / "scenarios").glob("*.json"))
@@ -85,7 +86,7 @@ def holds(mode: str, schedule: Schedule) -> None:
 
 # Each example takes a cluster's life, so the default suite has a few; a failure shrinks all the same.
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", sampled(MODES, usual=["raft"]))
 def test_no_schedule_breaks_a_promise(mode: str) -> None:
     few = settings(max_examples=1, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
     few(given(schedules)(lambda schedule: holds(mode, schedule)))()

@@ -16,7 +16,7 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.policy import rests_until
 from ringraft.state.record import BASELINE
-from tests.breadth import examples
+from tests.breadth import by_tier, sampled
 from tests.state.test_model_properties import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
@@ -117,7 +117,7 @@ def test_a_gang_has_all_its_workers_or_none(
     order=st.randoms(use_true_random=False),
     most=st.sampled_from([None, 4]),
 )
-@settings(PROFILE, max_examples=examples(25))
+@settings(PROFILE, max_examples=by_tier(4, long=25))
 def test_gangs_come_together_beside_a_stream_of_other_work(sizes: list[int], order: Any, most: int | None) -> None:
     """Four workers that always ask for more, and more single items than they can run: each gang has its turn, also
     where all items are on one account that may have four leases."""
@@ -170,7 +170,7 @@ def test_a_gathering_ends_with_its_time_and_lets_the_others_go_on() -> None:
     assert hall.count("GANG_TIMED_OUT") == 1
 
 
-@pytest.mark.parametrize("gangs", [1, 2, 5])
+@pytest.mark.parametrize("gangs", sampled([1, 2, 5], usual=[2]))
 def test_gangs_that_never_come_together_leave_the_others_half_of_the_time(gangs: int) -> None:
     """Four workers are up and one of them never asks: whatever waits for all four waits in vain."""
     hall, spent_ms, lasts_ms, step_ms, now_ms = Hall(), 0, 2_000, 1_000, 0

@@ -18,6 +18,7 @@ from ringraft.state.matching import fits_gpu
 from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
 from ringraft.worker.gpus import Gpus
+from tests.breadth import examples
 from tests.state.test_agreement import row
 from tests.state.test_model_properties import Queue, new_item
 
@@ -125,7 +126,7 @@ wanted_gpus = st.fixed_dictionaries(
 )
 
 
-@settings(max_examples=150, derandomize=True, deadline=None)
+@settings(max_examples=examples(150), derandomize=True, deadline=None)
 @given(
     st.lists(st.sampled_from([H100, H100, RTX]), min_size=1, max_size=4),
     st.lists(wanted_gpus | st.integers(0, 9), min_size=10, max_size=30),

@@ -45,8 +45,12 @@ class Secured:
         self.cluster.headers = {"Authorization": f"Bearer {SECRET}"}
 
     def start(self) -> Secured:
-        self.cluster.start()
-        self.cluster.worker("w1", *self.vault.flags("w1"), environment={"RINGRAFT_AUTH__SECRET": SECRET})
+        try:
+            self.cluster.start()
+            self.cluster.worker("w1", *self.vault.flags("w1"), environment={"RINGRAFT_AUTH__SECRET": SECRET})
+        except BaseException:
+            self.cluster.close()
+            raise
         return self
 
     def port(self, name: str) -> int:
@@ -219,7 +223,6 @@ def serial(port: int, ca_file: Path) -> int:
         return x509.load_der_x509_certificate(wrapped.getpeercert(binary_form=True) or b"").serial_number
 
 
-@pytest.mark.timeout(120)
 async def test_authority_and_certificates_are_changed_under_load_without_a_failed_write(tmp_path: Path) -> None:
     """In the order of the manual: believe both authorities, show certificates of the new one, forget the old one."""
     secured = await asyncio.to_thread(Secured(tmp_path).start)

@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from tests import forking
 from tests.node.processes import ROOT, free_ports
 
 HEARTBEAT_S = 0.2
@@ -39,19 +40,23 @@ class Member:
 
     def start(self, **changes: Any) -> None:
         self.fields |= changes
-        self.process = subprocess.Popen(
-            [*self.prefix, sys.executable, "-m", "bench.member", json.dumps(self.fields)],
-            cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        )  # fmt: skip
+        command = ["bench.member", json.dumps(self.fields)]
+        if self.prefix:
+            self.process = subprocess.Popen(
+                [*self.prefix, sys.executable, "-m", *command], cwd=ROOT, stdout=subprocess.PIPE, text=True
+            )
+        else:
+            self.process = forking.start(command, sys.__stderr__)
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         while line and "ready" not in line:
             line = self.process.stdout.readline()
-        assert line, self.process.stderr.read() if self.process.stderr else ""
+        assert line, f"it ended with {self.process.wait()}"
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> int:
         self.process.send_signal(number)
-        self.process.communicate(timeout=SOON_S)
+        self.process.wait(SOON_S)
+        self.process.stdout.close()
         return self.process.returncode
 
     def ask(self, path: str, body: Any = None) -> Any:
@@ -100,7 +105,8 @@ class Group:
             if member.process.poll() is None:
                 member.process.send_signal(signal.SIGCONT)
                 member.process.kill()
-            member.process.communicate()
+            member.process.wait()
+            member.process.stdout.close()
 
     def settle(self) -> None:
         """Until everybody sees everybody, and SWIM met everybody where it runs."""
@@ -119,7 +125,7 @@ def eventually(holds: Callable[[], bool]) -> None:
     until_s = time.monotonic() + SOON_S
     while not holds():
         assert time.monotonic() < until_s, "did not come true in time"
-        time.sleep(0.02)
+        time.sleep(0.05)
 
 
 @pytest.fixture(params=MODES)
