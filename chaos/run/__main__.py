@@ -197,13 +197,14 @@ reports_option = click.option(
 
 
 @main.command()
+@click.option("--duration", default=f"{SUITE_S:g}s", show_default=True, callback=_duration, help="Of each: 90s, 5m.")
 @jobs_option
 @env_option
 @reports_option
 @record_option
-def suite(jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
+def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
     """The schedules over the modes that a change has to pass; exit 1 when one fails, 2 when one cannot run."""
-    sys.exit(_run_all(list(plans(env or _best(), SUITE_RUNS, SUITE_S)), jobs, reports, record))
+    sys.exit(_run_all(list(plans(env or _best(), SUITE_RUNS, duration)), jobs, reports, record))
 
 
 @main.command()

@@ -35,8 +35,9 @@ def kept(path: Path, found: list[dict[str, Any]]) -> Path:
     return path
 
 
-def test_the_suite_meets_every_mode_both_sizes_and_every_family_of_faults() -> None:
-    runs = list(plans("netns", SUITE_RUNS, SUITE_S))
+@pytest.mark.parametrize("duration_s", [15.0, SUITE_S], ids=["as in .ci/run", "by default"])
+def test_the_suite_meets_every_mode_both_sizes_and_every_family_of_faults(duration_s: float) -> None:
+    runs = list(plans("netns", SUITE_RUNS, duration_s))
     assert {run.mode for run in runs} == {"raft", "bully", "hybrid"}
     assert {run.nodes for run in runs} == {3, 5}
     assert len({run.command() for run in runs}) == SUITE_RUNS
