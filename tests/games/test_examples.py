@@ -33,6 +33,7 @@ def test_only_game_yaml_knows_of_the_orchestrator(name):
     assert files and [path.name for path in files if b"ringraft" in path.read_bytes().lower()] == []
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_alphazero_keeps_the_contract():
     need_module("torch")
