@@ -122,3 +122,9 @@ def test_anchors_merge_and_a_repeated_key_is_refused(saved):
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_saved_on_windows_is_read(saved, encoding):
     assert read_cluster(saved(hosts("user: rené").replace("\n", "\r\n"), encoding)).hosts[0].entry.user == "rené"
+
+
+@pytest.mark.parametrize(("text", "cause"), [("a:\n\tb: 1", "not tabs"), ("a:\u00a01\nb: 2", "non-breaking spaces")])
+def test_an_invisible_cause_is_named(saved, text, cause):
+    with pytest.raises(ConfigError, match=cause):
+        settings_of(saved(text))

@@ -154,6 +154,9 @@ class Shelf:
     def rescan(self, index: int) -> None:
         """Nothing is missed: another replica applied what this one skips."""
 
+    async def wait_stored(self, index: int) -> None:
+        """Items are stored as they become final."""
+
     def _is_first(self, index: int) -> bool:
         through, holder = self._world.shelved
         if index < through or (index == through and holder is not self._process):

@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 
 TAG = "tag:yaml.org,2002:"
+NO_BREAK_SPACE = "\u00a0"
 TRUTH_VALUES = {"true": True, "false": False}
 
 
@@ -61,6 +62,8 @@ def parse_yaml(text: str | bytes) -> Any:
     except yaml.MarkedYAMLError as error:
         where = f" in line {error.problem_mark.line + 1}" if error.problem_mark else ""
         hint = "; indent with spaces, not tabs" if "'\\t'" in str(error.problem) else ""
+        if NO_BREAK_SPACE in (text if isinstance(text, str) else text.decode("utf-8", "replace")):
+            hint += "; the text has non-breaking spaces, replace them with ordinary ones"
         raise ValueError(f"{error.problem}{where}{hint}") from None
     except yaml.reader.ReaderError as error:
         raise ValueError(f"is not text at position {error.position} ({error.reason}); save it as UTF-8") from None
