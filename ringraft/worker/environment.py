@@ -42,6 +42,13 @@ def inherited(passed: Collection[str] = ()) -> dict[str, str]:
     }
 
 
+def launcher_environment() -> dict[str, str]:
+    """What the worker's interpreter may need to start. A relative entry would load libraries from a bundle."""
+    directories = inherited_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
+    absolute = os.pathsep.join(filter(os.path.isabs, directories))
+    return {"LANG": "C.UTF-8"} | ({"LD_LIBRARY_PATH": absolute} if absolute else {})
+
+
 def search_path() -> str:
     """A program's ``PATH``: the worker's own, then the directory of its interpreter and the system's defaults."""
     own = inherited_environment().get("PATH", "").split(os.pathsep)

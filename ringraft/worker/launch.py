@@ -1,13 +1,14 @@
-"""The first code in an item's process: ``python launch.py DIRECTORY PARENT_PID USER [GROUP]…``.
+"""The first code in an item's process: ``python launch.py [--variables FD] DIRECTORY PARENT_PID USER [GROUP]…``.
 
 It enters the control groups, ties the process to the worker's life, undoes what the process has inherited from the
-worker and from Python, and executes the declared command. It imports only the standard library and runs in Python's
-isolated mode, so an executor's ``PYTHONPATH`` or ``PYTHONHOME`` cannot break it. ``entry.py`` starts the same way.
+worker and from Python, and executes the declared command. ``entry.py`` starts the same way.
+
+It may start as root, so nothing of an executor or a bundle may affect it: it imports only the standard library, runs in
+Python's isolated mode, and reads the command's variables, such as ``LD_PRELOAD``, as JSON from the descriptor FD.
 """
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import errno
 import json
@@ -26,6 +27,7 @@ EXIT_FILE: Final = "exit-code"
 """Written when an entry point has ended. It replaces the interpreter's exit code: its shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"
 """Of a control group; who writes 0 there is in it."""
+VARIABLES_OPTION: Final = "--variables"
 CANNOT_EXECUTE: Final = 126
 """The exit code of a shell for a program that it cannot start."""
 PR_SET_PDEATHSIG: Final = 1
@@ -36,7 +38,11 @@ NICE: Final = 5
 
 def main(arguments: list[str]) -> int:
     """Become the command of the item in the directory. Returns an exit code only when that fails."""
-    variables = given_environment()
+    variables: dict[str, str] | None = None
+    if arguments[0] == VARIABLES_OPTION:
+        with open(int(arguments[1]), "rb") as file:
+            variables = json.load(file)
+        arguments = arguments[2:]
     command = enter(arguments)["command"]
     # Python ignores these two at its start, and a signal stays ignored across execve.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
@@ -104,15 +110,7 @@ def reset_signals() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
-def given_environment() -> dict[bytes, bytes] | None:
-    """The variables that this process was started with, before Python added ``LC_CTYPE``; None without ``/proc``."""
-    with contextlib.suppress(OSError):
-        entries = Path("/proc/self/environ").read_bytes().split(b"\0")
-        return {name: value for name, _, value in (entry.partition(b"=") for entry in entries) if name}
-    return None
-
-
-def execute(command: list[str], variables: dict[bytes, bytes] | None) -> None:
+def execute(command: list[str], variables: dict[str, str] | None) -> None:
     """Replace this process. A script without a ``#!`` line is given to ``sh``, as a shell does. Raises OSError."""
     try:
         if variables is None:

@@ -16,7 +16,8 @@ import resource
 import signal
 import stat
 import sys
-from collections.abc import Mapping, Sequence
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -31,7 +32,15 @@ from ringraft.trace import passed_on, traced_request
 from ringraft.worker import launch
 from ringraft.worker.artifacts import Sources
 from ringraft.worker.cargo import named_files
-from ringraft.worker.environment import inherited, python_path, search_path, thread_counts, user_name, writable_home
+from ringraft.worker.environment import (
+    inherited,
+    launcher_environment,
+    python_path,
+    search_path,
+    thread_counts,
+    user_name,
+    writable_home,
+)
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.groups import Group, Groups
@@ -179,8 +188,7 @@ class ItemProcess:
         await asyncio.to_thread(prepare, executor, item, places, surroundings)
         directory = places.run
         group = places.groups.make(directory.name) if places.groups is not None else None
-        command = [
-            *interpreter(executor, places),
+        arguments = [
             str(directory),
             str(os.getpid()),
             places.user.name if places.user is not None else "",
@@ -188,18 +196,20 @@ class ItemProcess:
         ]
         link = make_short_link(directory)
         cpus = (item.get("requirements") or {}).get("cpus")
-        of_item = input_variables(executor, item.get("config") or {}, places) | traced()
         try:
-            with (directory / CONFIG_FILE).open("rb") as config:
+            variables = environment(executor, places, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
+            variables |= input_variables(executor, item.get("config") or {}, places) | traced()
+            with (directory / CONFIG_FILE).open("rb") as config, launcher(executor, places, variables) as first:
                 process, told = await asyncio.get_running_loop().subprocess_exec(
                     lambda: Told(log),
-                    *command,
+                    *first.command,
+                    *arguments,
                     stdin=config,
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.STDOUT,
                     cwd=places.scratch,
-                    env=environment(executor, places, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
-                    | of_item,
+                    env=first.variables,
+                    pass_fds=first.descriptors,
                     start_new_session=True,
                 )
         except BaseException:
@@ -259,12 +269,28 @@ class ItemProcess:
         return found
 
 
-def interpreter(executor: Executor, places: Places) -> list[str]:
-    """The command line that starts the item's process, up to its arguments."""
-    if executor.command is not None:
-        return [sys.executable, "-I", "-S", launch.__file__]
-    # -P: the working directory is no place to import ringraft from. -s: nor is another user's HOME, for root.
-    return [sys.executable, "-P", *(("-s",) if places.user is not None else ()), "-m", "ringraft.worker.entry"]
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """How an item's process is started, up to the arguments that ``launch.enter`` takes."""
+
+    command: tuple[str, ...]
+    variables: Mapping[str, str]
+    descriptors: tuple[int, ...] = ()
+
+
+@contextlib.contextmanager
+def launcher(executor: Executor, places: Places, variables: Mapping[str, str]) -> Iterator[Launcher]:
+    """The launcher of a program that is to get ``variables``; start it inside the block. Raises OSError."""
+    if executor.command is None:
+        # -P: the working directory is no place to import ringraft from. -s: nor is another user's HOME, for root.
+        flags = ("-P", "-s") if places.user is not None else ("-P",)
+        yield Launcher((sys.executable, *flags, "-m", "ringraft.worker.entry"), variables)
+        return
+    with tempfile.TemporaryFile(dir=places.run) as file:
+        file.write(json.dumps(variables).encode())
+        file.seek(0)
+        command = (sys.executable, "-I", "-S", launch.__file__, launch.VARIABLES_OPTION, str(file.fileno()))
+        yield Launcher(command, launcher_environment(), (file.fileno(),))
 
 
 def attempt_of(item: Mapping[str, Any]) -> int:

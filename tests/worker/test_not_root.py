@@ -11,7 +11,7 @@ import pytest
 from ringraft.worker.scratch import remove_tree
 from tests.worker.kit import HERE
 
-FILES = ("test_programs.py", "test_process.py", "test_files.py", "test_output.py", "test_spool.py", "test_parts.py")
+FILES = tuple(f"test_{name}.py" for name in ("programs", "process", "files", "artifacts", "bundles", "output", "spool"))
 """Those that depend on file modes."""
 WAYS = (
     ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"),
@@ -41,7 +41,20 @@ def test_the_workers_tests_pass_as_an_ordinary_user(files):
         [*way, "mktemp", "-d", "-p", "/tmp"], capture_output=True, text=True, check=True
     ).stdout.strip()
     variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    command = [sys.executable, "-m", "pytest", "-W", "error", "-qx", "-p", "no:cacheprovider", "-m", "not long"]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-W",
+        "error",
+        "-q",
+        "--maxfail=5",
+        "--tb=short",
+        "-p",
+        "no:cacheprovider",
+        "-m",
+        "not long",
+    ]
     try:
         done = subprocess.run(
             [*way, *command, f"--basetemp={home}/tests", *(HERE / name for name in files)],

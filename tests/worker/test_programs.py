@@ -121,6 +121,14 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
     assert [name for name in listed if f"`{name}" not in page] == []
 
 
+async def test_a_commands_variables_do_not_reach_its_launcher(run, monkeypatch):
+    """The launcher may be root, and a bundle chooses the variables of its setup command."""
+    report = await run({"command": ["true"], "environment": {"LD_PRELOAD": "/nonexistent/mine.so"}})
+    assert report["output"].count("/nonexistent/mine.so") == 1, "the loader complains once, for the command"
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/opt/cuda/lib64:lib:")
+    assert environment.launcher_environment()["LD_LIBRARY_PATH"] == "/opt/cuda/lib64"
+
+
 @pytest.mark.parametrize(("cpus", "threads"), [(None, "1"), (0.5, "1"), (6, "6")])
 async def test_thread_counts_follow_the_items_cpus(run, cpus, threads):
     found = variables((await run({"command": ["env"]}, requirements={"cpus": cpus}))["output"])
