@@ -25,19 +25,24 @@ LOG_STEPS = (
     "log.sync_directory", "snapshots.sync_directory",
 )  # fmt: skip
 """What is written when: a segment of the journal is filled under a temporary name and then appended to."""
-STEPS = LOG_STEPS + tuple(
-    f"{kind}.{operation}"
-    for kind in ("seat", "grant", "committed")
-    for operation in ("create", "write", "sync", "rename")
+STEPS = (
+    LOG_STEPS
+    + tuple(
+        f"{kind}.{operation}"
+        for kind in ("seat", "grant", "committed", "highwater", "floor")
+        for operation in ("create", "write", "sync", "rename")
+    )
+    + ("floor.remove",)
 )
-"""And what else a voter must not forget: its seat, whom it has granted the lease, a change that it has committed."""
+"""And what else a voter must not forget: its seat, whom it has granted the lease, a change that it has committed, how
+far its journal was synced, its vote floor."""
 
 POINTS = tuple(f"{step}.{moment}" for step in STEPS for moment in ("before", "after"))
 ACTIONS = ("kill", "eio", "enospc")
 
 _KINDS = (
     ("journal-", "segment"), ("vote", "vote"), ("mark", "mark"), ("snapshot-", "snapshot"), ("seat", "seat"),
-    ("grant", "grant"), ("committed", "committed"),
+    ("grant", "grant"), ("committed", "committed"), ("highwater", "highwater"), ("floor", "floor"),
 )  # fmt: skip
 _FILLED = {"write": "fill", "sync": "fill_sync"}
 _APPENDED = {"write": "append", "truncate": "cut"}

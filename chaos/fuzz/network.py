@@ -106,6 +106,7 @@ def _peer_messages() -> list[bytes]:
         codec.RequestVote(3, 7, 2), codec.Vote(3), codec.TimeoutNow(3), codec.Append(3, 7, 2, 6, entries, 1),
         codec.Appended(3, 7, True, 9, 0, 1), codec.Chunk(3, 9, 2, 2, 0, False, b"y" * 60),
         codec.ChunkTaken(3, 9, 1, True), codec.AskIndex(3, 1), codec.ReadIndex(3, 1, 9), codec.PreVote(3, 7, 2),
+        codec.AskLogEnd(3), codec.LogEnd(3, 7, 2, 2, 4, ("n1", "n2")),
     ]  # fmt: skip
     frames = [codec.encode(one) for one in said]
     return [*frames, codec.join(frames)]

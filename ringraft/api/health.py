@@ -72,6 +72,8 @@ def _standing(status: Status) -> Check:
         return ("voter", False, f"learner: catching up, {behind} entries behind")
     if status.standing == "fresh":
         return ("voter", False, "new: waits for the other voters, or to be added")
+    if status.has_vote_floor:
+        return ("voter", False, "the end of its journal was cut off: waits for a leader, or for all other voters")
     return ("voter", status.standing == "member", status.standing)
 
 

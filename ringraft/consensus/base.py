@@ -85,6 +85,8 @@ class Status:
     """Of this node's data directory: ``fresh``, ``learner``, ``member`` or ``removed``; only a member votes."""
     leader_last_index: int = 0
     """Where the leader's log ended when it was heard last."""
+    has_vote_floor: bool = False
+    """The end of this node's journal was cut off, and it may lack entries that it has acknowledged."""
 
     @property
     def acting_leader_id(self) -> str | None:

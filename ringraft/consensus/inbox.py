@@ -12,15 +12,19 @@ from ringraft.consensus.replog.codec import (
     Append,
     Appended,
     AskIndex,
+    AskLogEnd,
     Chunk,
     ChunkTaken,
     Introduce,
+    LogEnd,
     Message,
+    PreVote,
     ReadIndex,
     Say,
 )
 from ringraft.consensus.replog.install import Images
 from ringraft.consensus.replog.syncobj import RaftLog
+from ringraft.consensus.tail_recovery import TailRecovery
 from ringraft.consensus.view import View
 
 
@@ -36,6 +40,7 @@ class Inbox:
         images: Images,
         reads: Reads,
         refusals: Refusals,
+        tail_recovery: TailRecovery,
         view: View,
         say: Callable[[str, bytes], None],
         soon: Callable[[], None],
@@ -50,6 +55,7 @@ class Inbox:
         self._images = images
         self._reads = reads
         self._refusals = refusals
+        self._tail_recovery = tail_recovery
         self._view = view
         self._say = say
         self._soon = soon
@@ -101,6 +107,13 @@ class Inbox:
                 self._reads.answered(request, index)
             case Say(body):
                 self._say(peer_id, body)
+            case AskLogEnd():
+                self._tail_recovery.asked(peer_id, message)
+            case LogEnd():
+                self._tail_recovery.answered(peer_id, message)
+            case PreVote():
+                self._tail_recovery.overheard(peer_id, message)
+                self._log.receive(peer_id, message)
             case _:
                 self._log.receive(peer_id, message)
         return True

@@ -41,6 +41,7 @@ from ringraft.consensus.replog.syncer import Syncer
 from ringraft.consensus.replog.syncobj import RaftLog
 from ringraft.consensus.replog.transport import Links, PeerLinks, RevealsSecret
 from ringraft.consensus.roll import Roll, Self
+from ringraft.consensus.tail_recovery import TailRecovery
 from ringraft.consensus.view import View
 from ringraft.state.agreement import fitted
 from ringraft.state.model import Command, Epoch, Outcome, Rejected
@@ -111,6 +112,7 @@ class RaftConsensus:
         self._entries: EntryMaker
         self._reads: Reads
         self._handover: Handover
+        self._tail_recovery: TailRecovery
         self._host: Host
         self.inbox: Inbox
         self._leading: Leading | None = None
@@ -202,6 +204,9 @@ class RaftConsensus:
             config=self._config,
             clock=self._clock,
         )
+        self._tail_recovery = TailRecovery(
+            log=self._log, roll=self._roll, ask_every_s=self._config.heartbeat_ms / 1000, send=self._host.send
+        )
         self._take_up()
         self._host.attach(self._log, self._images)
         self._is_open = True
@@ -274,6 +279,7 @@ class RaftConsensus:
             images=self._images,
             reads=self._reads,
             refusals=self._refusals,
+            tail_recovery=self._tail_recovery,
             view=self._view,
             say=lambda peer_id, body: self._leads().take(peer_id, body),
             soon=self._pace.soon,
@@ -479,6 +485,7 @@ class RaftConsensus:
 
     def _advance(self) -> None:
         log = self._log
+        self._tail_recovery.drive(self._clock.monotonic_s())
         log.tick()
         self.meter.committed(log.commit_index())
         self._note_leadership()
@@ -501,5 +508,6 @@ class RaftConsensus:
             self._handover.until_s(),
             self._enrolment.next_deadline_s(),
             self._reads.next_deadline_s(),
+            self._tail_recovery.next_deadline_s(),
         )
         self._pace.wake_at(min([log.next_deadline_s(), led_s, *(end_s for end_s in ends if end_s is not None)]))

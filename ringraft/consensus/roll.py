@@ -164,6 +164,11 @@ class Roll:
         """Whether this node may stand for election."""
         return self.may_vote() and self.own.node_id in self.voters()
 
+    def names_this_start(self) -> bool:
+        """Whether an applied entry has announced or admitted this very start of this directory."""
+        record = self.table.voters.get(self.own.node_id)
+        return record is not None and self._is_for_this_start(record)
+
     # Introductions
 
     def introduction(self, to: str, *, has_log: bool, asks: bool = False) -> Introduce:

@@ -60,6 +60,7 @@ class View:
             learners=[self._voter_status(learner, now_s) for learner in self._roll.learners()],
             standing=self._roll.seat.standing.name.lower(),
             leader_last_index=max(log.last_index(), log.leader_last_index),
+            has_vote_floor=log.vote_floor() is not None,
         )
 
     def _voter_status(self, voter: str, now_s: float) -> VoterStatus:

@@ -29,8 +29,9 @@ USUAL = [point for point in POINTS if point.endswith(("rename.before", "sync_dir
 def test_a_process_that_dies_at_any_point_comes_back(point: str) -> None:
     step, _, moment = point.rpartition(".")
     deaths = tuple(_death(step, moment, at_s) for at_s in (0.0, 4.0))
-    if step == "segment.cut":
-        # There is something to cut after a death in the middle of an append only.
+    is_after_a_torn_write = step == "segment.cut" or step.startswith("floor")
+    if is_after_a_torn_write:
+        # There is something to cut, and a vote floor, after a death in the middle of an append only.
         deaths = (_death("segment.append", "torn", 3.0), _death(step, moment, 4.5))
     # A kill and a pause, so that there is something to install, to repair and to vote about.
     troubles = (
@@ -45,7 +46,7 @@ def test_a_process_that_dies_at_any_point_comes_back(point: str) -> None:
     with quiet():
         result = World(plan).run()
     assert result.violation is None
-    assert result.counts["died_in_disk"] >= (2 if step == "segment.cut" else 1), f"{step} was not reached"
+    assert result.counts["died_in_disk"] >= (2 if is_after_a_torn_write else 1), f"{step} was not reached"
 
 
 def test_there_are_points_enough() -> None:

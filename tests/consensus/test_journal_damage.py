@@ -16,7 +16,8 @@ from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/j")
-VOTE, MARK = DIRECTORY / "vote", DIRECTORY / "mark"
+VOTE = DIRECTORY / "vote"
+MARKS = (DIRECTORY / "mark", DIRECTORY / "highwater")
 SMALL = 300
 
 
@@ -74,8 +75,8 @@ def test_a_flipped_bit_is_never_taken_for_data(synced: bool) -> None:
             flipped = bytearray(content)
             flipped[bit // 8] ^= 1 << bit % 8
             got = opened(MemoryDisk.holding({**whole, path: bytes(flipped)}))
-            if path == MARK:
-                assert got == states[-1], "the mark is only advice"
+            if path in MARKS:
+                assert got == states[-1], "a mark is only advice"
             else:
                 assert got is None, f"bit {bit} of {path} went unnoticed"
 
@@ -88,7 +89,7 @@ def test_a_file_cut_anywhere_is_a_torn_tail_or_refused(synced: bool) -> None:
     for path, content in whole.items():
         for size in range(len(content)):
             got = opened(MemoryDisk.holding({**whole, path: content[:size]}))
-            if path == MARK:
+            if path in MARKS:
                 assert got == states[-1]
             elif path == newest and not synced and size >= SEGMENT_HEADER.size:
                 assert got in states[:-1]
@@ -102,7 +103,7 @@ def test_a_missing_file_is_refused() -> None:
         whole = disk.contents()
         for path in whole:
             got = opened(MemoryDisk.holding({other: data for other, data in whole.items() if other != path}))
-            if path == MARK:
+            if path in MARKS:
                 assert got == states[-1]
             elif path == newest_first(disk)[0] and not synced:
                 # Nothing but the mark knows of it; the mark says so from the first sync on.

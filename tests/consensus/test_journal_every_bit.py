@@ -109,7 +109,7 @@ def test_no_damage_to_a_journal_gives_wrong_entries(is_synced: bool) -> None:
     written = write(is_synced=is_synced)
     cases = 0
     for path, content in written.contents.items():
-        if path.name == "mark":
+        if path.name in ("mark", "highwater"):
             continue
         for number, (what, changed) in enumerate(changes(content)):
             cases += path.suffix == ".seg"

@@ -18,6 +18,8 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(codec.PreVote, numbers, numbers, numbers),
     st.builds(codec.PreVoted, numbers, numbers, st.booleans()),
     st.builds(codec.TimeoutNow, numbers),
+    st.builds(codec.AskLogEnd, numbers),
+    st.builds(codec.LogEnd, numbers, numbers, numbers, numbers, numbers, st.lists(texts, max_size=3).map(tuple)),
     st.builds(
         Append,
         numbers,
@@ -83,6 +85,8 @@ def test_a_message_that_is_cut_or_changed_is_a_wire_error_or_a_message(message: 
         ([3, 1, 1, 1, 1, [[1]], 0], "an entry is"),
         ([3, 1, 1, 1, 1, [[1, b""]], 0], "an entry has a term"),
         ([3, 1, 1, 1, 1, [[-1, b"x"]], 0], "an entry has a term"),
+        ([codec._NUMBERS[codec.LogEnd], 1, 1, 1, 1, 1, ["n1", 2]], "voters are at most 256 ids"),
+        ([codec._NUMBERS[codec.LogEnd], 1, 1, 1, 1, 1, ["n"] * 257], "voters are at most 256 ids"),
         ([4, 1, 1, 1, 1, 1, 0], "Appended.matched is int"),
         (
             [INTRODUCE, 1, True, "d" * 513, 1, 1, "", "", "", 1, True, True, 1, False],

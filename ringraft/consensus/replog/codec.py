@@ -18,6 +18,8 @@ FRAME_BYTES_MAX = 16 * 1024 * 1024
 INTEGER_MAX = 2**63 - 1
 TEXT_MAX = 512
 """Ids and addresses are far shorter."""
+NODE_IDS_MAX = 256
+"""A cluster has far fewer voters."""
 
 
 class WireError(Exception):
@@ -160,6 +162,26 @@ class PreVoted(NamedTuple):
     granted: bool
 
 
+class AskLogEnd(NamedTuple):
+    """A voter in ``term`` whose journal has lost its end asks where the receiver's log ends."""
+
+    term: int
+
+
+class LogEnd(NamedTuple):
+    """Answers AskLogEnd; ``term`` is the sender's."""
+
+    term: int
+    last_index: int
+    last_term: int
+    led_term: int
+    """The newest term that the sender has led since its process started; 0: none."""
+    table_index: int
+    """The newest change of the voters that the sender has applied."""
+    voters: tuple[str, ...]
+    """The voters as of that change, and a learner whose admission is in the sender's log."""
+
+
 Message = (
     RequestVote
     | Vote
@@ -174,11 +196,13 @@ Message = (
     | PreVote
     | PreVoted
     | Say
+    | AskLogEnd
+    | LogEnd
 )
 
 _KINDS: tuple[type[Message], ...] = (
     RequestVote, Vote, TimeoutNow, Append, Appended, Chunk, ChunkTaken, AskIndex, ReadIndex, Introduce,
-    PreVote, PreVoted, Say,
+    PreVote, PreVoted, Say, AskLogEnd, LogEnd,
 )  # fmt: skip
 """A kind's number is its place; places never change."""
 
@@ -197,6 +221,8 @@ _FIELD_TYPES: tuple[tuple[type, ...], ...] = (
     (int, int, int),
     (int, int, bool),
     (bytes,),
+    (int,),
+    (int, int, int, int, int, list),
 )
 _pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
@@ -248,6 +274,8 @@ def _message(fields: Any) -> Message:
             raise WireError(f"{kind.__name__}.{name} has {len(value)} characters, more than {TEXT_MAX}")
     if kind is Append:
         fields[5] = tuple(_entry(pair) for pair in fields[5])
+    elif kind is LogEnd:
+        fields[6] = _node_ids(fields[6])
     message: Message = kind(*fields[1:])
     return message
 
@@ -258,6 +286,12 @@ def _entry(pair: Any) -> tuple[int, bytes]:
     if not 0 <= pair[0] <= INTEGER_MAX or not pair[1]:
         raise WireError(f"an entry has a term in 0..{INTEGER_MAX} and a command, not {pair[0]}, {len(pair[1])} bytes")
     return pair[0], pair[1]
+
+
+def _node_ids(values: list[Any]) -> tuple[str, ...]:
+    if len(values) > NODE_IDS_MAX or any(type(value) is not str or len(value) > TEXT_MAX for value in values):
+        raise WireError(f"voters are at most {NODE_IDS_MAX} ids of at most {TEXT_MAX} characters")
+    return tuple(values)
 
 
 def join(frames: Iterable[bytes]) -> bytes:

@@ -21,6 +21,7 @@ from typing import Protocol
 from ringraft.clock import Clock
 from ringraft.consensus.replog.codec import PreVote, PreVoted, encode
 from ringraft.consensus.replog.filter import Votes, quorum_size
+from ringraft.consensus.replog.floor import Position
 from ringraft.consensus.replog.library import Electorate, LogHost
 
 
@@ -34,6 +35,10 @@ class Candidate(Protocol):
     def last_entry(self) -> tuple[int, int]:
         """(term, index)"""
         ...
+
+    def vote_floor(self) -> Position | None: ...
+
+    def is_up_to_date(self, last_term: int, last_index: int) -> bool: ...
 
     def leader_id(self) -> str | None: ...
 
@@ -123,6 +128,8 @@ class Election:
         if log.is_behind() or not self._electorate.may_stand() or not log.is_vote_kept():
             # Its table of voters may be old, it is no voter, or its disk still has the election before to keep.
             log.wait_anew()
+        elif log.vote_floor() is not None:
+            log.wait_anew()  # Its own log may lack what it has acknowledged.
         elif not self.may_stand(log.term() + 1) or not log.is_linked_at_all():
             log.wait_anew()
             self.ask()
@@ -167,7 +174,7 @@ class Election:
     def asked(self, peer_id: str, asked: PreVote) -> None:
         """A peer asks whether it would get this node's vote."""
         log = self._log
-        granted = asked.term > log.term() and (asked.last_term, asked.last_index) >= log.last_entry()
+        granted = asked.term > log.term() and log.is_up_to_date(asked.last_term, asked.last_index)
         # A vote that waits for this node's disk may yet elect: nobody is told to go on to the next term.
         granted = granted and log.is_vote_kept()
         if granted and log.has_live_leader():

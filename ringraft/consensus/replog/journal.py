@@ -23,6 +23,7 @@ some prefix of the calls made. Per step:
   ``fdatasync``. Interrupted by the death of the process it leaves a prefix; by a power cut, any of its
   sectors. Each record states how much was synced when it was written, which tells this torn end from
   damage (``segment.py``). The torn end is cut at the next start: as if the calls had not been made.
+  Damage to the newest batch can look the same, so the start first sets a vote floor (``floor.py``).
 - **a new segment**: the full one is synced, the new one is written under a temporary name, synced,
   renamed, its directory synced. Before the rename the old segment is simply the newest; after it the
   old one is complete and never written again, so a bad record in it is damage, never a torn end. The
@@ -56,6 +57,16 @@ from threading import Lock
 from typing import overload
 
 from ringraft.consensus.replog.files import LOCAL_DISK, Disk, DiskFailed, DiskFile, disk_failure
+from ringraft.consensus.replog.floor import (
+    HighWater,
+    Position,
+    encode_high_water,
+    lost_tail,
+    open_high_water,
+    remove_floor,
+    stored_floor,
+    write_floor,
+)
 from ringraft.consensus.replog.recovery import Alignment, JournalDamaged, LogEntry, Recovered, align, recover
 from ringraft.consensus.replog.segment import Kind
 from ringraft.consensus.replog.snapshot import Base
@@ -119,6 +130,9 @@ class Journal:
         """Entries from here on stay on disk at the next compaction."""
         self._mark_file: DiskFile | None = None
         self._marked: Mark | None = None
+        self._high_water_file: DiskFile | None = None
+        self._high_water_place = (0, 0)
+        self._floor: Position | None = None
 
         # Shared by the thread of the log and the one that syncs, under this lock, which nobody holds for long.
         self._state = Lock()
@@ -129,6 +143,7 @@ class Journal:
         self._sync_bound = UNBOUNDED
         """The lowest index that the log ended at since the sync under way began."""
         self._is_mark_due = self._is_mark_kept = self._is_change_due = False
+        self._is_floor_removal_due = False
         # Held by the thread that syncs: one at a time.
         self._sync_turn = Lock()
         self._vote_kept = self._vote
@@ -324,6 +339,27 @@ class Journal:
             self._is_change_due = True
             self._written += 1
 
+    # The vote floor
+
+    @property
+    def vote_floor(self) -> Position | None:
+        """Entries up to here may have been acknowledged and then lost; None when the log lacks none."""
+        return self._floor
+
+    def lower_vote_floor(self, bound: Position | None) -> None:
+        """No lost entry after ``bound`` is ever committed. The floor is removed once the log reaches it."""
+        if self._floor is None:
+            return
+        self._floor = min(self._floor, bound or self._floor)
+        _, index, term = self._entries[-1]
+        if (term, index) < self._floor:
+            return
+        logger.info("vote floor removed action=vote_floor_removed last=%d term=%d", index, term)
+        self._floor = None
+        with self._state:
+            self._is_floor_removal_due = True
+            self._written += 1
+
     # Syncing
 
     @property
@@ -357,8 +393,10 @@ class Journal:
                 written, is_mark_due, is_mark_kept = self._written, self._is_mark_due, self._is_mark_kept
                 is_change_due = self._is_change_due
                 self._is_mark_due = self._is_mark_kept = self._is_change_due = False
+                is_floor_removal_due, self._is_floor_removal_due = self._is_floor_removal_due, False
             self._write_out()
             self._tape.sync()
+            self._write_high_water()
             with self._state:
                 self._synced = written
                 self._synced_index = max(self._synced_index, min(self._tape.last_index, self._sync_bound))
@@ -367,6 +405,9 @@ class Journal:
                     write_committed(self._disk, self._directory, self._mark())
             if is_mark_due:
                 self._write_mark(is_kept=is_mark_kept)
+            if is_floor_removal_due:
+                with self._tape.failing(self._directory, "remove the vote floor"):
+                    remove_floor(self._disk, self._directory)
             return written
 
     def flush(self) -> None:
@@ -415,6 +456,18 @@ class Journal:
                 self._mark_file.sync()
         self._marked = mark
 
+    def _high_water(self) -> HighWater:
+        return HighWater(self._vote_kept.term, self._tape.last_index, *self._tape.synced_place)
+
+    def _write_high_water(self) -> None:
+        """Record how far the segments are synced, before anybody is told."""
+        if self._tape.synced_place == self._high_water_place:
+            return
+        assert self._high_water_file is not None
+        with self._tape.failing(self._directory, "write the high-water mark"):
+            self._high_water_file.pwrite(encode_high_water(self._high_water()), 0)
+        self._high_water_place = self._tape.synced_place
+
     def close(self) -> None:
         """Sync, unless the disk failed, and let go of the files. The journal is not used any more."""
         if self._mark_file is None:
@@ -423,8 +476,10 @@ class Journal:
             self.sync()
             self._write_mark()
         self._tape.close()
+        assert self._high_water_file is not None
+        self._high_water_file.close()
         self._mark_file.close()
-        self._mark_file = None
+        self._mark_file = self._high_water_file = None
 
     def _destroy(self) -> None:
         self.close()
@@ -450,6 +505,8 @@ class Journal:
     def _repair(self, found: Recovered) -> None:
         """Put right what a crash left, and make durable what is now going to be relied upon."""
         disk, directory = self._disk, self._directory
+        stored, lost = stored_floor(disk, directory, found), lost_tail(disk, directory, found)
+        self._floor = max(filter(None, (stored, lost)), default=None)
         with disk_failure(directory, "open"):
             disk.make_directory(directory)
             # The process that renamed a file may have died before it synced the directory.
@@ -457,11 +514,22 @@ class Journal:
             for path in found.rubbish:
                 disk.remove(path)
             disk.sync_directory(directory)
+            if self._floor is not None and self._floor != stored:
+                write_floor(disk, directory, self._floor)
+        if self._floor is not None:
+            logger.warning(
+                "the journal may have lost acknowledged entries action=vote_floor last=%d term=%d: this voter helps "
+                "elect no leader that may lack them; a sole voter goes on without them",
+                self.last_index,
+                self._floor[0],
+            )
         self._tape.open(found)
         with self._tape.failing(directory, "open"):
             if found.vote is None:
                 write_vote(disk, directory, self._vote)
             self._mark_file = disk.open(directory / MARK_NAME, create=found.mark is None)
+            self._high_water_file = open_high_water(disk, directory, self._high_water())
+        self._high_water_place = self._tape.synced_place
 
     def _reset(self, base: Base) -> None:
         """Begin the log anew at a durable snapshot, in one rename."""

@@ -23,6 +23,7 @@ from pysyncobj.transport import Transport
 
 from ringraft.consensus.base import Role
 from ringraft.consensus.replog.codec import Message, PlainValues, RequestVote, Vote
+from ringraft.consensus.replog.floor import Position
 from ringraft.consensus.replog.recovery import LogEntry
 from ringraft.consensus.replog.snapshot import Base
 
@@ -44,6 +45,9 @@ class LogStore(Protocol):
     def synced_index(self) -> int: ...
     @property
     def is_vote_kept(self) -> bool: ...
+    @property
+    def vote_floor(self) -> Position | None: ...
+    def lower_vote_floor(self, bound: Position | None) -> None: ...
     def __len__(self) -> int: ...
     def __getitem__(self, item: Any) -> Any: ...
     def add(self, command: bytes, idx: int, term: int) -> None: ...
@@ -232,6 +236,18 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """This node's term, and its vote in it, survive a power cut."""
         return self._journal.is_vote_kept
 
+    def vote_floor(self) -> Position | None:
+        """Up to where this node may have acknowledged entries that it has lost (``tail_recovery.py``)."""
+        return self._journal.vote_floor
+
+    def lower_vote_floor(self, bound: Position | None) -> None:
+        """No lost entry after ``bound`` is ever committed. The floor is removed once the log reaches it."""
+        self._journal.lower_vote_floor(bound)
+
+    def is_up_to_date(self, last_term: int, last_index: int) -> bool:
+        """Whether a candidate whose log ends so holds all that this node may have acknowledged."""
+        return (last_term, last_index) >= max(self.last_entry(), self.vote_floor() or (0, 0))
+
     def durable_index(self) -> int:
         """This node's own log survives a power cut up to here."""
         return self._journal.synced_index
@@ -314,6 +330,11 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
     def hear_request(self, node: Node, term: int, last_index: int, last_term: int) -> None:
         """``node`` asks for a vote."""
+        if not self.is_up_to_date(last_term, last_index):
+            # The library compares with the log only, and knows nothing of the vote floor.
+            if term > self.term():
+                self.step_down(term)
+            return
         said = {"type": "request_vote", "term": term, "last_log_index": last_index, "last_log_term": last_term}
         self._SyncObj__onMessageReceived(node, said)
 

@@ -8,10 +8,10 @@ What a crash can leave, and nothing else may be put right:
 
 - the newest segment holds a record that does not read, and nothing proves that it had been synced:
   neither the mark nor a record behind it states a synced place beyond it. It is cut there, with
-  whatever follows: acknowledgements follow the sync of what they cover, so nobody was told of it.
-  (Each sync ends a batch, and the next batch states it. So the one batch that a sync has covered and
-  nothing after it can testify for is the newest, until the mark is written within a second. A single
-  bit that has turned in it is refused all the same: ``rot.py``);
+  whatever follows. Each sync ends a batch, and the next batch states it. So only the newest batch can
+  have been synced and acknowledged without such proof, until the mark is written within a second.
+  Damage to it looks like a torn end, so every cut sets a vote floor (``floor.py``). A single bit that
+  has turned in it is refused all the same (``rot.py``);
 - unfinished ``.tmp`` files: removed;
 - segments older than one that begins with ``reset``: void, removed;
 - a snapshot that the journal does not know of yet: see ``align``.
@@ -91,6 +91,8 @@ class Recovered:
     """Files that nothing depends on any more."""
     commit_index: int = 0
     """The highest that a mark tells, of entries that are there."""
+    names: tuple[str, ...] = ()
+    """The files in the directory."""
 
     @property
     def last_index(self) -> int:
@@ -103,7 +105,7 @@ def recover(directory: Path, disk: Disk) -> Recovered:
         names = disk.names(directory)
     rubbish = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
     headers, void = _headers(directory, names, disk)
-    found = Recovered([], 1, [], None, None, None, b"", rubbish + void)
+    found = Recovered([], 1, [], None, None, None, b"", rubbish + void, names=tuple(names))
     found.mark, committed = (
         decode_mark(read_whole(disk, directory / name)) if name in names else None
         for name in (MARK_NAME, COMMITTED_NAME)
@@ -111,7 +113,8 @@ def recover(directory: Path, disk: Disk) -> Recovered:
     told = max((mark.commit_index for mark in (found.mark, committed) if mark is not None), default=0)
     for path, header in headers:
         _replay(found, path, header, read_whole(disk, path), is_newest=header is headers[-1][1])
-    _check_mark(found, directory)
+    for mark in (found.mark, committed):
+        _check_mark(found, mark, directory)
     found.commit_index = min(told, found.last_index)
     found.vote = _vote(found, directory, names, disk)
     return found
@@ -255,18 +258,18 @@ def _replay_records(found: Recovered, path: Path, records: list[Record]) -> None
             )
 
 
-def _check_mark(found: Recovered, directory: Path) -> None:
+def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
     """Refuse a journal that ends before what is known to have been on the medium."""
-    if found.mark is None or not found.segments:
+    if mark is None or not found.segments:
         return
     newest = found.segments[-1]
-    if found.mark.sequence > newest.header.sequence:
+    if mark.sequence > newest.header.sequence:
         raise JournalDamaged(
-            directory, 0, f"segment {found.mark.sequence} is missing; the newest is {newest.header.sequence}"
+            directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}"
         )
-    if found.mark.sequence == newest.header.sequence and found.mark.offset > newest.size:
+    if mark.sequence == newest.header.sequence and mark.offset > newest.size:
         reason = found.cut.reason if found.cut is not None else "the file ends there"
-        raise JournalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {found.mark.offset}")
+        raise JournalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {mark.offset}")
 
 
 def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vote | None:

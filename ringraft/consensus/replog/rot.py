@@ -1,7 +1,7 @@
 """Telling a bit that has turned from a write that a crash has torn, in the records that nothing testifies for.
 
 The newest batch of a journal may have been synced and acknowledged, and after a power cut it stays the newest for as
-long as the machine is off. Cut as a torn end, it would leave a voter that votes as if it had never held those entries.
+long as the machine is off. Cut as a torn end, its entries must come from another voter, if there is one.
 A crash loses whole sectors; a checksum that is one bit away from fitting shows that all of the record was written.
 """
 

@@ -82,6 +82,8 @@ class RaftLog(BareSyncObj):
         host: LogHost,
     ) -> None:
         self.node_id = node_id
+        self.led_term = 0
+        """The newest term that this process has led."""
         self._clock = clock
         self._rng = rng
         self._host = host
@@ -147,6 +149,10 @@ class RaftLog(BareSyncObj):
     def has_change_under_way(self) -> bool:
         """The log holds a change of the voters that is not applied."""
         return self._changes.newest > self.applied_index()
+
+    def unapplied_change(self) -> bytes | None:
+        """The command of that change, if there is one."""
+        return self.entries(self._changes.newest, 1)[0][0] if self.has_change_under_way() else None
 
     def keep_commit_index(self) -> None:
         """Let the next sync keep how far the log is committed, so that a restart applies as much at once."""
@@ -452,6 +458,7 @@ class RaftLog(BareSyncObj):
         self._followers.send(heartbeat=True)
 
     def _SyncObj__onBecomeLeader(self) -> None:
+        self.led_term = self.term()
         self._followers.begin(self._electorate.addresses())
         self._agreed_index = 0
         super()._SyncObj__onBecomeLeader()

@@ -10,7 +10,7 @@ was written, so it may reach the medium late or never. Unreadable, it is left ou
 it tells a tail that a crash tore (after the mark) from one that was lost later.
 
 ``committed`` is a mark that is replaced durably, by a leader that commits a change of the voters
-(``changes.py``). Only its commit index is read.
+(``changes.py``).
 """
 
 from __future__ import annotations

@@ -1,0 +1,175 @@
+"""How a voter takes part in elections after the end of its journal was cut off.
+
+A torn write and damage to an acknowledged write can leave the same bytes. The voter cannot tell them apart alone, so it
+asks the others (the approach of Protocol-Aware Recovery, Alagappan et al., FAST 2018).
+
+The rule
+--------
+The start sets a *vote floor* (``replog/floor.py``): a log position at or after everything that this voter may have
+acknowledged. While it has a floor, the voter does not stand for election and gives no vote or pre-vote to a candidate
+whose log ends below it. It follows a leader and acknowledges entries as usual. The floor survives restarts.
+
+Raft keeps a committed entry because a voter that acknowledged it refuses every log that ends before it. So the rule is
+safe as long as this holds: *the floor is at or after each lost entry that is ever committed with this voter's
+acknowledgement.* Let T be the term of the floor at the start; all lost entries were acknowledged in T or earlier.
+
+What lowers the floor
+---------------------
+The voter asks its peers where their logs end (``AskLogEnd``). Each answer is made after this start, so after the lost
+acknowledgements.
+
+1. *A peer has led T or a later term since its process started.* Its log holds all that is ever committed in those
+   terms. The floor falls to the end of that log. This is the usual case, and needs no other voter.
+2. *All other voters have answered from terms after T.* They acknowledge nothing more in T or earlier. A committed entry
+   was stored by a majority, so some answer covers it unless every copy of it is damaged. The floor falls to the most
+   up-to-date of the logs, this voter's included. That log's voter then has no floor and can win every vote. So a
+   cluster recovers when every voter has a floor, and a sole voter recovers at once.
+3. *This voter applies the entry that announces its present start.* That entry is committed and was made after the lost
+   ones, so the log holds all of them that are ever committed. The floor falls to the end of the log.
+
+The floor is removed when the voter's own log reaches it. Only the removal is stored: after a restart it asks again.
+
+Details of 2
+------------
+- The answers must come from after T. Otherwise a voter could answer, then store the entry, and let the old leader
+  commit it with the lost acknowledgement. So once all have answered and there is no leader, this voter moves to term
+  T + 1, and its next question takes the others there. To move earlier would depose a healthy leader.
+- The lost entries may have changed the voters. Each answer names the voters by that peer's table, and a learner whose
+  admission its log holds. The newest table decides who must answer.
+- A peer whose directory has no vote, such as an emptied one, holds no acknowledged copy and need not answer.
+
+The price is availability. While a voter that may hold the only intact copy is away, and 1 does not apply, there is no
+leader unless the voters without a floor are a majority.
+
+Voters of command version 5 do not know the question and are not asked. Their pre-vote requests say where their logs
+end, which serves for 2, and 3 works with a leader of any version.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+
+from ringraft.consensus.replog.codec import AskLogEnd, LogEnd, PreVote, encode
+from ringraft.consensus.replog.floor import Position
+from ringraft.consensus.replog.seat import Standing
+from ringraft.consensus.replog.syncobj import RaftLog
+from ringraft.consensus.roll import Roll
+from ringraft.state.codec import decode_entry
+from ringraft.state.commands import AdmitVoter
+
+logger = logging.getLogger(__name__)
+
+ASKED_SINCE_VERSION = 6
+"""The first command version whose voters know ``AskLogEnd``. An unknown message would close the link."""
+WARN_EVERY_S = 10.0
+"""How often a voter says whose answer it waits for."""
+
+
+class TailRecovery:
+    """Lowers this voter's floor, and answers the peers that have one."""
+
+    def __init__(self, *, log: RaftLog, roll: Roll, ask_every_s: float, send: Callable[[str, bytes], None]) -> None:
+        self._log = log
+        self._roll = roll
+        self._ask_every_s = ask_every_s
+        self._send = send
+        floor = log.vote_floor()
+        self._lost_term = 0 if floor is None else floor[0]
+        self._answers: dict[str, LogEnd] = {}
+        self._ask_at_s = 0.0
+        self._warn_at_s: float | None = None
+
+    def asked(self, peer_id: str, question: AskLogEnd) -> None:
+        """Answer a peer. The answer leaves once the term and the log that it names are durable."""
+        log = self._log
+        if question.term > log.term() and not log.has_live_leader():
+            log.step_down(question.term)
+        if not log.is_behind():
+            log.promise(peer_id, self._own_end())
+
+    def answered(self, peer_id: str, answer: LogEnd) -> None:
+        """Take a peer's answer."""
+        if self._log.vote_floor() is not None:
+            self._answers[peer_id] = answer
+
+    def overheard(self, peer_id: str, request: PreVote) -> None:
+        """Take the pre-vote request of a voter that cannot be asked as its answer."""
+        if not self._can_be_asked(peer_id):
+            self.answered(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
+
+    def next_deadline_s(self) -> float:
+        """When ``drive`` has something to do though nothing arrives."""
+        return math.inf if self._log.vote_floor() is None else self._ask_at_s
+
+    def drive(self, now_s: float) -> None:
+        """Lower the floor as far as the answers allow, and ask again when that is due."""
+        log = self._log
+        if log.vote_floor() is None:
+            return
+        answers = {peer_id: answer for peer_id, answer in self._answers.items() if not self._has_no_vote(peer_id)}
+        bounds = [_position(answer) for answer in answers.values() if answer.led_term >= max(1, self._lost_term)]
+        if self._roll.names_this_start():
+            bounds.append(log.last_entry())
+        if not log.is_behind() and not log.has_live_leader():
+            bounds += self._bound_by_all_voters(answers, now_s)
+        log.lower_vote_floor(min(bounds, default=None))
+        if log.vote_floor() is not None and now_s >= self._ask_at_s:
+            self._ask_at_s = now_s + self._ask_every_s
+            for peer_id in sorted(filter(self._can_be_asked, log.linked)):
+                self._send(peer_id, encode(AskLogEnd(log.term())))
+
+    def _bound_by_all_voters(self, answers: dict[str, LogEnd], now_s: float) -> list[Position]:
+        """The end of the most up-to-date log, once all voters have answered from later terms; nothing before."""
+        log, own = self._log, self._own_end()
+        voters = max(
+            [own, *answers.values()], key=lambda end: (end.table_index, bool(end.voters), _position(end))
+        ).voters
+        if log.node_id not in voters:
+            return []
+        others = [voter for voter in voters if voter != log.node_id and not self._has_no_vote(voter)]
+        if silent := [voter for voter in others if voter not in answers]:
+            self._warn(silent, now_s)
+            return []
+        if all(answers[voter].term > self._lost_term for voter in others):
+            return [max([log.last_entry(), *(_position(answers[voter]) for voter in others)])]
+        if log.term() <= self._lost_term:
+            log.step_down(self._lost_term + 1)
+            self._ask_at_s = now_s
+        return []
+
+    def _own_end(self) -> LogEnd:
+        log, voters = self._log, set(self._roll.voters())
+        if (change := log.unapplied_change()) is not None:
+            ops = (command.op for command in decode_entry(change[1:]).commands)
+            voters.update(op.node_id for op in ops if isinstance(op, AdmitVoter))
+        last_term, last_index = log.last_entry()
+        table_index = self._roll.table.changed_index
+        return LogEnd(log.term(), last_index, last_term, log.led_term, table_index, tuple(sorted(voters)))
+
+    def _can_be_asked(self, peer_id: str) -> bool:
+        said = self._roll.said(peer_id)
+        return said is not None and said.command_version >= ASKED_SINCE_VERSION
+
+    def _has_no_vote(self, peer_id: str) -> bool:
+        """The peer is linked and says so itself. One that is away may have been admitted since."""
+        said = self._roll.said(peer_id)
+        if said is None or not self._log.is_linked(peer_id):
+            return False
+        return said.standing != Standing.MEMBER or self._roll.is_foreign(peer_id)
+
+    def _warn(self, silent: list[str], now_s: float) -> None:
+        if self._warn_at_s is not None and now_s < self._warn_at_s:
+            return
+        if self._warn_at_s is not None:
+            logger.warning(
+                "no leader, and this voter may have lost acknowledged entries action=vote_floor_waits node=%s "
+                "waits_for=%s: start those voters; if they are gone for good, see ringraft recover",
+                self._log.node_id, ",".join(silent),
+            )  # fmt: skip
+        self._warn_at_s = now_s + WARN_EVERY_S
+
+
+def _position(end: LogEnd) -> Position:
+    return (end.last_term, end.last_index)

@@ -1,0 +1,396 @@
+"""A voter whose journal has lost its end helps elect no leader that lacks what it may have acknowledged."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from ringraft.consensus.base import Role
+from ringraft.consensus.opening import LOG_DIRECTORY
+from ringraft.consensus.replog.codec import Append, AskLogEnd, LogEnd, RequestVote, Vote
+from ringraft.consensus.replog.floor import END_OF_TERM, FLOOR_NAME, HIGH_WATER_NAME
+from ringraft.consensus.replog.journal import Journal, JournalDamaged
+from ringraft.consensus.replog.segment import SEGMENT_HEADER, decode_header, scan
+from ringraft.consensus.replog.vote import MARK_NAME
+from ringraft.state.commands import AddLearner
+from ringraft.state.model import Done
+from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
+from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note, run
+from tests.consensus.test_raft import virtual
+from tests.consensus.test_raft_elections import terms
+from tests.consensus.test_voters import add, admitted, change, standing
+
+LOG = DIRECTORY / LOG_DIRECTORY
+DAMAGES = ("overwritten", "zeroed", "cut inside", "cut off")
+SEVERAL_ELECTIONS_S = 4
+
+
+def newest_segment(contents: dict[Path, bytes]) -> Path:
+    return max(path for path in contents if path.suffix == ".seg")
+
+
+def damaged(disk: MemoryDisk, how: str) -> MemoryDisk:
+    """The disk with its last record damaged or a torn one after it, and without a mark that proves it was synced."""
+    contents = disk.contents()
+    path = newest_segment(contents)
+    data = contents[path]
+    start = scan(data, decode_header(data).salt).records[-1][-1]
+    contents[path] = {
+        "overwritten": data[:-16] + b"\xa5" * 16,
+        "zeroed": data[:start].ljust(len(data), b"\0"),
+        "cut inside": data[:-3],
+        "cut off": data[:start],
+        "torn": data + data[start:-3],
+    }[how]
+    contents[LOG / MARK_NAME] = b""
+    return MemoryDisk.holding(contents)
+
+
+def strike(c: Cluster, name: str, how: str) -> None:
+    if name in c.nodes:
+        c.kill(name)
+    c.disks[name] = damaged(c.disks[name], how)
+
+
+def floored(c: Cluster) -> set[str]:
+    return {name for name, node in c.nodes.items() if node.status().has_vote_floor}
+
+
+async def stays_leaderless(c: Cluster) -> None:
+    await asyncio.sleep(SEVERAL_ELECTIONS_S)
+    assert all(node.status().role is not Role.LEADER for node in c.nodes.values())
+
+
+async def recovers(c: Cluster, *notes: str) -> None:
+    await c.write("after")
+    assert await c.converged() == [*notes, "after"]
+    await c.until(lambda: not floored(c))
+    await c.until(lambda: all(LOG / FLOOR_NAME not in c.disks[name].contents() for name in c.nodes))
+
+
+async def held_by_two_of_three(c: Cluster) -> tuple[str, str, str]:
+    """Write "a" to all and "b" to two, and kill all: (the leader, the follower with "b", the one without)."""
+    await c.write("a")
+    await c.converged()
+    leader = await c.leader()
+    follower, lagging = (name for name in c.names if name != leader)
+    c.kill(lagging)
+    await c.write("b")
+    c.kill(leader)
+    c.kill(follower)
+    return leader, follower, lagging
+
+
+# The journal
+
+
+def three_entries() -> MemoryDisk:
+    disk = MemoryDisk()
+    journal = Journal.open(LOG, disk=disk)
+    journal.setCurrentTerm(2, "n2")
+    for index in (1, 2, 3):
+        journal.add(b"entry %d, with some more bytes" % index, index, 2)
+        journal.sync()
+    return disk.after_kill()
+
+
+@pytest.mark.parametrize(
+    ("how", "index"),
+    [("overwritten", 3), ("zeroed", 3), ("cut inside", END_OF_TERM), ("cut off", END_OF_TERM), ("torn", END_OF_TERM)],
+)
+def test_a_start_sets_the_floor_wherever_the_start_before_it_died(how: str, index: int) -> None:
+    counted = damaged(three_entries(), how)
+    assert Journal.open(LOG, disk=counted).vote_floor == (2, index)
+    assert Journal.open(LOG, disk=counted.after_power_cut()).vote_floor == (2, index)
+    for operation in range(1, counted.operations + 1):
+        for death in DEATHS:
+            disk = damaged(three_entries(), how)
+            disk.die_at, disk.death = operation, death
+            with pytest.raises(Died):
+                Journal.open(LOG, disk=disk)
+            for left in (disk.after_kill(), disk.after_power_cut()):
+                assert Journal.open(LOG, disk=left).vote_floor in ((2, index), (2, END_OF_TERM))
+
+
+@pytest.mark.parametrize("how", ["overwritten", "zeroed", "cut inside"])
+def test_damage_sets_the_floor_when_a_power_cut_has_lost_the_high_water_mark(how: str) -> None:
+    assert Journal.open(LOG, disk=damaged(three_entries().after_power_cut(), how)).vote_floor == (2, END_OF_TERM)
+
+
+def test_a_journal_cut_at_any_length_has_a_floor() -> None:
+    whole = three_entries().contents()
+    path = newest_segment(whole)
+    for size in range(SEGMENT_HEADER.size, len(whole[path])):
+        disk = MemoryDisk.holding({**whole, path: whole[path][:size]})
+        assert Journal.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
+
+
+def test_a_whole_journal_has_no_floor_whatever_became_of_its_high_water_mark() -> None:
+    whole = three_entries().contents()
+    without = {path: data for path, data in whole.items() if path.name != HIGH_WATER_NAME}
+    for contents in (whole, without, {**whole, LOG / HIGH_WATER_NAME: b"\xff" * 44}):
+        assert Journal.open(LOG, disk=MemoryDisk.holding(contents)).vote_floor is None
+    assert Journal.open(LOG, disk=three_entries().after_power_cut()).vote_floor is None
+
+
+def test_an_unreadable_floor_is_the_end_of_the_term() -> None:
+    disk = MemoryDisk.holding({**three_entries().contents(), LOG / FLOOR_NAME: b"ringfl"})
+    assert Journal.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
+
+
+def test_the_floor_stays_on_disk_until_the_entries_that_reach_it_are_durable() -> None:
+    for operation in range(1, 10):
+        disk = damaged(three_entries(), "zeroed")
+        journal = Journal.open(LOG, disk=disk)
+        journal.add(b"sent again", 3, 2)
+        journal.lower_vote_floor(None)
+        assert journal.vote_floor is None
+        disk.die_at = disk.operations + operation
+        try:
+            journal.sync()
+        except Died:
+            again = Journal.open(LOG, disk=disk.after_power_cut())
+            assert again.last_index == 3 or again.vote_floor == (2, 3)
+        else:
+            assert Journal.open(LOG, disk=disk.after_power_cut()).vote_floor is None
+
+
+def test_a_write_costs_one_sync() -> None:
+    disk = three_entries()
+    journal = Journal.open(LOG, disk=disk)
+    disk.log.clear()
+    journal.add(b"one more", 4, 2)
+    journal.sync()
+    assert [step for step in disk.log if step.startswith("sync")] == ["sync"]
+
+
+def test_a_journal_that_ends_before_a_committed_change_of_the_voters_is_refused() -> None:
+    disk = three_entries()
+    journal = Journal.open(LOG, disk=disk)
+    journal.keep_change(3)
+    journal.sync()
+    with pytest.raises(JournalDamaged, match="though it was synced up to"):
+        Journal.open(LOG, disk=damaged(disk, "cut off"))
+
+
+# The cluster
+
+
+@pytest.mark.parametrize(
+    ("how", "mode", "was_leader"),
+    [(how, None, was_leader) for how in DAMAGES for was_leader in (False, True)]
+    + [("overwritten", "bully", False), ("cut off", "hybrid", False)],
+)
+def test_one_damaged_journal_loses_no_acknowledged_write(how: str, mode: str | None, was_leader: bool) -> None:
+    async def scenario() -> None:
+        async with cluster(3, mode=mode) as c:
+            intact, victim, lagging = await held_by_two_of_three(c)
+            if was_leader:
+                intact, victim = victim, intact
+            strike(c, victim, how)
+            await c.start(victim, lagging)
+            await stays_leaderless(c)
+            c.cut_power(victim)
+            await c.start(victim)
+            await stays_leaderless(c)
+            assert floored(c) == {victim}
+            await c.start(intact)
+            await recovers(c, "a", "b")
+
+    run(scenario())
+
+
+@virtual
+async def test_a_request_for_a_vote_below_the_floor_is_refused_without_a_pre_vote_too() -> None:
+    async with cluster(3) as c:
+        _, victim, lagging = await held_by_two_of_three(c)
+        strike(c, victim, "cut off")
+        await c.start(victim, lagging)
+        await asyncio.sleep(0.1)
+        c.network.keep_sent = True
+        term, index = c.nodes[lagging]._log.last_entry()
+        c.nodes[victim].inbox.on_messages(lagging, [RequestVote(term + 1, index, term, True)])
+        await asyncio.sleep(0.1)
+        assert c.nodes[victim].status().epoch.number == term + 1
+        assert not any(isinstance(message, Vote) for *_, message in c.network.sent)
+
+
+@virtual
+async def test_two_damaged_journals_of_five_lose_nothing() -> None:
+    async with cluster(5) as c:
+        await c.write("a")
+        await c.converged()
+        leader = await c.leader()
+        first, second, *lagging = (name for name in c.names if name != leader)
+        for name in lagging:
+            c.kill(name)
+        await c.write("b")
+        c.kill(leader)
+        strike(c, first, "cut off")
+        strike(c, second, "overwritten")
+        await c.start(first, second, *lagging)
+        await stays_leaderless(c)
+        await c.start(leader)
+        await recovers(c, "a", "b")
+
+
+@virtual
+async def test_the_intact_voter_is_elected_without_the_third_when_the_floor_is_exact() -> None:
+    async with cluster(3) as c:
+        intact, victim, _ = await held_by_two_of_three(c)
+        strike(c, victim, "overwritten")
+        await c.start(intact, victim)
+        await recovers(c, "a", "b")
+
+
+@virtual
+async def test_a_leader_that_lost_its_majority_to_a_torn_tail_is_elected_again_without_the_third() -> None:
+    async with cluster(3) as c:
+        await c.write("a")
+        leader = await c.leader()
+        victim, gone = (name for name in c.names if name != leader)
+        c.kill(gone)
+        await c.write("b")
+        strike(c, victim, "torn")
+        await stays_leaderless(c)
+        await c.start(victim)
+        await recovers(c, "a", "b")
+
+
+@pytest.mark.parametrize("version", [5, 6])
+def test_a_follower_with_a_torn_tail_deposes_nobody_and_soon_votes_again(version: int) -> None:
+    async def scenario() -> None:
+        c = Cluster(3)
+        c.versions = {"n1": version, "n2": version}
+        await c.start()
+        await c.write("a")
+        await c.converged()
+        leader, before = await c.leader(), terms(c)
+        assert leader != "n3"
+        strike(c, "n3", "torn")
+        await c.start("n3")
+        assert floored(c) == {"n3"}
+        await recovers(c, "a")
+        assert terms(c) == before
+        c.kill(leader)
+        await recovers(c, "a", "after")
+        await c.stop()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(("voters", "mode"), [(1, None), (2, None), (3, None), (5, None), (3, "bully"), (3, "hybrid")])
+def test_voters_that_all_have_a_torn_tail_recover(voters: int, mode: str | None) -> None:
+    async def scenario() -> None:
+        async with cluster(voters, mode=mode) as c:
+            await c.write("a")
+            await c.converged()
+            for name in c.names:
+                strike(c, name, "torn")
+            await c.start()
+            await recovers(c, "a")
+
+    run(scenario())
+
+
+@virtual
+async def test_the_only_intact_copy_wins_when_all_voters_have_a_floor() -> None:
+    async with cluster(3) as c:
+        intact, victim, lagging = await held_by_two_of_three(c)
+        for name, how in ((intact, "torn"), (victim, "cut inside"), (lagging, "torn")):
+            strike(c, name, how)
+        await c.start()
+        await recovers(c, "a", "b")
+
+
+@virtual
+async def test_answers_from_the_term_of_the_lost_entries_do_not_lower_the_floor() -> None:
+    """Who is still in that term may yet store the entry and help the old leader commit it."""
+    async with cluster(3) as c:
+        await c.write("a")
+        await c.converged()
+        (term,) = terms(c)
+        for name in c.names:
+            strike(c, name, "torn")
+        c.network.tamper = lambda _s, _t, message: not isinstance(message, AskLogEnd) or message.term <= term
+        await c.start()
+        await c.until(lambda: terms(c) == {term + 1})
+        await stays_leaderless(c)
+        assert floored(c) == set(c.names)
+        c.network.tamper = None
+        await recovers(c, "a")
+
+
+@virtual
+async def test_voters_of_version_5_are_not_asked_and_their_pre_votes_lower_the_floor() -> None:
+    c = Cluster(3)
+    c.versions = {"n1": 5, "n2": 5}
+    c.network.keep_sent = True
+    await c.start()
+    await c.write("a")
+    await c.converged()
+    c.cut_power("n1", "n2")
+    strike(c, "n3", "torn")
+    c.network.cut = {("n1", "n2"), ("n2", "n1")}  # No leader without the vote of n3.
+    await c.start()
+    await c.write("after")
+    assert not any(isinstance(message, AskLogEnd | LogEnd) for *_, message in c.network.sent)
+    await c.stop()
+
+
+@virtual
+async def test_an_emptied_voter_is_not_waited_for() -> None:
+    async with cluster(3) as c:
+        await c.write("a")
+        await c.converged()
+        c.kill("n3")
+        c.wipe("n3")
+        strike(c, "n1", "torn")
+        strike(c, "n2", "torn")
+        await c.start()
+        await recovers(c, "a")
+        await admitted(c, "n3")
+
+
+@virtual
+async def test_a_sole_voter_does_not_wait_for_a_learner() -> None:
+    async with cluster(1) as c:
+        await c.write("a")
+        assert isinstance(await change(c, lambda basis: AddLearner("n2", "n2:1", basis)), Done)
+        await c.write("b")
+        strike(c, "n1", "torn")
+        await c.start("n1")
+        await recovers(c, "a", "b")
+
+
+@virtual
+async def test_a_voter_whose_admission_the_others_have_not_applied_is_waited_for() -> None:
+    """It and the damaged voter were a majority of the three, and the table that the other two know names two."""
+    async with cluster(2) as c:
+        await c.write("a")
+        leader = await c.leader()
+        other = next(name for name in c.names if name != leader)
+        add(c, "n3")
+        assert isinstance(await change(c, lambda basis: AddLearner("n3", "n3:1", basis)), Done)
+        await c.converged()
+        admission = c.nodes[leader].status().last_index + 1
+        c.network.tamper = lambda _s, target, message: (
+            not (target == other and isinstance(message, Append) and message.commit_index >= admission)
+        )
+        await c.start("n3")
+        await c.until(lambda: standing(c, "n3") == "member")
+        await asyncio.sleep(0.05)
+        assert isinstance(await c.nodes[leader].propose(note("b"), deadline_s=1), Done)
+        assert c.nodes[other].footing.roll.voters() == ["n1", "n2"]
+        c.kill("n3")
+        c.kill(other)
+        strike(c, leader, "cut off")
+        c.disks[leader].remove(LOG / "committed")
+        c.network.tamper = None
+        await c.start(leader, other)
+        await stays_leaderless(c)
+        assert c.nodes[leader].footing.roll.voters() == ["n1", "n2"]
+        await c.start("n3")
+        await recovers(c, "a", "b")
