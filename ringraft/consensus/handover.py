@@ -82,7 +82,10 @@ class Handover:
             log.hand_over(transfer.to)
         if self._transfer is not None and now_s >= transfer.until_s:
             stays = f"{leader_id} leads" if leader_id is not None else "nobody leads yet"
-            self._end(Unavailable("conflict", f"{transfer.to} did not take over in time; {stays}"))
+            why = ""
+            if transfer.is_asked and log.is_leader():
+                why = ": it stands only when a majority of the voters answers it, so check its links"
+            self._end(Unavailable("conflict", f"{transfer.to} did not take over in time; {stays}{why}"))
 
     def give_up(self, error: Unavailable) -> None:
         """This node stops."""

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from ringraft.consensus.base import Role
+from ringraft.consensus.base import Role, Unavailable
 from ringraft.consensus.replog.codec import PreVote, PreVoted, RequestVote, TimeoutNow, Vote
 from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, LoopClock, cluster, note, run
@@ -317,3 +317,35 @@ async def test_a_new_leader_far_from_the_others_serves_after_one_round() -> None
         led_s = c.loop.time()
         await c.until(leader._entries.has_begun)
         assert c.loop.time() - led_s < 0.15
+
+
+@pytest.mark.parametrize("mode", [None, "bully", "hybrid"])
+@pytest.mark.parametrize("is_noticed", [False, True])
+def test_a_transfer_to_a_voter_that_reaches_no_majority_is_refused_and_deposes_nobody(
+    mode: str | None, is_noticed: bool
+) -> None:
+    """``is_noticed``: its links are known to be down. Otherwise they look well and lose every message."""
+
+    async def scenario() -> None:
+        async with cluster(5, mode=mode, priorities={"n1": 9, "n2": 5}) as c:
+            await c.until(lambda: c.leader_now() == "n1", 30)
+            await c.write("a")
+            await c.converged()
+            before = terms(c)
+            cut = {pair for other in ("n3", "n4", "n5") for pair in (("n2", other), (other, "n2"))}
+            if is_noticed:
+                c.network.cut = cut
+                c.network.refresh()
+                await asyncio.sleep(0.01)
+            else:
+                c.network.tamper = lambda source, target, _: (source, target) not in cut
+            with pytest.raises(Unavailable, match="n1 leads: it stands only when a majority of the voters answers"):
+                await c.door("n1").transfer("n2", deadline_s=5)
+            await c.write("b")
+            assert (await c.leader(), terms(c)) == ("n1", before)
+            cut -= {("n2", "n3"), ("n3", "n2")}
+            c.network.refresh()
+            await asyncio.sleep(0.1)
+            assert await c.door("n1").transfer("n2", deadline_s=5) == "n2"
+
+    run(scenario())

@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, RequestVote, Vote, encode
+from ringraft.consensus.replog.codec import Append, PreVote, PreVoted, RequestVote, Vote, encode
 from ringraft.consensus.replog.vote import MARK_NAME
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
@@ -264,7 +264,9 @@ async def test_the_vote_of_a_lost_directory_elects_nobody_once_its_successor_is_
         leader = await c.leader()
         candidate, voter, *others = (name for name in c.names if name != leader)
         pair, c.network.keep_sent = {candidate, voter}, True
-        c.network.tamper = lambda source, target, message: source not in pair or target in pair
+        c.network.tamper = lambda source, target, message: (
+            source not in pair or target in pair or isinstance(message, PreVote | PreVoted)
+        )
 
         def votes() -> list[str]:
             return [source for source, _, message in c.network.sent if type(message) is Vote]

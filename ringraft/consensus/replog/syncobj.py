@@ -51,6 +51,7 @@ from ringraft.consensus.replog.intake import Intake
 from ringraft.consensus.replog.library import Ambient, BareSyncObj, Electorate, LogHost, LogStore, Peer, Timing
 from ringraft.consensus.replog.promises import Promises
 from ringraft.consensus.replog.snapshot import Base
+from ringraft.consensus.replog.takeover import Takeover
 
 logger = logging.getLogger(__name__)
 
@@ -89,6 +90,9 @@ class RaftLog(BareSyncObj):
         self._host = host
         self._timing = timing
         self._election = Election(log=self, electorate=electorate, host=host, clock=clock, live_s=timing.election_min_s)
+        self._takeover = Takeover(
+            node_id=node_id, electorate=electorate, host=host, clock=clock, patience_s=timing.election_min_s
+        )
         self._intake = Intake(log=self, journal=journal, host=host)
         self._electorate = electorate
         self._nodes = {peer_id: Peer(peer_id) for peer_id in electorate.addresses()}
@@ -273,12 +277,21 @@ class RaftLog(BareSyncObj):
                 self._election.asked(peer_id, message)
             case PreVoted():
                 self._election.answered(peer_id, message)
+                if self._takeover.completes_majority(peer_id, message):
+                    self._take_over(message.asked_term)
             case TimeoutNow(term):
                 if term == self.term() and self.leader_id() == peer_id:
-                    self._election.take_over(term + 1)
-                self.hear_timeout_now(node, term)
+                    last_term, last_index = self.last_entry()
+                    self._takeover.begin(PreVote(term + 1, last_index, last_term))
             case _:
                 raise AssertionError(f"{type(message).__name__} is not the log's to take")
+
+    def _take_over(self, term: int) -> None:
+        """Stand in ``term`` at once, if the leader that asked for it still leads."""
+        leader_id = self.leader_id()
+        if term == self.term() + 1 and leader_id is not None and self.vote_floor() is None:
+            self._election.take_over(term)
+            self.hear_timeout_now(Peer(leader_id), term - 1)
 
     def link_up(self, peer_id: str) -> None:
         """Messages to ``peer_id`` may leave from now on; what was on the way before may be lost."""
@@ -334,7 +347,7 @@ class RaftLog(BareSyncObj):
             self._SyncObj__raftElectionDeadline = self._clock.monotonic_s() + self._SyncObj__generateRaftTimeout()
 
     def hand_over(self, peer_id: str) -> None:
-        """Ask ``peer_id`` to stand for election at once."""
+        """Ask ``peer_id`` to stand for election as soon as it has reached a majority (``takeover.py``)."""
         assert self.is_leader(), "only a leader hands over"
         self._host.send(peer_id, encode(TimeoutNow(self.term())))
 
