@@ -262,6 +262,27 @@ LOG = (
         ),
     ),
     Mutant(
+        "damaged_tail_votes",
+        "a voter whose journal has lost its end votes as if it had never held those entries",
+        "one damaged disk loses no acknowledged write",
+        (Edit(f"{REPLOG}.journal:Journal._repair", "filter(None, (stored, lost))", "()"),),
+    ),
+    Mutant(
+        "vote_floor_not_stored",
+        "a voter whose journal has lost its end forgets that at its next start",
+        "one damaged disk loses no acknowledged write",
+        (
+            Edit(f"{REPLOG}.journal:Journal._repair", "write_floor(disk, directory, self._floor)", "pass"),
+            Edit(f"{REPLOG}.journal:Journal.sync", "if is_floor_removal_due:", "if is_floor_removal_due is None:"),
+        ),
+    ),
+    Mutant(
+        "high_water_not_read",
+        "a start ignores how far the journal was synced, so a cut at the end of a record goes unnoticed",
+        "one damaged disk loses no acknowledged write",
+        (Edit(f"{REPLOG}.floor:lost_tail", "if HIGH_WATER_NAME in found.names:", "if HIGH_WATER_NAME in ():"),),
+    ),
+    Mutant(
         "wiped_directory_votes",
         "a voter that comes back with an empty directory votes as if it had kept its promises",
         "who lost what it promised has no vote until it is admitted again",

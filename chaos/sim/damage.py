@@ -1,12 +1,13 @@
-"""Bytes that were durable change: a bit turns, or a file is cut short."""
+"""Bytes that were durable change: a bit turns, a file is cut short, or the last batch of a journal is damaged."""
 
 from __future__ import annotations
 
 import random
 from pathlib import Path
 
-from chaos.sim.disk import SimDisk
-from ringraft.consensus.replog.segment import segment_sequence
+from chaos.sim.disk import SECTOR, Inode, SimDisk
+from ringraft.consensus.replog.floor import HIGH_WATER_NAME, decode_high_water
+from ringraft.consensus.replog.segment import RECORD_BYTES, decode_header, scan, segment_sequence
 from ringraft.consensus.replog.vote import MARK_NAME, decode_mark
 
 
@@ -28,6 +29,44 @@ def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | No
         del inode.data[place:]
     inode.is_damaged = True
     return told
+
+
+def damage_last_batch(disk: SimDisk, how: str, rng: random.Random) -> tuple[Inode, str] | None:
+    """``how`` is bytes, sector, cut or cut_record. Returns the segment and what was done, if anything.
+
+    A sector reaches back into earlier batches. One loss is left out, because it leaves no trace: a cut exactly at a
+    record after a power cut has lost the high-water mark. That cut is made inside the record instead.
+    """
+    path = max((path for path in disk.names if segment_sequence(path.name) is not None), default=None)
+    if path is None or disk.is_damaged or not disk.names[path].write_back():
+        return None
+    inode = disk.names[path]
+    data, size = inode.data, len(inode.data)
+    scanned = scan(bytes(data), decode_header(bytes(data)).salt)
+    starts = [offset for *_, offset in scanned.records if offset >= scanned.synced]
+    if not starts:
+        return None
+    place = rng.randrange(starts[0], scanned.end)
+    if how == "bytes":
+        end = min(size, place + 16)
+        data[place:end] = bytes(byte ^ rng.randrange(1, 256) for byte in data[place:end])
+    elif how == "sector":
+        place -= place % SECTOR
+        data[place : place + SECTOR] = bytes(min(SECTOR, size - place))
+    else:
+        place = rng.choice(starts) if how == "cut_record" else place
+        if place in starts and not _is_below_high_water(disk, path, place):
+            place += rng.randrange(1, RECORD_BYTES)
+        del data[place:]
+    inode.is_damaged = True
+    return inode, f"{path.name} {how} at {place} of {size}, last batch from {starts[0]}"
+
+
+def _is_below_high_water(disk: SimDisk, path: Path, place: int) -> bool:
+    inode = disk.names.get(path.with_name(HIGH_WATER_NAME))
+    if inode is None or not inode.write_back() or (mark := decode_high_water(bytes(inode.data))) is None:
+        return False
+    return mark.sequence == segment_sequence(path.name) and place < mark.offset
 
 
 def _known_bytes(disk: SimDisk, path: Path) -> int:

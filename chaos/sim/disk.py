@@ -71,6 +71,11 @@ class Inode:
                 _apply(write, self._medium)
         del self.unsynced[: len(done)]
 
+    def write_back(self) -> bool:
+        """The kernel writes the page cache to the medium. False when a failed sync has left the two different."""
+        self.sync()
+        return self._medium is None
+
     def fail_sync(self) -> None:
         """Nothing of it reaches the medium, and the page cache does not know."""
         if self._medium is None:

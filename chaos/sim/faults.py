@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from chaos.sim.damage import damage
+from chaos.sim.damage import damage, damage_last_batch
 from chaos.sim.disk import KEPT_MS
 from chaos.sim.net import Weather
 from chaos.sim.oldwords import refuse, speak
@@ -450,6 +450,39 @@ class Faults:
                 revive()
             mend()
             self._world.after(fault.args["away_s"], let_go)
+
+        return turn
+
+    def _damaged_tail(self, fault: Fault) -> Undo | None:
+        """A minority misses what the others agree on. Those stop, and the last batch of one of them is damaged.
+
+        It comes back first, so that it and the minority could elect a leader that lacks what it has lost.
+        """
+        world, args = self._world, fault.args
+        leader = world.leader()
+        if leader is None:
+            return None
+        others = [machine for machine in world.machines.values() if machine is not leader]
+        self.rng.shuffle(others)
+        count = (world.plan.voters - 1) // 2
+        behind, holders = others[:count], [leader, *others[count:]]
+        victim = self.rng.choice(holders)
+        mend = self._cut(self._between([m.node_id for m in behind], [m.node_id for m in holders]))
+
+        def turn() -> None:
+            if not self._healed and world.may_harm(victim):
+                let_go = self._hold_down([m for m in holders if m is not victim], power=args["power"])
+                revive = self._hold_down([victim], power=args["power"])
+                if done := damage_last_batch(victim.disk, args["how"], self.rng):
+                    victim.damaged_tail = done[0]
+                    world.tell(victim.node_id, "damage", done[1])
+                    world.count("tail_damaged")
+                revive()
+                if args["again"]:
+                    again = Fault(args["again"], 0.0, 0.05, (victim.number,))
+                    world.after(args["away_s"] * self.rng.random() / 2, self.begin, again)
+                world.after(args["away_s"], let_go)
+            mend()
 
         return turn
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from chaos.sim.clock import NodeClock
-from chaos.sim.disk import DiskHandle, SimDisk
+from chaos.sim.disk import DiskHandle, Inode, SimDisk
 from chaos.sim.door import Door
 from chaos.sim.helper import HelperLock
 from chaos.sim.loop import NodeLoop
@@ -222,6 +222,8 @@ class Machine:
         """Of the directory on the disk; another one once it is wiped."""
         self.is_replaced = False
         """Its disk was lost: what it acknowledged before may be counted still, by who has not met it since."""
+        self.damaged_tail: Inode | None = None
+        """The segment whose last batch was damaged, until the node holds again what it had acknowledged."""
         self.has_sat = False
         """It has had a vote. A founder that comes late has none until it is admitted, like one that lost its disk."""
         self.joins = False
@@ -238,7 +240,8 @@ class Machine:
     @property
     def is_harmed(self) -> bool:
         """The cluster has to do without its vote, or will when it starts next."""
-        return self.is_replaced or not self.has_sat or self.refusal is not None or self.disk.is_damaged
+        has_lost_entries = self.is_replaced or self.damaged_tail is not None
+        return has_lost_entries or not self.has_sat or self.refusal is not None or self.disk.is_damaged
 
     def start(self) -> None:
         """Begin a process, unless one runs or a fault keeps the machine down."""
@@ -285,6 +288,7 @@ class Machine:
         self.data_id = f"{self.rng.getrandbits(64):016x}"
         self.incarnation = 0
         self.is_replaced = True
+        self.damaged_tail = None
         self.refusal = None
         self.world.monitors.forget(self.node_id)
         self.world.tell(self.node_id, "wipe", "an empty disk")
@@ -425,6 +429,10 @@ class Process:
         if index < log.first_index():
             return True
         return index <= log.durable_index() and log.entries(index, 1)[0][2] == term
+
+    def has_vote_floor(self) -> bool:
+        """It has started, and may lack entries that it has acknowledged."""
+        return self.is_ready and self.consensus.log.footing.log.vote_floor() is not None
 
     def counts_all(self) -> bool:
         """This node votes, and by its log and their own words so do the present directories of all the others."""

@@ -45,7 +45,10 @@ class Outages:
                     world.monitors.broken("no_leader", told)
 
     def _leaderless(self, well: list[Process]) -> Iterator[tuple[Process, ...]]:
-        """Majorities of those that have their vote, know who else has one, and hear no leader."""
+        """Majorities of those that have their vote, know who else has one, and hear no leader.
+
+        A voter with a vote floor may have to wait for every other voter, so it counts only when all are there.
+        """
         voters, waiting = self._world.node_ids, []
         for process in well:
             footing = process.consensus.log.footing
@@ -53,7 +56,9 @@ class Outages:
             if not has_leader and APART[0] <= process.machine.rate <= APART[1]:
                 if footing.roll.may_stand() and footing.roll.voters() == voters and not process.machine.is_harmed:
                     waiting.append(process)
-        return combinations(waiting, len(voters) // 2 + 1)
+        yield from combinations([process for process in waiting if not process.has_vote_floor()], len(voters) // 2 + 1)
+        if len(waiting) == len(voters):
+            yield tuple(waiting)
 
     def _limit_s(self, majority: tuple[Process, ...]) -> float:
         plan = self._world.plan

@@ -311,6 +311,16 @@ def _lagging_majority(rng: random.Random, voters: int) -> dict[str, Any]:
     return {"for_s": _short(rng, 0.3, 3.0), "args": {"away_s": round(rng.uniform(1.0, 5.0), 3)}}
 
 
+def _damaged_tail(rng: random.Random, _voters: int) -> dict[str, Any]:
+    args = {
+        "how": rng.choice(("bytes", "sector", "cut", "cut_record")),
+        "power": rng.random() < 0.5,
+        "again": rng.choice(("", "", "kill", "power_cut")),
+        "away_s": round(rng.uniform(1.0, 4.0), 3),
+    }
+    return {"for_s": _short(rng, 0.1, 1.0), "args": args}
+
+
 def _old_words(_rng: random.Random, _voters: int) -> dict[str, Any]:
     return {"nodes": (LEADER,)}
 
@@ -335,6 +345,10 @@ RESIZE = "resize"
 RESIZING = 0.3
 """The share of seeds in which the voters become fewer, down to one, and more again."""
 RESIZE_EVERY_S = 4.0
+DAMAGED_TAIL = "damaged_tail"
+DAMAGING = 0.4
+"""The share of seeds in which last batches are damaged."""
+DAMAGE_EVERY_S = 8.0
 KINDS: dict[str, Draw] = {
     "kill": _kill,
     "power_cut": _power,
@@ -368,14 +382,15 @@ KINDS: dict[str, Draw] = {
     OLD_WORDS: _old_words,
     REJECT: _reject,
     SWITCH_MODE: _switch_mode,
+    DAMAGED_TAIL: _damaged_tail,
 }
 """Every kind of fault, with how one is drawn."""
-APART_DRAWN = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE})
+APART_DRAWN = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL})
 """Of a chance of their own, so that the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(
     {"isolate", "halves", "ring", "bridge", "one_link", "flap", "resets", "transfer", "bit_flip", "wipe", "hunt",
-     "lagging_majority", REPLACE_VOTER, RESIZE}
+     "lagging_majority", REPLACE_VOTER, RESIZE, DAMAGED_TAIL}
 )  # fmt: skip
 POWER = frozenset({"power_cut", "power_cut_all"})
 
@@ -431,7 +446,7 @@ def draw(
         zombies=rng.choice((0.0, 0.06, 0.2)),
     )
     faults = _faults(rng, plan, without) + _replacements(seed, plan, without) + _old(seed, plan, without)
-    faults += _resizes(seed, plan, without)
+    faults += _resizes(seed, plan, without) + _damaged_tails(seed, plan, without)
     plan = plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))
     return replace(plan, **_led(seed, count, mode))
 
@@ -452,6 +467,16 @@ def _resizes(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...
     faults, at_s = [], WARM_UP_S
     while (at_s := at_s + rng.expovariate(1 / RESIZE_EVERY_S)) < plan.fault_s:
         faults.append(Fault(RESIZE, round(at_s, 4), **_resize(rng, plan.voters)))
+    return tuple(faults)
+
+
+def _damaged_tails(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
+    rng = random.Random(f"damaged tails {seed}")
+    if plan.voters == 1 or DAMAGED_TAIL in without or rng.random() >= DAMAGING:
+        return ()
+    faults, at_s = [], WARM_UP_S
+    while (at_s := at_s + rng.expovariate(1 / DAMAGE_EVERY_S)) < plan.fault_s:
+        faults.append(Fault(DAMAGED_TAIL, round(at_s, 4), **_damaged_tail(rng, plan.voters)))
     return tuple(faults)
 
 

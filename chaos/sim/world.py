@@ -223,11 +223,21 @@ class World:
         for process in self._standing():
             if process.is_ready and process.consensus.log.footing.roll.seat.formation_id:
                 process.machine.has_sat |= process.consensus.log.footing.roll.may_vote()
+            self._note_tail_repaired(process)
         replaced = [machine for machine in self.machines.values() if machine.is_replaced]
         if replaced and not self._not_counting():
             for machine in replaced:
                 machine.is_replaced = False
                 self.count("repaired")
+
+    def _note_tail_repaired(self, process: Process) -> None:
+        """Judged by what is durable there, and not by the node's own word."""
+        machine = process.machine
+        if machine.damaged_tail is not None and process.is_ready and not process.has_vote_floor():
+            log = process.consensus.log.footing.log
+            if min(log.durable_index(), log.applied_index()) >= self.monitors.frontier:
+                machine.damaged_tail.is_damaged, machine.damaged_tail = False, None
+                self.count("tail_repaired")
 
     def _not_counting(self) -> list[str]:
         return [name for name, one in self.machines.items() if one.process is None or not one.process.counts_all()]
@@ -282,7 +292,10 @@ class World:
         return [
             machine.node_id
             for machine in self.machines.values()
-            if machine.process is None or machine.is_replaced or machine.process.may_hold(index, term)
+            if machine.process is None
+            or machine.is_replaced
+            or machine.damaged_tail is not None
+            or machine.process.may_hold(index, term)
         ]
 
     def _log_of(self, node_id: str) -> tuple[int, int]:
@@ -326,6 +339,8 @@ class World:
             return "a voter is being replaced"
         if doubters := self._not_counting():
             return f"not every voter counts for {', '.join(doubters)}"
+        if floored := [process.node_id for process in self._standing() if process.has_vote_floor()]:
+            return f"{', '.join(floored)} still have a vote floor"
         state: StateMachine = self._standing()[0].replica.machine
         live = [item for item in state.tables.items.values() if not item.is_final]
         if live:

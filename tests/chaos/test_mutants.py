@@ -11,6 +11,8 @@ from chaos.mutants.catalogue import MUTANTS
 from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, row
 from chaos.mutants.mutant import Edit, Misfit, Mutant, function_of
 from chaos.sim.batch import quiet
+from chaos.sim.plan import DAMAGED_TAIL, Fault, Plan
+from chaos.sim.world import World
 from tests.breadth import sampled
 
 
@@ -75,6 +77,28 @@ def test_the_simulator_finds_it(name: str) -> None:
     with quiet():
         catch = hunt(Hunt(name, first=0, seeds_max=12, seconds=20.0))
     assert catch.rule is not None, f"{name} was not found in {catch.seeds} seeds"
+
+
+@pytest.mark.parametrize(
+    ("name", "how", "again"),
+    [
+        ("damaged_tail_votes", "bytes", ""),
+        ("vote_floor_not_stored", "cut", "kill"),
+        ("high_water_not_read", "cut_record", ""),
+    ],
+)
+def test_the_simulator_finds_a_write_lost_to_a_damaged_last_batch(name: str, how: str, again: str) -> None:
+    args = {"how": how, "power": False, "again": again, "away_s": 2.0}
+    faults = tuple(Fault(DAMAGED_TAIL, at_s, 0.3, args=args) for at_s in (2.2, 6.2, 10.2))
+    plan = Plan(seed=1, voters=3, fault_s=13.0, faults=faults)
+    with quiet():
+        sound = World(plan).run()
+        with MUTANTS[name].planted():
+            planted = World(plan).run()
+    assert sound.violation is None
+    assert sound.counts["tail_repaired"] >= 1
+    assert planted.violation is not None
+    assert planted.violation.rule in ("other_entry", "lost")
 
 
 def test_hunts_are_recorded_and_the_newest_counts(tmp_path: Path) -> None:
