@@ -27,6 +27,7 @@ auth:
   secret_file: null        # file that holds the cluster secret; mode 600
   token_file: null         # file with this worker's own credential; without one it uses the cluster secret
   insecure_transport: false # without certificates, speak to other machines all the same: whoever is on the way reads along
+  approved_bundles_dir: null # without a secret, only bundles with a file of their SHA-256 in here are added and run; ringraft dev sets it
 
 tls:                       # with these three files all that goes over the port is encrypted; another one in place is read by itself
   cert_file: null          # this node's certificate, made by: ringraft tls cert

@@ -10,7 +10,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Protocol
 
 Predicate = Callable[[object], bool]
@@ -387,6 +387,8 @@ class Field:
     required: bool = False
     missing_code: str = "invalid_field"
     refers: bool = False
+    always_valid: Schema | None = None
+    """Of a field that ``refers``: the values that every cluster accepts. The JSON Schema lists these as its type."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -456,7 +458,11 @@ class Object:
 
         out: dict[str, Any] = {
             "type": "object",
-            "properties": {name: one(f) for name, f in self.fields.items() if not f.refers},
+            "properties": {
+                name: one(f if f.always_valid is None else replace(f, type=f.always_valid))
+                for name, f in self.fields.items()
+                if not f.refers or f.always_valid is not None
+            },
         }
         refers = {name: one(f) for name, f in self.fields.items() if f.refers}
         if refers:

@@ -20,6 +20,7 @@ from ringraft.api import (
     election,
     elo,
     events,
+    games,
     gossip,
     health,
     lease,
@@ -74,6 +75,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *control.routes(),
         *campaigns.routes(submission),
         *models.routes(),
+        *games.routes(),
         *schedules.routes(submission),
         *priorities.routes(),
         *restraint.routes(),
@@ -190,7 +192,7 @@ class _Limits:
         timeout_s_max = self._service.node.settings.http.request_timeout_max_s
         while self._service.submission.limits != (limits := self._service.limits()):
             # A twentieth of a second of processor: not on the loop.
-            submission = await asyncio.to_thread(Submission, limits)
+            submission = await asyncio.to_thread(Submission, limits, self._service.tables)
             table = await asyncio.to_thread(route_table, submission, timeout_s_max=timeout_s_max)
             for route in table:
                 self._gate.take(route)

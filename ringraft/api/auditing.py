@@ -40,8 +40,8 @@ NOTE = Object(
 
 
 def is_audited(route: Route) -> bool:
-    """Whether only an administrator may ask for it, and it changes something."""
-    return route.roles == (Role.ADMIN,) and route.method not in ("GET", "HEAD") and route.path != PATH
+    """Whether only an administrator or a developer may ask for it, and it changes something."""
+    return route.is_privileged and route.method not in ("GET", "HEAD") and route.path != PATH
 
 
 async def enter(call: Call, route: Route, path: str, body: Any, node_id: str) -> None:

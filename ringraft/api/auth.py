@@ -24,6 +24,7 @@ class Role(StrEnum):
     OPEN = "open"
     READER = "reader"
     SUBMITTER = "submitter"
+    DEVELOPER = "developer"
     WORKER = "worker"
     PEER = "peer"
     ADMIN = "admin"
@@ -33,6 +34,7 @@ INCLUDES: Mapping[Role, frozenset[Role]] = {
     Role.OPEN: frozenset({Role.OPEN}),
     Role.READER: frozenset({Role.OPEN, Role.READER}),
     Role.SUBMITTER: frozenset({Role.OPEN, Role.READER, Role.SUBMITTER}),
+    Role.DEVELOPER: frozenset({Role.OPEN, Role.READER, Role.SUBMITTER, Role.DEVELOPER}),
     Role.WORKER: frozenset({Role.OPEN, Role.READER, Role.WORKER}),
     Role.PEER: frozenset({Role.OPEN, Role.READER, Role.PEER}),
     Role.ADMIN: frozenset(Role),

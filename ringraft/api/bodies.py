@@ -37,6 +37,7 @@ GPUS_MAX = 64
 LABELS_MAX = 64
 DETAIL_CHARS_MAX = 65_536
 PACES_MAX = 64
+GAMES_MAX = 256
 AMOUNT_MAX = 1e9
 """The most cpus, gigabytes and the like; only to keep out what is no amount."""
 
@@ -89,6 +90,7 @@ class GpuCount:
         return {"anyOf": [Integer(1, GPUS_MAX).json_schema(), fraction]}
 
 
+GAMES = Array(NAME, GAMES_MAX)
 GPU_NEED = Object(
     {
         "names": Field(
@@ -169,7 +171,9 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "unique_key": Field(Nullable(NAME), "At most one live item has it."),
         "group": Field(Nullable(NAME), "A name to list and cancel by."),
         "gang": Field(Nullable(GANG), "Several workers at once, all or none."),
-        "strict": Field(Nullable(Boolean()), "Refuse what no registered node could run.", refers=True),
+        "strict": Field(
+            Nullable(Boolean()), "Refuse what would get a warning, such as what no node could run.", refers=True
+        ),
     }
     return Object(fields, open=is_open, refused=SET_BY_CLUSTER)
 
@@ -215,6 +219,7 @@ def bodies(limits: Limits) -> dict[str, Object]:
                 "lease_s": Field(Nullable(lease_s), "How long without a renewal; 30 when left out."),
                 "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "How long to wait for something.", refers=True),
                 "capabilities": Field(Nullable(CAPABILITIES), "What all of it has; the registered ones when left out."),
+                "games": Field(Nullable(GAMES), "Only these games; left out: those it registered, else any."),
                 "unit_s": Field(
                     Nullable(Map(Number(0, TIMEOUT_S_MAX, above=True), PACES_MAX, NAME)),
                     "Seconds that this node needs for a unit of a campaign, by `TYPE/CONFIG`; else as measured.",
@@ -262,6 +267,10 @@ REGISTRATION = Object(
         "roles": Field(Array(Choice(("voter", "worker")), 2, 1), required=True),
         "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "What its executors run; all when null."),
         "capabilities": Field(Nullable(CAPABILITIES)),
+        "games": Field(
+            Nullable(Map(GAMES, WORK_TYPES_MAX, ID)), "By work type, the games that it plays; any for an absent type."
+        ),
+        "allow_code": Field(Nullable(Boolean()), "It runs the bundles of registered games."),
         "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "Where its API answers."),
         "version": Field(Nullable(String(64))),
     }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from ringraft.api import advice, catalog
 from ringraft.api.auth import Principal, Role
 from ringraft.api.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
 from ringraft.api.call import Call, Reply
@@ -40,8 +41,8 @@ from ringraft.state.standing import ACTIVE, CampaignOrder, CampaignRecord, Tally
 from ringraft.state.standing_commands import CreateCampaign, EndCampaign, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.tables import Tables
 from ringraft.state.view import seconds, unpacked
-from ringraft.training.boards import class_key, players_of
-from ringraft.training.executors import STAGES
+from ringraft.training.boards import players_of
+from ringraft.training.stages import STAGES
 from ringraft.training.verdict import Sprt, Tally
 
 Body = dict[str, Any]
@@ -121,9 +122,7 @@ class Campaigns:
         outcome = await call.service.outcome(call, call.command(self._create, op), passed, self._create)
         if isinstance(outcome, Reply):
             return outcome
-        why = unsatisfiable_because(call.node.replica.machine.tables, shape_of(op.order))
-        refused = _refused(op.order, call.body.get("config") or {})
-        return Reply({**outcome.value, "warnings": [*([] if why is None else [why]), *refused]})
+        return Reply({**outcome.value, "warnings": _warnings(call.node.replica.machine.tables, op.order)})
 
     async def steer(self, call: Call) -> Reply:
         """Pause, resume or cancel one, or change its target."""
@@ -139,7 +138,10 @@ class Campaigns:
     def _order(self, body: Body, _principal: Principal) -> CreateCampaign:
         find, work_type = body.get, body["work_type"]
         work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
-        config, takes_best = _with_model(work_type, find("config") or {})
+        config, tables = find("config") or {}, self._submission.tables()
+        is_registered = tables is not None and config.get("board_type") in list(tables.games)
+        config, takes_best = _with_model(work_type, config, is_registered=is_registered)
+        config, key = catalog.with_players(tables, config)
         stop = find("stop") or {}
         faults: list[Fault] = []
         packed = self._submission.packed(config, "/config", faults)
@@ -155,7 +157,7 @@ class Campaigns:
         order = CampaignOrder(
             work_type,
             packed,
-            class_key(config),
+            key,
             _or(find("priority"), 50),
             _or(find("share"), 10),
             _or(find("max_attempts"), 3),
@@ -183,12 +185,13 @@ class Campaigns:
         )
 
 
-def _with_model(work_type: str, config: Body) -> tuple[Body, bool]:
+def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
     """The config, and whether its items take the best model: where ringraft's own executor knows what that is, and
     nothing is said of a model."""
     known = STAGES.get(work_type)
     takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
-    if config.get("model", "") is None:
+    # An item of a registered game that names no model takes the best one, so there null has to stay.
+    if config.get("model", "") is None and not is_registered:
         config = {name: value for name, value in config.items() if name != "model"}
     return config, takes_best
 
@@ -212,14 +215,26 @@ def _counted(
     return unit, most
 
 
-def _refused(order: CampaignOrder, config: Body) -> list[str]:
-    """What the executor that comes with ringraft would refuse; a worker may have another one."""
-    known = STAGES.get(order.work_type)
-    if known is None:
-        return []
+def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
+    """Why its items would wait or be refused, and why the models of its trainings would not be judged."""
+    config = unpacked(order.config)
     made = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
-    faults = Checker(known.arguments).faults({**config, **made}, "/config")
-    return [f"{one.pointer} {one.message}: each item would be refused by {order.work_type}" for one in faults]
+    faults = advice.advise(tables, order.work_type, {**config, **made}, waits=True)
+    found = [unsatisfiable_because(tables, shape_of(tables, order))]
+    found += [
+        advice.sentence(fault)
+        + ("" if fault.code == "unsatisfiable" else f": each item would be refused by {order.work_type}")
+        for fault in faults
+    ]
+    if order.games is not None and config.get("judge", {}) is not None and found[0] is None:
+        for work_type in ("plan", "evaluation"):
+            judging = replace(order, work_type=work_type, requirements=b"")
+            why = unsatisfiable_because(tables, shape_of(tables, judging))
+            found.append(why and f"its models cannot be judged, which takes {work_type} items: {why}")
+        game = catalog.find(tables, str(config.get("board_type")), ("evaluation",))
+        if game is not None and game.stages and "match" not in game.stages:
+            found.append(f"its models cannot be judged: game {game.name} has no match stage")
+    return [warning for warning in found if warning]
 
 
 def _or(value: Any, default: Any) -> Any:

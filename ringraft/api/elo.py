@@ -208,7 +208,7 @@ def _bad_cursor() -> Problem:
 async def record(call: Call) -> Reply:
     """Enter games that were played elsewhere: one item, COMPLETED from the start, which every voter archives."""
     assert call.route is not None
-    told = _told(call.body)
+    told = _told(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
     passed = Passed("POST", call.route.path, {}, call.body)
     ensure_key(call, passed)
     named = call.body.get("result_id")
@@ -233,11 +233,11 @@ async def record(call: Call) -> Reply:
     return Reply({"status": outcome.value["status"], "work_id": work_id})
 
 
-def _told(body: dict[str, Any]) -> dict[str, Any]:
+def _told(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
     """What the item's config says of the games. Raises Problem with every fault."""
     faults = []
     players = body.get("num_players", 2)
-    simulations = body.get("simulations", SIMULATIONS)
+    simulations = body.get("simulations", None if is_registered else SIMULATIONS)
     by_seat = [name for name in SEAT_FIELDS if name in body]
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
     told: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}

@@ -310,7 +310,7 @@ def begin_span(call: Call, route: Route) -> None:
 
 def check_fresh(call: Call, route: Route) -> None:
     """Refuse (403) a recorded request to a route that only administrators may use."""
-    if call.hop is not None and route.roles == (Role.ADMIN,):
+    if call.hop is not None and route.is_privileged:
         call.service.fresh_hops.take(call.hop)
 
 

@@ -49,18 +49,21 @@ async def promote(call: Call) -> Reply:
 async def models(call: Call) -> Reply:
     """All configs of which something is known."""
     found = call.node.replica.machine.tables.configs
-    return Reply({"items": [_row(call, found[name]) for name in sorted(found)]})
+    names = sorted({*found, *call.node.replica.machine.tables.lineages} - {""})
+    return Reply({"items": [_row(call, found.get(name) or ConfigRecord(name)) for name in names]})
 
 
 async def model(call: Call) -> Reply:
     """That of one config."""
-    found = call.node.replica.machine.tables.configs.get(call.params["config"])
-    if found is None:
-        raise Problem("not_found", f"nothing was played or promoted of {call.params['config']}")
-    return Reply(_row(call, found))
+    tables, name = call.node.replica.machine.tables, call.params["config"]
+    if name not in tables.configs and name not in tables.lineages:
+        raise Problem("not_found", f"nothing was played or promoted of {name}")
+    found = tables.configs.get(name) or ConfigRecord(name)
+    return Reply(_row(call, found) | {"files": [file.hex() for file in found.files]})
 
 
 def _row(call: Call, record: ConfigRecord) -> Body:
+    lineage = call.node.replica.machine.tables.lineages.get(record.class_key)
     return {
         "config": record.class_key,
         "model": record.model.hex() or None,
@@ -69,19 +72,21 @@ def _row(call: Call, record: ConfigRecord) -> Body:
         "promotions": record.promotions,
         "games_at": None if record.games_wall_ms is None else text(record.games_wall_ms),
         "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
+        "trained": [] if lineage is None else [each.hex() for each in lineage.models],
     }
 
 
 MODEL = shape(
     {
         "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
-        "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": listed(TEXT),
-    }
+        "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": listed(TEXT), "trained": listed(TEXT),
+    },
+    optional={"files": listed(TEXT)},
 )  # fmt: skip
 AT = "2026-01-31T12:00:00.000Z"
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
-    "games_at": AT, "nodes": ["n1", "n2"],
+    "games_at": AT, "nodes": ["n1", "n2"], "trained": ["0f" * 32],
 }  # fmt: skip
 
 
@@ -97,7 +102,8 @@ def routes() -> list[Route]:
                   "they have its file."),
         Route("GET", "/models/{config}", model, (Role.READER,), "The best model of a config", "training",
               answers=[Answer(200, "`model` is null before the first.", MODEL, EXAMPLE)], problems=("not_found",),
-              path_fields=named, consistency=Consistency.LINEARIZABLE),
+              path_fields=named, consistency=Consistency.LINEARIZABLE,
+              doc="`trained` are its newest models and `files` its newest files of games, each with the newest last."),
         Route("POST", "/models", promote, (Role.ADMIN,), "Say which model plays", "training",
               answers=[Answer(200, "New items have it.", shape({"status": word("promoted"), "config": TEXT}),
                               {"status": "promoted", "config": "hex8_2p"})],

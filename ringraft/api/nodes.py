@@ -11,7 +11,7 @@ from ringraft.api.problems import Problem
 from ringraft.api.route import Answer, Route
 from ringraft.api.served import founding_of
 from ringraft.api.shapes import COUNT, FLAG, TEXT, TEXT_OR_NULL, shape, word
-from ringraft.api.submission import capabilities
+from ringraft.api.submission import capabilities, games_offer
 from ringraft.membership.wire import (
     ADDRESSES_MAX,
     GPUS_MAX,
@@ -77,6 +77,7 @@ async def register(call: Call) -> Reply:
         capabilities=capabilities(body.get("capabilities") or {}),
         addresses=tuple(body.get("addresses") or ()),
         version=body.get("version") or "",
+        games=games_offer(body.get("games") or {}, allow_code=bool(body.get("allow_code"))),
     )
     outcome = await call.service.outcome(call, Command(op), Passed("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):
@@ -139,7 +140,7 @@ def routes() -> list[Route]:
     return [
         Route("POST", "/nodes/register", register, (Role.WORKER, Role.PEER), "A node presents itself", "nodes",
               answers=[Answer(200, "Entered.", shape({"status": word("registered"), "freed": shapes.ANY},
-                                                     optional={"hop_key": TEXT}),
+                                                     optional={"hop_key": TEXT, "knows_games": FLAG}),
                               {"status": "registered", "freed": 0})],
               problems=("conflict", "queue_full"), body=REGISTRATION, writes=True,
               body_example={"node_id": "w1", "incarnation": 3, "roles": ["worker"], "work_types": ["selfplay"],

@@ -5,20 +5,27 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from ringraft.api import catalog
 from ringraft.api.auth import Role
+from ringraft.api.bodies import REQUIREMENTS
 from ringraft.api.call import Call, Reply
 from ringraft.api.forward import Passed
-from ringraft.api.problems import Problem
+from ringraft.api.problems import Problem, of_faults
 from ringraft.api.route import Answer, Consistency, Route
 from ringraft.api.service import ensure_key
-from ringraft.api.shapes import ANY, MAP, TEXT, TEXT_OR_NULL, shape, word
+from ringraft.api.shapes import ANY, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
 from ringraft.api.submission import Verb
 from ringraft.api.work import find_item
-from ringraft.schema import ID, Checker, Field, Object
+from ringraft.schema import ID, Checker, Fault, Field, Object
+from ringraft.state.games import with_game
+from ringraft.state.policy import unsatisfiable_because
+from ringraft.state.records import ItemSpec
+from ringraft.state.tables import Tables
 from ringraft.training import cmaes, gauntlet, loop, tournament
+from ringraft.training.game import BUNDLE, EXECUTOR, STAGE_NAMES, Game
 from ringraft.training.planning import WORK_TYPE, Ended, Reporter, plan_item
 from ringraft.worker.task import ArgumentError
 
@@ -28,6 +35,15 @@ STEPS_FOLLOWED_MAX = 2000
 """Steps of one plan that are looked at; the longest evolution has 1501 when everything fails."""
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
 IS_ID = Checker(ID)
+BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
+"""Options of the built-in search and trainer. A registered game has its own in ``params``."""
+NEEDS = {
+    "requirements": Field(REQUIREMENTS, "What a worker must have for any of its games and trainings."),
+    "stage_requirements": Field(
+        Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
+        "The same for single stages; these go before `requirements`, and both before the game's own.",
+    ),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +55,9 @@ class Kind:
     check: Callable[[Mapping[str, Any]], object]
     """Raises ArgumentError for what only the fields together show."""
     report: Reporter
+    work_types: tuple[str, ...]
+    """Of the items that it adds."""
+    default_game: str | None = None
 
 
 class Plans:
@@ -51,20 +70,56 @@ class Plans:
     async def start(self, call: Call) -> Reply:
         """Add the first plan. Its id follows from the call's key, so that a repeat finds what it started."""
         assert call.route is not None
-        try:
-            self._kind.check(call.body)
-        except ArgumentError as fault:
-            raise Problem("invalid_field", str(fault)) from None
         passed = Passed("POST", call.route.path, {}, call.body)
+        name_of_game = call.body.get("board_type", self._kind.default_game)
+        if name_of_game not in catalog.RESERVED:
+            # Only the leader is sure to know the newest version of the game, and the workers.
+            elsewhere = await call.service.fresh(call, Consistency.LEADER, passed)
+            if elsewhere is not None:
+                return elsewhere
+        config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
         ensure_key(call, passed)
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
-        config = dict(sorted({**call.body, "planner": self._kind.name}.items()))
         op = call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
         outcome = await call.service.outcome(call, call.command(self._verb, op), passed, self._verb)
         if isinstance(outcome, Reply):
             return outcome
-        return Reply({"status": "started", "id": name})
+        return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
+
+    def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        """The first plan's config: the request, with what the planner has to know of the game. Raises Problem."""
+        game = catalog.find(tables, name, self._kind.work_types)
+        if game is None:
+            raise of_faults([Fault("/board_type", f"is {name!r}: {catalog.why_unknown(tables, name)}")])
+        config = {**body, "planner": self._kind.name}
+        faults = catalog.faults_of(game, body, self._kind.work_types)
+        if game.source == BUNDLE:
+            faults += _as_params(game, config)
+            config = {"num_players": game.players[0], "baselines": list(game.agents), **config}
+            if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
+                config.setdefault("mean", list(game.weights))
+        if faults:
+            raise of_faults(faults)
+        if game.source in (BUNDLE, EXECUTOR):
+            config["source"] = game.source
+        try:
+            self._kind.check(config)
+        except ArgumentError as fault:
+            raise Problem("invalid_field", str(fault)) from None
+        return dict(sorted(config.items()))
+
+    def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
+        """Why items of the plan would wait, with the workers that are registered now."""
+        tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
+        stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
+        waiting: dict[str, list[str]] = {}
+        for item in (plan_item("it", "it", {}), *stages):
+            new = with_game(tables, call.service.submission.new_item(item, "", []))
+            why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
+            if why is not None:
+                waiting.setdefault(why, []).append(new.work_type)
+        return [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
 
     async def status(self, call: Call) -> Reply:
         """What the newest step that has ended says, with what has ended since."""
@@ -72,14 +127,19 @@ class Plans:
         item = await find_item(call, name)
         if item is None or item["work_type"] != WORK_TYPE or item["config"].get("planner") != self._kind.name:
             raise Problem("not_found", f"there is no {self._kind.name} {name}")
-        ended, following = item, None
+        before, ended, following = item, item, None
         for _ in range(STEPS_FOLLOWED_MAX):
             following = await self._next(call, ended)
             if following is None or following["state"] not in FINAL:
                 break
-            ended = following
-        result = ended["result"]
-        report = dict(result) if result and isinstance(result, dict) else {"state": ended["state"].lower()}
+            before, ended = ended, following
+        report = _said(ended)
+        if not report:
+            # A step that failed or was cancelled has no result: the one before it tells how far the plan came.
+            report = {name: value for name, value in _said(before).items() if name != "next"}
+            report |= {"state": ended["state"].lower()} | (
+                {"why": ended["error"]} if ended["state"] == "FAILED" else {}
+            )
         if following is not None:
             report |= await self._so_far(call, following)
         return Reply({"id": name, "error": ended["error"], **report})
@@ -104,19 +164,44 @@ class Plans:
         return report | {"items": dict(counts)}
 
 
+def _said(step: Mapping[str, Any]) -> dict[str, Any]:
+    return dict(step["result"]) if isinstance(step["result"], dict) else {}
+
+
+def _as_params(game: catalog.Known, config: dict[str, Any]) -> list[Fault]:
+    """Move options of the built-in programs to the game's parameters of their names; faults where it has none."""
+    faults = []
+    for name in BUILT_IN_OPTIONS:
+        if name in config and name in game.params:
+            config["params"] = dict(sorted({name: config.pop(name), **config.get("params", {})}.items()))
+        elif name in config:
+            known = ", ".join(game.params) or "none"
+            faults.append(
+                Fault(f"/{name}", f"is for built-in games; {game.name} takes params instead (it has {known})")
+            )
+    return faults
+
+
 def _never(*_: Any) -> Any:
     raise AssertionError("a plan is added as an item, and answered by its own route")
 
 
+def _body(own: Object) -> Object:
+    return replace(own, fields={**own.fields, **NEEDS})
+
+
 KINDS = (
-    Kind("gauntlet", gauntlet.BODY, gauntlet.Gauntlet.of, gauntlet.report),
-    Kind("cmaes", cmaes.BODY, cmaes.Search.of, cmaes.report),
-    Kind("loop", loop.BODY, loop.Loop.of, loop.report),
-    Kind("tournament", tournament.BODY, tournament.Tournament.of, tournament.report),
-)
+    Kind("gauntlet", _body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
+    Kind("cmaes", _body(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), cmaes.BUILT_IN_GAME),
+    Kind("loop", _body(loop.BODY), loop.Loop.of, loop.report, ("selfplay", "training", "evaluation")),
+    Kind(
+        "tournament", _body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
+        tournament.BOARD_DEFAULT,
+    ),
+)  # fmt: skip
 SUMMARIES = {
     "gauntlet": ("Judge a candidate in games against baselines", "What the games say so far"),
-    "cmaes": ("Evolve the weights of a linear evaluation", "How far the evolution is"),
+    "cmaes": ("Tune a vector of weights with CMA-ES", "How far the evolution is"),
     "loop": ("Play, train, judge and promote, generation after generation", "How far the loop is"),
     "tournament": ("Let agents play each other", "The standings so far"),
 }
@@ -131,18 +216,19 @@ EXAMPLES: Mapping[str, Any] = {
 def routes() -> list[Route]:
     """The rows of every kind of plan."""
     table = []
-    started = shape({"status": word("started"), "id": TEXT})
+    started = shape({"status": word("started"), "id": TEXT, "warnings": listed(TEXT)})
     for kind in KINDS:
         plans, (starts, reads) = Plans(kind), SUMMARIES[kind.name]
         name = f"{kind.name}-0123456789ab"
         done = kind.report(name, EXAMPLES[kind.name], {})
         report = shape(
             {"id": TEXT, "error": TEXT_OR_NULL, "state": TEXT},
-            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT},
+            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT},
         )
         table += [
             Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
-                  answers=[Answer(200, "It is in the log.", started, {"status": "started", "id": name})],
+                  answers=[Answer(200, "It is in the log.", started,
+                                  {"status": "started", "id": name, "warnings": []})],
                   problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
                   body_example=EXAMPLES[kind.name], writes=True),
             Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",

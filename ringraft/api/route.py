@@ -108,6 +108,11 @@ class Route:
         return self.writes and self.roles == (Role.SUBMITTER,)
 
     @property
+    def is_privileged(self) -> bool:
+        """It controls the cluster or ships code: requests for it are audited and cannot be replayed."""
+        return self.roles in ((Role.ADMIN,), (Role.DEVELOPER,))
+
+    @property
     def is_open(self) -> bool:
         return Role.OPEN in self.roles
 

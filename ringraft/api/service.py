@@ -30,6 +30,7 @@ from ringraft.consensus.base import Indeterminate, Made, NotLeader, Role, Status
 from ringraft.node.replica import WaitersFull
 from ringraft.state.model import Command, Done, Limits, Outcome, Rejected
 from ringraft.state.records import TokenRecord
+from ringraft.state.tables import Tables
 
 if TYPE_CHECKING:
     from ringraft.api.elosync import EloSync
@@ -76,7 +77,7 @@ class Service:
         self.allowance = Allowance(settings.http.requests_per_s)
         self.turns = Turns()
         self.forwarder = Forwarder(node, self.signer)
-        self.submission = Submission(self.limits())
+        self.submission = Submission(self.limits(), self.tables)
         self.has_limits = asyncio.Event()
         """``submission`` and the routes are made for the log's limits: not before this node knows them, nor while
         they change."""
@@ -107,6 +108,11 @@ class Service:
             machine.limits if machine is not None and machine.is_configured else self.node.settings.limits()
         )
         return limits
+
+    def tables(self) -> Tables | None:
+        """This node's copy of the state; None where no log is kept."""
+        found: Tables | None = None if self.node.replica is None else self.node.replica.machine.tables
+        return found
 
     async def wait_limits(self, end_s: float) -> None:
         """Return once bodies are judged by the log's limits; refuse (503) when they are not by ``end_s``."""

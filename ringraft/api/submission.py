@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import msgpack
 
-from ringraft.api import rfc3339, strictjson
+from ringraft.api import advice, catalog, rfc3339, strictjson
 from ringraft.api.auth import Principal, Role
 from ringraft.api.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
 from ringraft.api.problems import Problem, of_faults
@@ -35,9 +35,10 @@ from ringraft.state.commands import (
     SetPriority,
     Start,
 )
+from ringraft.state.games import STAGE_TYPES
 from ringraft.state.model import Key, Limits, NewItem
+from ringraft.state.tables import Tables
 from ringraft.trace import traced_request
-from ringraft.training.boards import class_key
 
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
 """How long to wait is not part of what is asked for: a repeat may wait shorter."""
@@ -89,14 +90,16 @@ class Verb:
 class Submission:
     """All verbs, bounded by one set of limits."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, tables: Callable[[], Tables | None] = lambda: None) -> None:
+        """``tables`` gives this node's copy of the state, which knows the registered games."""
+        self.tables = tables
         self._payload_bytes_max = limits.payload_bytes_max
         self.limits = limits
         self.schemas = bodies(limits)
         self._item_fields = frozenset(self.schemas["add"].fields)
         rows: list[tuple[str, Role, bool, bool, Callable[[Body, Principal], Op], Any]] = [
-            ("add", Role.SUBMITTER, True, False, self._add, _added),
-            ("add_batch", Role.SUBMITTER, True, True, self._add_batch, _as_is),
+            ("add", Role.SUBMITTER, True, False, self._add, self._added),
+            ("add_batch", Role.SUBMITTER, True, True, self._add_batch, self._added_batch),
             ("claim", Role.WORKER, True, False, self._claim, _claimed),
             ("start", Role.WORKER, False, False, _start, _as_is),
             ("renew", Role.WORKER, False, False, self._renew, _renewed),
@@ -133,7 +136,7 @@ class Submission:
         principal.check_node(body["node_id"])
         types = find("work_types")
         lease_s = find("lease_s")
-        offered = find("capabilities")
+        offered, games = find("capabilities"), find("games")
         return Claim(
             node_id=body["node_id"],
             work_types=None if types is None else tuple(dict.fromkeys(WORK_TYPE_ALIASES.get(t, t) for t in types)),
@@ -141,6 +144,7 @@ class Submission:
             lease_ms=None if lease_s is None else round(lease_s * 1000),
             capabilities=None if offered is None else capabilities(offered),
             paces=_paces(find("unit_s") or {}),
+            games=None if games is None else games_offer({name: list(games) for name in STAGE_TYPES}),
         )
 
     def _renew(self, body: Body, principal: Principal) -> Op:
@@ -193,6 +197,9 @@ class Submission:
         config = find("config") or {}
         if fold and not body.keys() <= self._item_fields:
             config = self._folded(body, config)
+        config, key = catalog.with_players(self.tables(), config)
+        if find("strict"):
+            faults += [fault._replace(pointer=pointer + fault.pointer) for fault in self._advice(body, config)]
         timeout_s = find("timeout_s")
         not_before = find("not_before")
         needs = find("requirements")
@@ -216,11 +223,45 @@ class Submission:
             excluded_nodes=tuple(sorted(set(excluded))) if excluded else (),
             unique_key=find("unique_key"),
             group=find("group"),
-            class_key=class_key(config),
+            class_key=key,
             gang_size=0 if gang is None else gang["size"],
             gang_timeout_ms=0 if gang is None else round((gang.get("timeout_s") or GANG_TIMEOUT_S) * 1000),
             strict=find("strict") or False,
         )
+
+    def _advice(self, body: Body, config: Body) -> list[Fault]:
+        tables = self.tables()
+        waits = bool(body.get("depends_on") or body.get("not_before"))
+        return [] if tables is None else advice.advise(tables, body["work_type"], config, waits=waits)
+
+    def _warned(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
+        """The answer for one added item, with the advice on it among its warnings."""
+        config = body.get("config") or {}
+        faults = self._advice(body, config if body.keys() <= self._item_fields else self._folded(body, config))
+        if not faults:
+            return answer
+        return {**answer, "warnings": [*map(advice.sentence, faults), *answer.get("warnings", ())]}
+
+    def _added(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
+        if value["status"] != "added":
+            return value
+        value = self._warned(value, body)
+        return {**value, "warnings": [*value.get("warnings", ()), *_misspelt(body), *_clashes(body)]}
+
+    def _added_batch(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
+        answers = []
+        # A batch is mostly one item many times, and advice costs more than an add.
+        like: tuple[Any, ...] | None = None
+        warnings: list[str] = []
+        for answer, item in zip(value["items"], body["items"], strict=True):
+            if answer["status"] == "added":
+                config = item.get("config") or {}
+                own = (item["work_type"], config.get("board_type"), config.get("params"), *config)
+                if own != like:
+                    like, warnings = own, self._warned({}, item).get("warnings", [])
+                answer = {**answer, "warnings": [*warnings, *answer.get("warnings", ())]} if warnings else answer
+            answers.append(answer)
+        return {**value, "items": answers}
 
     def new_item(self, body: Body, pointer: str, faults: list[Fault]) -> NewItem:
         """An item that something else than an add will add; what is wrong with it goes into ``faults``."""
@@ -296,6 +337,12 @@ def capabilities(offered: Body) -> bytes:
     return _packed(dict(sorted(out.items())))
 
 
+def games_offer(by_type: Mapping[str, list[str]], *, allow_code: bool = False) -> bytes:
+    """The games that a worker plays, as the log has them (``state.games``); empty when it names none."""
+    types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in by_type.items()}
+    return _packed({"code": allow_code, "types": dict(sorted(types.items()))}) if types or allow_code else b""
+
+
 def _amount(value: Any) -> Any:
     # 4.0 and 4 are the same need and must have the same bytes.
     return int(value) if type(value) is float and value.is_integer() else value
@@ -337,13 +384,6 @@ def _local_refused(body: Body, principal: Principal) -> Op:
 
 def _as_is(value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
     return value
-
-
-def _added(value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
-    if value["status"] != "added":
-        return value
-    warnings = [*value.get("warnings", ()), *_misspelt(body), *_clashes(body)]
-    return {**value, "warnings": warnings}
 
 
 def _misspelt(body: Body) -> list[str]:

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,12 +21,13 @@ from ringraft.cli.connect import DEFAULT_ADDRESS
 from ringraft.cli.demo import LEADER_S, first_leader, leader
 from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.form import formed
-from ringraft.cli.local import LocalCluster, LocalNode, usable_cpus
+from ringraft.cli.local import LOCALHOST, LocalCluster, LocalNode, usable_cpus
 from ringraft.cli.output import counted, print_json, say, span
 from ringraft.cli.rundir import RunDirectory, private_directory
 from ringraft.client import Client, ClientError
 
 STATE_FILE = "dev.json"
+APPROVED = "approved-bundles"
 FIRST_PORT = 8770
 RESTART_AFTER_S = 5.0
 LOOK_S = 0.2
@@ -75,6 +76,20 @@ def running_or_fail() -> Running:
     return running
 
 
+def approved_bundles_of(addresses: Iterable[str]) -> Path | None:
+    """Where this user approves bundles, if one of the addresses is a node of this user's dev cluster."""
+    running = read_running(state_path())
+    if running is None:
+        return None
+    asked = {_endpoint(address) for address in addresses}
+    is_dev = any(_endpoint(node["url"]) in asked for node in running.nodes.values() if node["url"])
+    return running.directory / APPROVED if is_dev else None
+
+
+def _endpoint(address: str) -> str:
+    return address.rpartition("://")[2].rstrip("/").replace("localhost:", f"{LOCALHOST}:")
+
+
 def _is_process(pid: int, started_s: float) -> bool:
     try:
         process = psutil.Process(pid)
@@ -108,7 +123,8 @@ def _is_process(pid: int, started_s: float) -> bool:
 def dev(context: click.Context, /, **options: Any) -> int:
     """Run 3 voters and 2 workers on this machine until Ctrl-C.
 
-    Without authentication, on loopback only. While it runs, in another terminal: ``ringraft dev kill
+    Without authentication, on loopback only; only you can add games to it.
+    While it runs, in another terminal: ``ringraft dev kill
     leader`` (kill -9; the node is started again after 5 seconds), ``ringraft dev status``,
     ``ringraft dev stop``.
     """
@@ -129,7 +145,13 @@ async def _run(
     directory = scratch.path if scratch is not None else (data_dir or Path()).resolve()
     settings = dict(_assignment(word) for word in assignments)
     slots = str(max(1, usable_cpus() // max(workers, 1) // 2))
-    cluster = LocalCluster(directory, voters, workers, port, settings, {"worker.slots": slots, **settings})
+    try:
+        (directory / APPROVED).mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise CommandFailed(ExitCode.USAGE, f"--data-dir {directory} cannot be used: {error.strerror}") from None
+    settings = {"auth.approved_bundles_dir": str(directory / APPROVED), **settings}
+    of_workers = {"worker.slots": slots, "worker.allow_code": "true", **settings}
+    cluster = LocalCluster(directory, voters, workers, port, settings, of_workers)
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -1,4 +1,4 @@
-"""``ringraft game``: write a game to start from, and try a game on this machine."""
+"""``ringraft game``: write a game to start from and try it here. ``game_registry`` has the other commands."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import click
 
+from ringraft.cli import game_registry
 from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.form import formed
 from ringraft.cli.output import counted, data_console, log_text, print_json, say, table, tell
@@ -21,7 +22,7 @@ from ringraft.games.results import GAMES_MAX
 TEMPLATE_FILES = (manifest.FILE_NAME, "nim.py")
 
 
-@click.group()
+@click.group(commands=game_registry.COMMANDS)
 def game() -> None:
     """Your own games: a directory with your programs and a game.yaml that says how to call them."""
 

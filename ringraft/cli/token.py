@@ -15,7 +15,7 @@ from ringraft.cli.output import ago, data_console, print_json, say, table
 from ringraft.cli.watch import watched
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 
-ROLES = ("admin", "submitter", "worker", "reader", "peer")
+ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
 DAY_S = 86_400
 PAGE = 1000
 

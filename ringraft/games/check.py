@@ -18,7 +18,7 @@ from ringraft.games.child import Host, ProgramFailed
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.worker import workdir
 from ringraft.worker.artifacts import Found, find_artifacts
-from ringraft.worker.environment import find_program
+from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, Places, environment
@@ -144,7 +144,8 @@ class _Trial:
         self._options.on_step("setup")
         started = time.monotonic()
         try:
-            child.run("setup", [program, *arguments], self._bundle, setup.environment, host)
+            variables = {**for_installers(), **setup.environment}
+            child.run("setup", [program, *arguments], self._bundle, variables, host)
         except ProgramFailed as error:
             step = Step("setup", "failed", self._explained(error, setup.command))
         else:

@@ -519,7 +519,7 @@ class Node:
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
                 cargo=Cargo(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
-                built_in=built_in_executors(),
+                built_in=built_in_executors(None if settings.knows_callers else settings.auth.approved_bundles_dir),
                 admitted=self._admitted,
                 on_registered=self._app[SERVICE].registered,
             )

@@ -228,7 +228,7 @@ def gpu_share(tables: Tables, config: str) -> float:
     """Which part of the GPU memory of the workers that are up can run something of a config; of all
     workers where none has a GPU."""
     shapes: set[ShapeKey] = {
-        shape_of(record.order)
+        shape_of(tables, record.order)
         for record in tables.campaigns.values()
         if record.order.class_key == config and not record.has_ended
     }

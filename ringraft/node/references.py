@@ -21,7 +21,7 @@ PAGE_ITEMS: Final = 32
 
 
 async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
-    """Every file that an item, a campaign, a schedule or a pin names, and the newest models of each config.
+    """Every file that an item, a campaign, a schedule, a game or a pin names, and the newest models of each config.
 
     Items are looked at in slices, those that come meanwhile as well; ``after_seq``: only those younger than that.
     """
@@ -42,6 +42,7 @@ def _standing(tables: Tables) -> Iterable[str]:
     for lineage in tables.lineages.values():
         yield from (sha256.hex() for sha256 in (*lineage.models, *lineage.files))
     yield from (one.model.hex() for one in tables.configs.values() if one.model)
+    yield from (game.bundle.hex() for game in tables.games.values())
     for tally in tables.tallies.values():
         yield from (sha256.hex() for sha256 in tally.files)
     for campaign in tables.campaigns.values():
@@ -53,6 +54,8 @@ def _standing(tables: Tables) -> Iterable[str]:
 def _named_by(item: Item) -> Iterable[str]:
     yield from _named_in(item.spec.new.config)
     yield from _named_in(item.progress)
+    if item.spec.new.game is not None:
+        yield item.spec.new.game[2].hex()
     if item.end is not None:
         yield from _named_in(item.end.result)
         yield from _named_in(item.end.artifacts)

@@ -19,12 +19,12 @@ from typing import Any, Final
 from ringraft.node.archive import Archive, parse_cursor
 from ringraft.node.sealed import Sealed
 from ringraft.training.ladder import Ladder
-from ringraft.training.ratings import Rating, Result, ratings
+from ringraft.training.ratings import ANCHORS, Rating, Result, ratings
 from ringraft.training.results import WORK_TYPES, GameResult, result_of
 
 log = logging.getLogger(__name__)
 
-VERSION: Final = 1
+VERSION: Final = 2
 """Of how a result is read from an item; another one has the table made anew from the archive."""
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS result (
@@ -167,7 +167,10 @@ def digest_of(buckets: Mapping[int, Bucket]) -> str:
 class Results:
     """The log of results as the API reads it, and the ratings that follow from it."""
 
-    def __init__(self, archive: Archive) -> None:
+    def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
+        """``anchor_of`` names the agent whose rating is fixed in a config, where that is not ``random``."""
+        self._anchor_of = anchor_of
+        self._anchors: dict[str, Mapping[str, float]] = {}
         self._archive = archive
         # Ratings are arithmetic for seconds when much was played: they get a thread, and never more than one.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
@@ -256,7 +259,7 @@ class Results:
             )  # It may have begun before the newest result, so the version is read after it.
         version = await self._archive.read(lambda connection: _version(connection, config))
         known = self._known.get(config)
-        if known is not None and known[0] == version:
+        if known is not None and known[0] == version and self._anchors[config] == self._anchors_of(config):
             return known[1]
         if version[0] == 0:
             return []
@@ -266,6 +269,10 @@ class Results:
             task.add_done_callback(lambda done: self._computed(config, done))
         return await asyncio.shield(task)
 
+    def _anchors_of(self, config: str) -> Mapping[str, float]:
+        anchor = self._anchor_of(config)
+        return ANCHORS if anchor is None else {anchor: ANCHORS["random"]}
+
     def _computed(self, config: str, task: asyncio.Task[list[Rating]]) -> None:
         del self._computing[config]
         if not task.cancelled() and task.exception() is not None:
@@ -274,26 +281,30 @@ class Results:
     async def _compute(self, config: str) -> list[Rating]:
         async with self._lock:
             version = await self._archive.read(lambda connection: _version(connection, config))
-            found = await (self._climb(config, version[1]) if int(config[-2]) > 2 else self._rate(config))
+            anchors = self._anchors_of(config)
+            if self._anchors.get(config) != anchors:
+                self._ladders.pop(config, None)
+            is_ladder = int(config[-2]) > 2
+            found = await (self._climb(config, version[1], anchors) if is_ladder else self._rate(config, anchors))
             if len(self._known) >= CONFIGS_KEPT and config not in self._known:
                 forgotten = next(iter(self._known))
-                del self._known[forgotten]
+                del self._known[forgotten], self._anchors[forgotten]
                 self._ladders.pop(forgotten, None)
-            self._known[config] = version, found
+            self._known[config], self._anchors[config] = (version, found), anchors
             return found
 
-    async def _rate(self, config: str) -> list[Rating]:
+    async def _rate(self, config: str, anchors: Mapping[str, float]) -> list[Rating]:
         pairs = await self._archive.read(lambda connection: _pairs(connection, config))
-        return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs)
+        return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
 
-    async def _climb(self, config: str, replaced: int) -> list[Rating]:
+    async def _climb(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
         """Go on from the matches taken in before, or anew when an older one has come in between."""
         # Half way through it says nothing: it is kept only once it has taken in everything.
-        of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]))))
+        of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))
         last = ladder.last
         folded = await self._archive.read(lambda connection: _before(connection, config, last))
         if of_count != replaced or folded != ladder.folded:
-            ladder = Ladder(config, int(config[-2]))
+            ladder = Ladder(config, int(config[-2]), anchors)
         loop = asyncio.get_running_loop()
         while matches := await self._archive.read(_matches_behind(config, ladder.last)):
             await loop.run_in_executor(self._thread, ladder.take, matches)

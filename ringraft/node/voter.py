@@ -45,6 +45,7 @@ from ringraft.reach.book import Book
 from ringraft.settings.tree import DataSettings, ScalingSettings, Settings
 from ringraft.state.commands import Op, SetMembership
 from ringraft.state.forms import CodecError
+from ringraft.state.games import anchor_of
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
 from ringraft.state.records import VoterTable
@@ -121,7 +122,7 @@ class Voter:
         self._limits = settings.limits()
         self._campaign = settings.campaign
         self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, beside=(ResultTable(unseal),))
-        self.results = Results(self.archive)
+        self.results = Results(self.archive, lambda config: anchor_of(self.replica.machine.tables, config))
         self.backlog = Backlog(
             self.archive,
             state=lambda: self.replica.machine,

@@ -147,7 +147,7 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
             f"node.bind {node.bind} can be reached from other machines, and there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or bind to 127.0.0.1"
         )
-    if settings.worker.allow_code and not settings.knows_callers:
+    if settings.worker.allow_code and not settings.knows_callers and settings.auth.approved_bundles_dir is None:
         yield (
             "worker.allow_code would let every user of this machine run code here, because there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or use ringraft dev"

@@ -152,6 +152,7 @@ class AuthSettings:
     secret_file: Path | None
     token_file: Path | None
     insecure_transport: bool
+    approved_bundles_dir: Path | None
     token: Secret | None
     """What ``token_file`` holds; not a key of its own."""
 

@@ -14,6 +14,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state.commands import Claim
+from ringraft.state.games import game_of, stage_requirements, with_game
 from ringraft.state.model import NewItem, WorkState
 from ringraft.state.policy import (
     Spare,
@@ -22,7 +23,7 @@ from ringraft.state.policy import (
     leases_left,
     unsatisfiable_because,
 )
-from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item, ItemSpec, ShapeKey
+from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item, ItemSpec, ShapeKey, with_code
 from ringraft.state.standing import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.tables import At, RecordId, Tables
 from ringraft.state.turns import Queue
@@ -35,9 +36,12 @@ SHARE_TURN = 1 << 16
 """Virtual time that one item costs a campaign of share 1 among those of its class."""
 
 
-def shape_of(order: CampaignOrder) -> ShapeKey:
+def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
     """That of the campaign's items."""
-    return (order.work_type, order.class_key, order.requirements, None, (), 0, "")
+    shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
+    if game_of(tables, order.work_type, order.class_key) is None:
+        return shape
+    return (*shape[:2], with_code(stage_requirements(tables, shape)), *shape[3:])
 
 
 def class_of(order: CampaignOrder) -> ClassKey:
@@ -70,7 +74,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Sp
             continue
         if not has_room(tables, spare.node_id, order.work_type) or leases_left(tables, "") <= 0:
             continue
-        shape = shape_of(order)
+        shape = shape_of(tables, order)
         if spare.refuses(shape) is None and spare.fits(shape):
             yield campaign
 
@@ -107,7 +111,7 @@ def competing(tables: Tables) -> Iterable[CampaignRecord]:
 
 def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
     """Those that would mint something now, and no registered worker could ever run it."""
-    return [one for one in able(tables) if unsatisfiable_because(tables, shape_of(one.order)) is not None]
+    return [one for one in able(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
 
 
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
@@ -118,7 +122,7 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
     if is_quarantined(tables, class_of(order)):
         told = f"{order.work_type}/{order.class_key} is in quarantine"
         return f"{told} ({tables.faults[class_of(order)[:2]].error}): mend it and lift the quarantine"
-    why = unsatisfiable_because(tables, shape_of(order))
+    why = unsatisfiable_because(tables, shape_of(tables, order))
     if why is not None:
         return why
     if order.games is not None and not tally.open and tally.fresh < order.games:
@@ -129,7 +133,7 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
 def has_shape(tables: Tables, order: CampaignOrder) -> bool:
     """Whether there may be one more shape if its items need one. Their class is there while it is open."""
     shapes = tables.indexes.shapes
-    return len(shapes) < tables.limits.shapes_max or shape_of(order) in shapes
+    return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 
 
 class Mint:
@@ -186,7 +190,7 @@ class Mint:
         if len(self.items) >= self._room or not self._has_room(campaign.order):
             return 0
         order = campaign.order
-        if self._spare.has_shrunk and not self._spare.fits(shape_of(order)):
+        if self._spare.has_shrunk and not self._spare.fits(shape_of(self._tables, order)):
             return 0
         wanted = units_wanted(campaign, self._tally(campaign.campaign_id.lower()), self._at.log_ms)
         if wanted == 0 or order.games is not None:
@@ -197,7 +201,7 @@ class Mint:
         return size if wanted is None else min(size, wanted)
 
     def _has_room(self, order: CampaignOrder) -> bool:
-        shapes, shape = self._tables.indexes.shapes, shape_of(order)
+        shapes, shape = self._tables.indexes.shapes, shape_of(self._tables, order)
         if shape in shapes or shape in self._new_shapes:
             return True
         return len(shapes) + len(self._new_shapes) < self._tables.limits.shapes_max
@@ -228,11 +232,12 @@ class Mint:
             requirements=order.requirements,
             class_key=order.class_key,
         )
+        new = with_game(self._tables, new)
         seq = at.index * BIRTHS_PER_ENTRY + position
         work_id = self._name(campaign, tally.minted)
         spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units))
         self.items[spec.id] = Item(spec, WorkState.PENDING)
-        self._spare.take(order.requirements)
+        self._spare.take(new.requirements)
         self._new_shapes.add(spec.shape)
         self.tallies[name] = replace(
             tally,

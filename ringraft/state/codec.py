@@ -61,6 +61,7 @@ from ringraft.state.standing import (
     CampaignRecord,
     ConfigRecord,
     FactorRecord,
+    GameRecord,
     HeldRecord,
     PaceRecord,
     ScheduleRecord,
@@ -169,6 +170,7 @@ KINDS: dict[str, type[Any]] = {
     "config": ConfigRecord,
     "schedule": ScheduleRecord,
     "configured": ConfiguredRecord,
+    "game": GameRecord,
 }
 """Every record but an item's two, by the word that its encoding begins with."""
 NESTED = frozenset({"campaign", "schedule"})
@@ -180,7 +182,7 @@ Record = (
     | DrainedRecord | NodeLimitRecord | FaultRecord | SubmitterRecord | ShareRecord | TokenRecord | AuditRecord
     | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
     | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
-    | PlaceRecord
+    | PlaceRecord | GameRecord
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5

@@ -60,6 +60,8 @@ class Claim:
     """Packed capabilities; None: the node's registered ones, else only items without requirements."""
     paces: tuple[tuple[str, str, int], ...] = ()
     """(work_type, class_key, microseconds a unit) as the node knows them; of others the log's measure counts."""
+    games: Annotated[bytes | None, Since(6, is_hint=True)] = None
+    """The games that it plays (``games.offer_of``); None: those it registered with, else any."""
 
 
 @record
@@ -326,6 +328,8 @@ class RegisterNode:
     capabilities: bytes
     addresses: tuple[str, ...]
     version: str
+    games: Annotated[bytes, Since(6, is_hint=True)] = b""
+    """The games that it plays (``games.offer_of``); empty: any."""
 
 
 @record

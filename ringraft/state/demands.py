@@ -67,7 +67,7 @@ def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
                 "requirements": unpacked(order.requirements) or {},
                 "target_node": None,
                 "excluded_nodes": [],
-                "detail": f"campaign {campaign.campaign_id}: {unsatisfiable_because(tables, shape_of(order))}",
+                "detail": f"campaign {campaign.campaign_id}: {unsatisfiable_because(tables, shape_of(tables, order))}",
             }
         )
     found.sort(key=lambda demand: (-demand["count"], demand["work_type"], demand["config"]))

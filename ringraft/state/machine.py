@@ -217,8 +217,8 @@ class StateMachine:
         for (kind, name), kept_record in decision.records.items():
             indexes.follow(kind, name, tables.kept[kind].get(name), kept_record)
             self._put(kind, tables.kept[kind], name, kept_record)
-            if kind == "drained":
-                tables.strength.clear()
+            if kind in ("drained", "game"):
+                tables.forget_matches()
         if indexes.changed_classes:
             self._keep_classes()
         for key_id, key_record in decision.keys.items():
@@ -227,8 +227,7 @@ class StateMachine:
         for name, node_record in decision.nodes.items():
             self._put("node", tables.nodes, name, node_record)
             indexes.replace_node(name, node_record)
-            tables.satisfiable.clear()
-            tables.strength.clear()
+            tables.forget_matches()
         if decision.voters:
             self._put_voters(decision, at)
         for order, agenda in decision.agenda.items():
@@ -435,7 +434,7 @@ class StateMachine:
     def item(self, work_id: str, token: int | None = None) -> dict[str, Any] | None:
         """The item in the API's shape, or None; with a token as that member of its gang sees it."""
         found = self._tables.item(work_id)
-        return None if found is None else view.item(found, token)
+        return None if found is None else view.item(found, token, self._tables)
 
     def items(
         self,
@@ -454,7 +453,7 @@ class StateMachine:
         Raises ValueError for a cursor that no page has given.
         """
         found, following = view.page(self._tables, view.Filter(state, work_type, group, node_id, prefix), cursor, limit)
-        return [view.item(one) for one in found], following
+        return [view.item(one, None, self._tables) for one in found], following
 
     def records(self, *, state: str, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
         """As ``items`` for one state, the records themselves: they never change, whatever comes after."""
@@ -462,7 +461,7 @@ class StateMachine:
 
     def items_for_node(self, node_id: str) -> list[dict[str, Any]]:
         """What a node holds now, oldest first."""
-        return [view.item_on(one, node_id.lower()) for one in node.held_by(self._tables, node_id.lower())]
+        return [view.item_on(one, node_id.lower(), self._tables) for one in node.held_by(self._tables, node_id.lower())]
 
     def work_status(self) -> dict[str, Any]:
         """Counts by state and type, the oldest pending item's age, room left, leases by node."""

@@ -16,6 +16,8 @@ from ringraft.state.record import Since, record
 TOKENS_PER_ENTRY = 4096
 """A fencing token is ``index * TOKENS_PER_ENTRY + position``; also the most grants in one entry."""
 
+ATTEMPTS_DEFAULT = 3
+
 GANG_SIZE_MAX = 256
 """Workers that one item may need at once; each has a token in the entry that grants it."""
 
@@ -65,7 +67,7 @@ class NewItem:
     config: bytes
     work_id: str | None = None
     priority: int = 50
-    max_attempts: int = 3
+    max_attempts: int = ATTEMPTS_DEFAULT
     timeout_ms: int | None = None
     depends_on: tuple[str, ...] = ()
     on_dependency_failure: str = "cancel"
@@ -85,6 +87,8 @@ class NewItem:
     """How long workers are gathered for it at a time, in log time."""
     strict: bool = False
     """Refuse instead of warn when no registered node could ever run it."""
+    game: Annotated[tuple[str, int, bytes] | None, Since(6)] = None
+    """(name, version, bundle) of the registered game that it was made with. Only the state machine sets it."""
 
 
 @dataclass(frozen=True, slots=True)

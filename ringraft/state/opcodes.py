@@ -15,8 +15,8 @@ from ringraft.state.records import (
     ShareRecord,
     SubmitterRecord,
 )
-from ringraft.state.standing import ConfigRecord
-from ringraft.state.standing_commands import STANDING, PromoteModel
+from ringraft.state.standing import ConfigRecord, GameRecord
+from ringraft.state.standing_commands import STANDING, AddGame, PromoteModel, RemoveGame
 
 COMMAND_VERSION = 6
 """The newest version of commands, records and rules that this program knows; a voter announces it through the log.
@@ -73,6 +73,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
     **dict.fromkeys((ops.SetShares, ShareRecord, SubmitterRecord, ConfigRecord, PromoteModel, ConfiguredRecord), 5),
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
+    **dict.fromkeys((AddGame, RemoveGame, GameRecord), 6),
 }
 """The version since which a kind exists, of those that came after ``BASELINE``. It is proposed only once every voter
 has announced that version; forming and announcing, by which versions become known, were there from the start."""

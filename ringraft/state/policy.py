@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
+from ringraft.state.games import NO_CODE, NO_GAME, game_name, game_refusal, stage_requirements
 from ringraft.state.indexes import ClassIndex, Shape, seq_at
 from ringraft.state.load import Load, need_of
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, mismatch
@@ -20,6 +21,7 @@ from ringraft.state.records import (
     ShapeKey,
     SubmitterRecord,
     Vain,
+    needs_code,
 )
 from ringraft.state.tables import Tables
 
@@ -48,14 +50,18 @@ SATISFIABLE_MAX = 8192
 """Shapes whose satisfiability is remembered."""
 
 
-def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes) -> str | None:
+def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes, games: bytes) -> str | None:
     """Why a node (lower-case id) may not have items of a shape, or None: the first of target_node,
-    excluded_nodes, gpu, cpus, memory_gb, labels."""
+    excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels."""
     _, _, requirements, target, excluded, _, _ = shape
     if target is not None and target != node_id:
         return "target_node"
     if node_id in excluded:
         return "excluded_nodes"
+    if games and (why := game_refusal(tables, shape, games)) is not None:
+        return why
+    if tables.games and not needs_code(requirements):
+        requirements = stage_requirements(tables, shape)
     return mismatch(requirements, capabilities, tables.version)
 
 
@@ -63,7 +69,7 @@ def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) ->
     """As ``refused_because`` for a registered worker, which may offer only some work types."""
     if node.work_types is not None and shape[0] not in node.work_types:
         return "work_type"
-    return refused_because(tables, shape, node.node_id.lower(), node.capabilities)
+    return refused_because(tables, shape, node.node_id.lower(), node.capabilities, node.games)
 
 
 def unsatisfiable_because(tables: Tables, shape: ShapeKey) -> str | None:
@@ -91,6 +97,11 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
                 return None
     if not workers:
         return "no worker is registered yet"
+    if not fitting and NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
+        told = f"none of the {workers} registered workers runs the code of game {game_name(shape[1])}"
+        return f"{told} (worker.allow_code is off)"
+    if not fitting and NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape[1]:
+        return f"none of the {workers} registered workers offers {shape[0]} for game {game_name(shape[1])}"
     told = ", ".join(f"{count} by {why}" for why, count in sorted(reasons.items()))
     if fitting:
         refused = f" (refused {told})" if told else ""
@@ -216,9 +227,14 @@ def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
 class Spare:
     """What a node (lower-case id) has left beside its leases, and beside what the claim that is decided gives it."""
 
-    __slots__ = ("_does_count", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
+    __slots__ = ("_does_count", "_games", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
 
-    def __init__(self, tables: Tables, node_id: str, capabilities: bytes) -> None:
+    def __init__(self, tables: Tables, node_id: str, capabilities: bytes, games: bytes | None = None) -> None:
+        """``games`` left out: those that the node registered with."""
+        if games is None:
+            node = tables.nodes.get(node_id)
+            games = b"" if node is None else node.games
+        self._games = games
         self._tables = tables
         self.node_id = node_id
         self.capabilities = capabilities
@@ -229,7 +245,7 @@ class Spare:
 
     def refuses(self, shape: ShapeKey) -> str | None:
         """Why the node may not have items of a shape even when idle, or None."""
-        return refused_because(self._tables, shape, self.node_id, self.capabilities)
+        return refused_because(self._tables, shape, self.node_id, self.capabilities, self._games)
 
     def has(self, requirements: bytes) -> bool:
         """Whether what an item needs is free, if the idle node has it."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringraft.state.campaigns import class_of, competing, shape_of, unmet_campaigns
 from ringraft.state.decide.drain import DRAINING, is_drained
+from ringraft.state.games import NO_CODE, NO_GAME
 from ringraft.state.gang import has_place, may_offer, size_of, standing_offers, standing_promises
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, place_of
 from ringraft.state.model import FINAL, LEASED, WorkState
@@ -48,6 +49,9 @@ NAMES_SHOWN = 3
 DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
 FOR_NOW = frozenset({DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
 """Why a worker that fits gets nothing now; the other rejections are those of ``worker_refused_because``."""
+
+UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
+"""Why a worker has no executor for an item."""
 
 Reason = tuple[str, str]
 """(code, detail)."""
@@ -119,7 +123,7 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | 
             if code is None:
                 return None, looks
             codes.add(code)
-    if codes <= {"work_type"}:
+    if codes <= UNOFFERED:
         return "NoMatchingWorker", looks
     if not codes & FOR_NOW:
         return "Unsatisfiable", looks
@@ -251,6 +255,9 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
     elif codes == {"work_type"}:
         told = f"none of the {len(workers)} registered workers offers {new.work_type}"
         yield "NoMatchingWorker", f"{told}: start one that has an executor for it"
+    elif codes <= UNOFFERED:
+        mend = "set worker.allow_code: true on one" if NO_CODE in codes else "add the game, or declare an executor"
+        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {mend}"
     elif codes <= {"work_type", "target_node"}:
         told = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
         yield "Unsatisfiable", f"{told}: start that one, or add the item for another"
@@ -339,7 +346,7 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
-            if _can_take(tables, shape_of(order), fitting):
+            if _can_take(tables, shape_of(tables, order), fitting):
                 yield "LowerPriority", f"items of the campaign {campaign.campaign_id} have priority {order.priority}"
                 return
 
@@ -351,7 +358,7 @@ def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[Cl
     own_due = due_at(tables, own)
     standing: dict[ClassKey, list[ShapeKey]] = {}
     for campaign in competing(tables):
-        standing.setdefault(class_of(campaign.order), []).append(shape_of(campaign.order))
+        standing.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
     offered = {key: of_class.shapes for key, of_class in offered_classes(tables, None)}
     earlier = sorted(due for key in offered.keys() | standing.keys() if (due := due_at(tables, key)) < own_due)
     rivals: list[ClassKey] = []

@@ -9,11 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import field
+from functools import lru_cache
 from typing import Annotated, NamedTuple
+
+import msgpack
 
 from ringraft.state.model import FINAL, LEASED, HistoryEntry, NewItem, WorkState
 from ringraft.state.record import BASELINE, Since, record
 from ringraft.state.standing import Minted
+from ringraft.state.training import unpacked_map
 
 BIRTHS_PER_ENTRY = 1 << 20
 """``seq`` is ``index * BIRTHS_PER_ENTRY + position``; an entry of 8 MiB cannot carry this many items."""
@@ -27,6 +31,19 @@ ClassKey = tuple[str, str, str]
 ShapeKey = tuple[str, str, bytes, str | None, tuple[str, ...], int, str]
 """(work_type, class_key, requirements, target_node, excluded_nodes, gang_size, submitter), node ids in lower case:
 items that agree in it can go to the same nodes, to as many of them at once, and on the same account."""
+
+
+@lru_cache(maxsize=4096)
+def with_code(requirements: bytes) -> bytes:
+    """The requirements in the shape of an item that has a bundle."""
+    packed: bytes = msgpack.packb({"code": True} | unpacked_map(requirements))
+    return packed
+
+
+@lru_cache(maxsize=4096)
+def needs_code(requirements: bytes) -> bool:
+    """Whether these are the requirements of a shape whose items have a bundle."""
+    return unpacked_map(requirements).get("code") is True
 
 
 def class_of_shape(shape: ShapeKey) -> ClassKey:
@@ -70,11 +87,8 @@ class ItemSpec:
         put = object.__setattr__
         lower = self.work_id.lower()
         put(self, "id", self.work_id if lower == self.work_id else lower)
-        put(
-            self,
-            "shape",
-            (new.work_type, new.class_key, new.requirements, target, excluded, new.gang_size, self.submitter),
-        )
+        needs = new.requirements if new.game is None else with_code(new.requirements)
+        put(self, "shape", (new.work_type, new.class_key, needs, target, excluded, new.gang_size, self.submitter))
         dependencies = tuple(dict.fromkeys(name.lower() for name in new.depends_on)) if new.depends_on else ()
         put(self, "dependencies", dependencies)
 
@@ -85,7 +99,8 @@ class ItemSpec:
         put(self, "shape", shape)
         put(new, "work_type", shape[0])
         put(new, "class_key", shape[1])
-        put(new, "requirements", shape[2])
+        if new.game is None:
+            put(new, "requirements", shape[2])
         put(self, "submitter", shape[6])
 
 
@@ -222,6 +237,8 @@ class NodeRecord:
     changed_wall_ms: int = 0
     retire_log_ms: Annotated[int | None, Since(5)] = None
     """When it is forgotten, if it stays down until then; None while it is up."""
+    games: Annotated[bytes, Since(6)] = b""
+    """The games that it plays (``games.offer_of``); empty: any."""
 
     @property
     def is_worker(self) -> bool:

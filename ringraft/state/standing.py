@@ -157,6 +157,30 @@ class ConfigRecord:
     """The item whose completion promoted it."""
     promoted_wall_ms: int | None = None
     promotions: int = 0
+    files: Annotated[tuple[bytes, ...], Since(6)] = ()
+    """SHA-256 of the newest files of games, the newest last."""
+
+
+StageDefaults = tuple[str, bytes, int | None, int]
+"""(work type, packed requirements, timeout_ms, max_attempts) for the items of one stage of a game."""
+
+
+@record
+class GameRecord:
+    """The current version of a registered game."""
+
+    name: str
+    version: int
+    """Counts from 1."""
+    bundle: bytes
+    """SHA-256 of its code."""
+    agents: tuple[str, ...]
+    """Its named opponents; the first anchors the ratings."""
+    stages: tuple[StageDefaults, ...]
+    description: bytes
+    """What the API shows and checks requests against, packed. The state machine does not read it."""
+    by: str
+    added_wall_ms: int
 
 
 @record

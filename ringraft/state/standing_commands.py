@@ -1,9 +1,9 @@
-"""What can be asked of campaigns, schedules and computed weights."""
+"""What can be asked of campaigns, schedules, games and computed weights."""
 
 from __future__ import annotations
 
 from ringraft.state.record import record
-from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.state.standing import CampaignOrder, ScheduleOrder, StageDefaults
 
 
 @record
@@ -83,6 +83,26 @@ class PromoteModel:
 
 
 @record
+class AddGame:
+    """Register a game, or a new version of it. Done: ``{status: added|exists, name, version}``."""
+
+    name: str
+    bundle: bytes
+    agents: tuple[str, ...]
+    stages: tuple[StageDefaults, ...]
+    description: bytes
+    by: str = ""
+
+
+@record
+class RemoveGame:
+    """Forget a game; its items keep their bundle. Done: ``{status: removed, name}``."""
+
+    name: str
+    by: str = ""
+
+
+@record
 class CreateSchedule:
     """Add an item again and again. Done: ``{status: created|exists, schedule_id}``."""
 
@@ -136,11 +156,12 @@ class RunSchedule:
 STANDING = (
     CreateCampaign, PauseCampaign, ResumeCampaign, SetTarget, EndCampaign, HoldCampaigns, SetFactors, SetCurriculum,
     PromoteModel, CreateSchedule, PauseSchedule, ResumeSchedule, DeleteSchedule, FireSchedule, RunSchedule,
+    AddGame, RemoveGame,
 )  # fmt: skip
 """All of them."""
 
 StandingOp = (
     CreateCampaign | PauseCampaign | ResumeCampaign | SetTarget | EndCampaign | HoldCampaigns | SetFactors
     | SetCurriculum | PromoteModel | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
-    | RunSchedule
+    | RunSchedule | AddGame | RemoveGame
 )  # fmt: skip

@@ -7,7 +7,7 @@ is in the decision, and ``machine`` installs it: no command can be left half don
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from ringraft.state.indexes import Indexes
 from ringraft.state.items import Items
@@ -47,6 +47,7 @@ from ringraft.state.standing import (
     CampaignRecord,
     ConfigRecord,
     FactorRecord,
+    GameRecord,
     HeldRecord,
     PaceRecord,
     ScheduleRecord,
@@ -81,8 +82,18 @@ KEPT: dict[type[Any], Callable[[Any], RecordId]] = {
     PinRecord: lambda one: ("pin", one.sha256),
     LineageRecord: lambda one: ("lineage", one.class_key),
     ConfiguredRecord: lambda one: ("configured", ""),
+    GameRecord: lambda one: ("game", one.name),
 }
 """Records that a decision installs as ``records`` and an image has all of; ``Indexes.follow`` is told of each."""
+
+
+class Offers(NamedTuple):
+    """What the registered workers offer together."""
+
+    work_types: frozenset[str] | None
+    """None: one of them takes every type."""
+    names: Mapping[str, frozenset[str] | None]
+    """By work type, the games that they name; None: one of them takes any game."""
 
 
 class Tables:
@@ -103,6 +114,7 @@ class Tables:
         "factors",
         "faults",
         "formation_id",
+        "games",
         "gatherings",
         "held",
         "index",
@@ -119,6 +131,7 @@ class Tables:
         "mode",
         "node_limits",
         "nodes",
+        "offers",
         "paces",
         "paused",
         "pins",
@@ -201,13 +214,18 @@ class Tables:
         self.lineages: dict[str, LineageRecord] = {}
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, once the voters have agreed on a version that knows it."""
+        self.games: dict[str, GameRecord] = {}
         self.kept = self._kept()
         self.agenda: dict[int, AgendaRecord] = {}
         """Items that became final and whose dependents wait to hear of it, first come first."""
         self.indexes = Indexes(self.items)
+        self.forget_matches()
+
+    def forget_matches(self) -> None:
+        """Empty the caches of ``policy`` and ``games`` after a change of nodes or games. They are not replicated."""
         self.satisfiable: dict[ShapeKey, str | None] = {}
         self.strength: dict[ShapeKey, int] = {}
-        """What ``policy`` says of a shape, remembered until a node changes; both are no part of the state."""
+        self.offers: Offers | None = None
 
     def _kept(self) -> dict[str, dict[Any, Any]]:
         """The tables of ``KEPT``, by kind."""
@@ -234,6 +252,7 @@ class Tables:
             "config": self.configs,
             "schedule": self.schedules,
             "configured": self.configured,
+            "game": self.games,
         }
 
     def dismantle(self) -> Iterator[None]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.state.games import with_game
 from ringraft.state.gang import member_on
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, HistoryEntry, WorkState
@@ -43,11 +45,17 @@ def unpacked(packed: bytes | None) -> Any:
     return None if not packed else msgpack.unpackb(packed, strict_map_key=False)
 
 
-def item(one: Item, token: int | None = None) -> dict[str, Any]:
-    """A work item as GET /work/item shows it; with a token as that member of a gang sees it, with its own lease."""
+def item(one: Item, token: int | None = None, tables: Tables | None = None) -> dict[str, Any]:
+    """A work item as GET /work/item shows it; with a token as that member of a gang sees it, with its own lease.
+
+    With ``tables``, a live item that was added before its game was registered shows the game's current version.
+    """
     # A claim of a hundred shows a hundred of these: what is mostly absent is asked for before it is called for.
     spec, state, grant, end = one.spec, one.state, one.grant, one.end
     new = spec.new
+    if tables is not None and tables.games and new.game is None and end is None:
+        current = with_game(tables, new)
+        new = replace(new, game=current.game, requirements=current.requirements)
     lease = started_at = None
     if grant is not None:
         if state in LEASED:
@@ -87,6 +95,8 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         "artifacts": None if end is None else unpacked(end.artifacts),
         "history": [_attempt(entry) for entry in one.history] if one.history else [],
     }
+    if new.game is not None:
+        shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:
@@ -94,10 +104,10 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
     return shown
 
 
-def item_on(one: Item, node_id: str) -> dict[str, Any]:
+def item_on(one: Item, node_id: str, tables: Tables) -> dict[str, Any]:
     """A work item as a node (lower-case id) that holds it sees it."""
     member = member_on(one, node_id)
-    return item(one, None if member is None else member.token)
+    return item(one, None if member is None else member.token, tables)
 
 
 def _gang(one: Item, lease: dict[str, Any] | None, token: int | None) -> dict[str, Any]:

@@ -10,13 +10,30 @@ import numpy as np
 import pyspiel
 from open_spiel.python.algorithms import mcts
 
+from ringraft.training.boards import Board
 from ringraft.training.network import Glance, Network
+from ringraft.worker.task import ArgumentError
 
 SEARCH_MEMORY_MB: Final = 256
 CACHED_POSITIONS: Final = 4096
 NOISE_SHARE: Final = 0.25
 NOISE_ALPHA: Final = 0.5
 """How strongly and how unevenly self-play disturbs the root's prior, so that it finds what the network does not."""
+
+
+def load_game(board: Board) -> Any:
+    """OpenSpiel's game. Raises ArgumentError for parameters that it refuses."""
+    try:
+        game = pyspiel.load_game(board.game)
+        game.new_initial_state()
+    except pyspiel.SpielError as error:
+        raise ArgumentError(f"OpenSpiel refuses {board.game}: {str(error)[:500]}") from None
+    return game
+
+
+def return_scale(game: Any) -> float:
+    """What a game's returns are divided by, to lie in the value head's range of -1 to 1."""
+    return max(abs(float(game.min_utility())), abs(float(game.max_utility()))) or 1.0
 
 
 def search_by_rollouts(game: Any, simulations: int, uct_c: float, seed: int) -> Any:
@@ -29,11 +46,13 @@ def search_by_network(
     game: Any, network: Network, simulations: int, uct_c: float, seed: int, *, explores: bool = False
 ) -> Any:
     """Tree search that asks ``network`` at the leaves. ``explores`` disturbs the root, for self-play."""
+    # The search mixes the network's values with the returns of finished games, so both are on the game's scale.
+    scale = return_scale(game)
     return mcts.MCTSBot(
         game,
-        uct_c,
+        uct_c * scale,
         simulations,
-        NetworkEvaluator(network),
+        NetworkEvaluator(network, scale),
         solve=False,
         random_state=np.random.RandomState(seed),
         child_selection_fn=mcts.SearchNode.puct_value,
@@ -45,7 +64,8 @@ def search_by_network(
 class NetworkEvaluator:
     """What a network says of a position, as the search asks it: values first, the prior when it comes back."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, scale: float = 1.0) -> None:
+        self._scale = scale
         self._look_at = Glance(network)
         self._known: dict[tuple[int, ...], tuple[list[tuple[int, float]], Any]] = {}
 
@@ -67,6 +87,7 @@ class NetworkEvaluator:
             return known
         mover, actions = state.current_player(), state.legal_actions()
         odds, returns = self._look_at(state.observation_tensor(mover), mover, actions)
+        returns *= self._scale
         shares = list(zip(actions, odds.tolist(), strict=True))
         if len(self._known) >= CACHED_POSITIONS:
             self._known.clear()

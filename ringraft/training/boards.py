@@ -1,13 +1,31 @@
-"""The games that self-play knows, and what an item of it may ask for."""
+"""The built-in games, the arguments of their items, and the key that a game's ratings and models go by."""
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Nullable, Number, Object, String
+from ringraft.schema import (
+    ID,
+    INTEGER_MAX,
+    Anything,
+    Array,
+    Choice,
+    Field,
+    Integer,
+    Map,
+    Nullable,
+    Number,
+    Object,
+    String,
+    nearest,
+    shown,
+)
+from ringraft.training import openspiel
+from ringraft.worker.task import ArgumentError
 
 GAMES_MAX: Final = 5000
 """Games in one item: its seeds and winners still fit into a result. A larger target is several items."""
@@ -24,11 +42,18 @@ class Board:
     players: int
     game: str
     """The name of the game with its parameters, as OpenSpiel loads it."""
+    suffix: str = ""
+    """The parameters that differ from their defaults, such as ``.board_size-9``."""
+
+    @property
+    def variant(self) -> str:
+        """What its models can play."""
+        return self.name + self.suffix
 
     @property
     def config(self) -> str:
         """What its classes of work, ratings, files and models go by, such as ``hex8_2p``."""
-        return f"{self.name}_{self.players}p"
+        return f"{self.variant}_{self.players}p"
 
 
 BOARDS: Final = {
@@ -43,18 +68,28 @@ BOARDS: Final = {
 PLAYERS_DEFAULT: Final = 2
 FILES_MAX: Final = 512
 """Files of one training set: their names still fit into a config."""
-BOARD: Final = Field(Choice((*BOARDS, "maedn")), "the game", required=True)
-PLAYERS: Final = Field(Integer(2, 4), "must fit the game; says which maedn it is", refers=True)
+PARAMS_MAX: Final = 256
+VARIANT_CHARS_MAX: Final = 60
+"""A longer name with its parameters is shortened by a hash."""
+BOARD: Final = Field(
+    ID, "A built-in or a registered game; `GET /games` lists them.", required=True, refers=True,
+    always_valid=Choice(tuple(dict.fromkeys((*BOARDS, *openspiel.playable())))),
+)  # fmt: skip
+PLAYERS: Final = Field(Integer(2, openspiel.PLAYERS_MAX), "Must fit the game; its default when left out.", refers=True)
+PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Parameters of the game, in place of its defaults.", refers=True)
 CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$")
 """A file, by the SHA-256 of its content."""
 AGENT: Final = String(80, 1, "^(random|mcts-[1-9][0-9]{0,5}|[0-9a-f]{64}(@[1-9][0-9]{0,5})?)$")
 """Who plays: ``random``, ``mcts-64`` (simulations with random games), or a model with its simulations."""
+ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$")
+"""Who plays in any game: a model, or one of the game's agents."""
 
 ARGUMENTS: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
-        "model": Field(CONTENT, "the network that the search asks; without one it plays random games"),
+        "params": PARAMS,
+        "model": Field(Nullable(CONTENT), "the network that the search asks; without one it plays random games"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "tree search simulations a move"),
@@ -80,8 +115,9 @@ TRAINING: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
-        "files": Field(Array(CONTENT, FILES_MAX, 1), "the games to learn from, a frozen set", required=True),
-        "model": Field(CONTENT, "the network to go on from; without one it begins anew"),
+        "params": PARAMS,
+        "files": Field(Array(CONTENT, FILES_MAX, 1), "the games to learn from; the newest when left out"),
+        "model": Field(Nullable(CONTENT), "the network to go on from; without one it begins anew"),
         "epochs": Field(Integer(1, 1000), "times that every position is seen"),
         "batch": Field(Integer(1, 65_536), "positions between two steps"),
         "learning_rate": Field(Number(0, 1, above=True), "length of a step"),
@@ -101,8 +137,9 @@ EVALUATION: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
-        "candidate": Field(AGENT, "who is judged", required=True),
-        "opponent": Field(AGENT, "whom it plays against", required=True),
+        "params": PARAMS,
+        "candidate": Field(AGENT, "who is judged; the newest model when left out"),
+        "opponent": Field(AGENT, "whom it plays against; the best model when left out"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
         "first_game": Field(Integer(0, INTEGER_MAX), "number of the first, where one match is split over items"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "of a model that names none"),
@@ -117,7 +154,10 @@ MATCH: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
-        "seats": Field(Array(AGENT, 4, 2), "who plays, seat by seat", required=True),
+        "params": PARAMS,
+        "seats": Field(
+            Array(AGENT, openspiel.PLAYERS_MAX, 2), "who plays, seat by seat; left out: a round of the newest models"
+        ),
         "match": Field(Integer(0, INTEGER_MAX), "number of the match, from which its chance follows"),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "of a model that names none"),
         "uct_c": Field(Number(0, 100, above=True), "how much the search explores"),
@@ -128,25 +168,25 @@ MATCH: Final = Object(
 """The config of a ``tournament`` item: one match."""
 
 
-def played(config: Mapping[str, Any]) -> Board | None:
-    """The game that an item's config names, whatever else stands in it; None when it names none of these."""
-    name, players = config.get("board_type"), config.get("num_players")
-    if type(name) is not str or name not in (*BOARDS, "maedn") or type(players) not in (int, type(None)):
-        return None
-    found = board(name, players)
-    return None if isinstance(found, str) else found
+def is_built_in(name: str) -> bool:
+    """Whether a worker with the extra ``selfplay`` plays a game of this name."""
+    return name in BOARDS or isinstance(openspiel.catalog().get(name), openspiel.Playable)
 
 
-def class_key(config: Mapping[str, Any]) -> str:
-    """What an item's class of work, its results' ratings and its models go by: ``hex8_2p`` for board_type hex8,
-    whether ringraft plays that game or not; empty without a board."""
-    known = played(config)
-    if known is not None:
-        return known.config
-    name, players = config.get("board_type"), config.get("num_players", PLAYERS_DEFAULT)
-    if type(name) is not str or type(players) is not int or not _is_id(name) or not 0 <= players <= 999:
+def class_key(config: Mapping[str, Any], *, is_registered: bool = False) -> str:
+    """What an item's class of work, its ratings and its models go by: ``hex8_2p``; empty without a game.
+
+    The parameters of an OpenSpiel game change its rules and are part of the key. Those of a registered game are not.
+    """
+    name, players, params = config.get("board_type"), config.get("num_players"), config.get("params")
+    if type(name) is not str or type(players) not in (int, type(None)):
         return ""
-    return f"{name}_{players}p"
+    if not is_registered and is_built_in(name):
+        found = board(name, players, params if isinstance(params, Mapping) else None)
+        if isinstance(found, Board):
+            return found.config
+    players = config.get("num_players", PLAYERS_DEFAULT)
+    return f"{name}_{players}p" if type(players) is int and _is_id(name) and 0 <= players <= 999 else ""
 
 
 _is_id = ID.predicate()
@@ -158,13 +198,57 @@ def players_of(key: str) -> int:
     return int(found[1]) if found else PLAYERS_DEFAULT
 
 
-def board(board_type: str, num_players: int | None) -> Board | str:
-    """The game asked for, or a sentence saying why there is none."""
-    if board_type == "maedn":
-        if num_players not in (3, 4):
-            return f"board_type maedn needs num_players 3 or 4, not {num_players}"
-        return BOARDS[f"maedn{num_players}"]
-    found = BOARDS[board_type]
-    if num_players not in (None, found.players):
-        return f"board_type {board_type} is for {found.players} players, not {num_players}"
+def board(board_type: str, num_players: int | None, params: Mapping[str, Any] | None = None) -> Board | str:
+    """The built-in game that is asked for, or a sentence that says why there is none."""
+    known = BOARDS.get(board_type)
+    if known is not None and num_players not in (None, known.players):
+        return f"board_type {board_type} is for {known.players} players, not {num_players}"
+    if known is not None and not params:
+        return known
+    game = openspiel.catalog().get(board_type)
+    if game is None and known is not None:
+        return f"params: board_type {board_type} has none; use board_type {known.game.partition('(')[0]}"
+    if game is None:
+        near = nearest(board_type.lower(), [*BOARDS, *openspiel.playable()])
+        return f"board_type {shown(board_type)} is no built-in game" + (f"; did you mean {near!r}?" if near else "")
+    if isinstance(game, str):
+        return f"board_type {board_type}: the built-in search cannot play this OpenSpiel game, because {game}"
+    players = game.players[0] if num_players is None else num_players
+    if players not in game.players:
+        return f"board_type {board_type} is for {' or '.join(map(str, game.players))} players, not {players}"
+    fault = next(filter(None, (_param_fault(board_type, game, *each) for each in (params or {}).items())), None)
+    return fault or _variant(board_type, game, players, params or {})
+
+
+def _param_fault(board_type: str, game: openspiel.Playable, name: str, value: Any) -> str | None:
+    if name not in game.params:
+        near = nearest(name, game.params)
+        hint = f"did you mean {near!r}?" if near else f"it has {', '.join(game.params) or 'none'}"
+        return f"params: {board_type} has no parameter {shown(name)}; {hint}"
+    default = game.params[name]
+    if type(value) is not type(default) and (type(default), type(value)) != (float, int):
+        return f"params.{name} is {shown(value)}; give a value of the type of its default, {default!r}"
+    if isinstance(value, str) and not set(value).isdisjoint("(),="):
+        return f"params.{name} is {shown(value)}; OpenSpiel takes none of ( ) , = in a parameter"
+    return None
+
+
+def _variant(board_type: str, game: openspiel.Playable, players: int, params: Mapping[str, Any]) -> Board:
+    typed = {name: type(game.params[name])(value) for name, value in sorted(params.items())}
+    changed = {name: value for name, value in typed.items() if value != game.params[name]}
+    if not changed and board_type == "maedn" and f"maedn{players}" in BOARDS:
+        return BOARDS[f"maedn{players}"]
+    suffix = "".join(f".{name}-{value}" for name, value in changed.items())
+    if len(board_type + suffix) > VARIANT_CHARS_MAX or not _is_id(board_type + suffix):
+        suffix = "." + hashlib.sha256(suffix.encode("utf-8", "replace")).hexdigest()[:12]
+    told = changed | ({openspiel.PLAYERS_PARAMETER: players} if game.takes_players else {})
+    listed = ",".join(f"{name}={value}" for name, value in told.items())
+    return Board(board_type, players, f"{board_type}({listed})" if listed else board_type, suffix)
+
+
+def board_of(config: Mapping[str, Any]) -> Board:
+    """The built-in game of an item's checked config. Raises ArgumentError."""
+    found = board(config["board_type"], config.get("num_players"), config.get("params"))
+    if isinstance(found, str):
+        raise ArgumentError(found)
     return found

@@ -1,4 +1,6 @@
-"""CMA-ES over the weights of a linear evaluation: a generation is a set of items and the plan that waits for them.
+"""CMA-ES over a vector of weights: a generation is a set of items and the plan that waits for them.
+
+The weights are those of a game's ``tune`` stage or, without a game, of the built-in linear evaluation of Connect Four.
 
 The optimiser's whole state goes from plan to plan as an artifact: a step is a function of it and of the
 generation's results, so that whichever node works it out goes on with the numbers that are written down.
@@ -11,7 +13,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Array, Field, Integer, Number, Object
+from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
+from ringraft.training.boards import PARAMS, PLAYERS
+from ringraft.training.game import Game
 from ringraft.training.planning import CARRIED, Ended, Step, plan_item
 from ringraft.training.seeds import derived_seed
 from ringraft.training.verdict import Tally, wilson
@@ -22,6 +26,11 @@ FEATURES: Final = (
 )  # fmt: skip
 """Lines of four that only one side has pieces in, by how many, and pieces in the middle column; after the move."""
 DIMENSIONS: Final = len(FEATURES)
+BUILT_IN_GAME: Final = "connect_four"
+DIMENSIONS_MAX: Final = 512
+"""The optimiser's matrices grow with the square, and travel as one file."""
+IN_CONFIG_MAX: Final = 1024
+"""Weights of a generation that a plan's config holds; more travel in the optimiser's file."""
 POPULATION_MAX: Final = 64
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
@@ -34,20 +43,28 @@ REPLAYS: Final = 2
 
 BODY: Final = Object(
     {
+        "board_type": Field(ID, "A game with a `tune` stage; the built-in evaluation when left out.", refers=True),
+        "num_players": PLAYERS,
+        "params": PARAMS,
+        "dimensions": Field(Integer(1, DIMENSIONS_MAX), "How many weights, where `mean` is left out.", refers=True),
         "population": Field(Integer(4, POPULATION_MAX), "Candidates of a generation; 10 when left out."),
         "generations": Field(Integer(1, GENERATIONS_MAX), "10 when left out."),
         "num_games": Field(Integer(2, 2000), "Games of one candidate against the baseline; 40 when left out."),
-        "sigma": Field(Number(0.001, 10), "How far the first generation spreads; 1 when left out."),
+        "sigma": Field(Number(0.001, 1e6), "How far the first generation spreads; 1 when left out."),
         "mean": Field(
-            Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS), "Where it begins; zeros when left out."
+            Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
+            "Where it begins; the stage's `weights`, or zeros.",
+            refers=True,
         ),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same candidates; from the id when left out."),
     }
 )
-"""What ``/cmaes/start`` takes: weights for the features of ``training.linear``."""
+"""What ``/cmaes/start`` takes."""
 
 ARGUMENTS: Final = Object(
     {
+        "board_type": Field(Choice((BUILT_IN_GAME,)), "the game"),
+        "num_players": Field(Integer(2, 2), "must fit the game"),
         "weights": Field(
             Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "of the features, in their order", required=True
         ),
@@ -63,6 +80,7 @@ ARGUMENTS: Final = Object(
 class Search:
     """A search as it was asked for, defaults filled in."""
 
+    game: Game
     population: int
     generations: int
     games: int
@@ -72,13 +90,27 @@ class Search:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
-        """From a checked body and the id that the seed follows from when there is none."""
+        """From a checked body and the id that the seed follows from when there is none. Raises ArgumentError."""
+        game = Game.of(config, BUILT_IN_GAME)
+        dimensions = config.get("dimensions", DIMENSIONS if game.is_built_in else 0)
+        mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
+        if not mean:
+            raise ArgumentError(f"say how many weights {game.board_type} has: give mean=[…] or dimensions=N")
+        if "dimensions" in config and dimensions != len(mean):
+            raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
+        if game.is_built_in and (game.board_type != BUILT_IN_GAME or game.params):
+            raise ArgumentError(
+                f"board_type {game.board_type} has no tune stage: of the built-in games only plain {BUILT_IN_GAME} has"
+            )
+        if game.is_built_in and (len(mean) != DIMENSIONS or max(map(abs, mean)) > WEIGHT_MAX):
+            raise ArgumentError(f"mean: the built-in evaluation has {DIMENSIONS} weights, each within ±{WEIGHT_MAX:g}")
         return cls(
+            game,
             config.get("population", 10),
             config.get("generations", GENERATIONS),
             config.get("num_games", GAMES),
             float(config.get("sigma", SIGMA)),
-            tuple(float(value) for value in config.get("mean", (0.0,) * DIMENSIONS)),
+            mean,
             config.get("seed", derived_seed(name, "cmaes")),
         )
 
@@ -89,34 +121,40 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     config = {name: value for name, value in config.items() if name != "promoted"}
     name = str(config.get("search", work_id))
     search, generation = Search.of(config, name), int(config.get("generation", 0))
-    scores, failed = _scores(config, done, name)
+    state = config.get(CARRIED)
+    candidates = config.get("candidates") or (state or {}).get("candidates")
+    scores, failed = _scores(search, config, done, name)
     tries = int(config.get("tries", 0))
     if failed and tries < REPLAYS:
         following = dict(config) | {"tries": tries + 1, "scores": scores}
-        spawn = tuple(_item(search, name, config, place, tries + 1) for place in failed)
+        spawn = tuple(_item(search, name, generation, candidates, place, tries + 1) for place in failed)
         then = plan_item(f"{name}.{generation}.{tries + 1}", name, following)
         return Step(report(work_id, following, {}) | {"next": then["work_id"]}, spawn, then)
-    shown, state = list(config.get("shown", ())), config.get(CARRIED)
-    if "candidates" in config:
-        told = [0.0 if score is None else score for score in scores]
-        best = told.index(max(told))
-        state = tell(config[CARRIED], config["candidates"], told)
-        mean = sum(told) / len(told)
-        shown.append([round(told[best], 4), round(mean, 4), round(state["_sigma"], 5), config["candidates"][best]])
+    if failed and len(failed) == len(scores):
+        why = next((done[each].fault("a fitness in its result") for each in sorted(done)), "none has ended")
+        return Step(report(work_id, config, {}) | {"state": "failed", "why": f"no candidate has a score: {why}"})
+    shown = list(config.get("shown", ()))
+    if candidates:
+        worst = 0.0 if search.game.is_built_in else min(score for score in scores if score is not None)
+        told = [worst if score is None else score for score in scores]
+        best = scores.index(max(score for score in scores if score is not None))
+        state = tell(config[CARRIED], candidates, told)
+        shown.append([_shown(told[best]), _shown(sum(told) / len(told)), round(state["_sigma"], 5), candidates[best]])
     if generation >= search.generations or (state is not None and should_stop(state)):
         return Step(_report(search, shown, _place(state), generation, len(failed)) | {"state": "done"})
     if state is None:
         state = begin(search)
     candidates = ask(state, search, generation)
+    asked = {"candidates": candidates}
+    is_small = len(candidates) * len(search.mean) <= IN_CONFIG_MAX
     following = {name_: value for name_, value in config.items() if name_ not in ("scores", "tries")} | {
         "search": name,
         "generation": generation + 1,
-        CARRIED: state,
         "place": _place(state),
-        "candidates": candidates,
-        "shown": shown[-GENERATIONS_SHOWN:],
+        "shown": _shortened(shown),
+        **({CARRIED: state, **asked} if is_small else {CARRIED: {**state, **asked}}),
     }
-    spawn = tuple(_item(search, name, following, place, 0) for place in range(len(candidates)))
+    spawn = tuple(_item(search, name, generation + 1, candidates, place, 0) for place in range(len(candidates)))
     then = plan_item(f"{name}.{generation + 1}.0", name, following)
     return Step(
         _report(search, shown, _place(state), generation, 0) | {"state": "running", "next": then["work_id"]},
@@ -125,11 +163,24 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     )
 
 
+def _shown(score: float) -> float:
+    """Four decimals; a fitness near zero keeps four digits."""
+    return round(score, 4) if abs(score) >= 0.1 else float(f"{score:.4g}")
+
+
+def _shortened(shown: list[Any]) -> list[Any]:
+    """The newest generations and the best one. Only the best keeps its weights."""
+    best = max(shown, key=lambda each: each[0], default=None)
+    newest = shown[-GENERATIONS_SHOWN:]
+    kept = newest if best is None or best in newest else [best, *newest[1:]]
+    return [each if each is best else [*each[:3], None] for each in kept]
+
+
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
     """How far a search is whose next plan still waits."""
     name = str(config.get("search", work_id))
     search = Search.of(config, name)
-    scores, _ = _scores(config, done, name)
+    scores, _ = _scores(search, config, done, name)
     shown, place = list(config.get("shown", ())), config.get("place")
     found = _report(search, shown, place, max(0, int(config.get("generation", 0)) - 1), 0)
     return found | {"state": "running", "evaluated": sum(score is not None for score in scores)}
@@ -140,7 +191,8 @@ def _report(
 ) -> dict[str, Any]:
     best = max(shown, key=lambda each: each[0]) if shown else None
     return {
-        "features": list(FEATURES),
+        "board_type": search.game.board_type,
+        "features": list(FEATURES) if search.game.is_built_in else [],
         "generation": generation,
         "generations": search.generations,
         "population": search.population,
@@ -158,32 +210,32 @@ def _place(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
     return {"mean_weights": [round(value, 6) for value in state["_mean"]], "sigma": round(state["_sigma"], 6)}
 
 
-def _scores(config: Mapping[str, Any], done: Mapping[str, Ended], name: str) -> tuple[list[float | None], list[int]]:
+def _scores(
+    search: Search, config: Mapping[str, Any], done: Mapping[str, Ended], name: str
+) -> tuple[list[float | None], list[int]]:
     """Each candidate's score, None without one; and the places of those that failed."""
-    candidates, generation = config.get("candidates", ()), config.get("generation", 0)
-    scores: list[float | None] = list(config.get("scores", [None] * len(candidates)))
-    for place in range(len(candidates)):
+    generation = config.get("generation", 0)
+    scores: list[float | None] = list(config.get("scores", [None] * (search.population if generation else 0)))
+    for place in range(len(scores)):
         ended = done.get(f"{name}.g{generation}.c{place}.{config.get('tries', 0)}")
-        if ended is not None and ended.state == "COMPLETED" and isinstance(ended.result, Mapping):
-            scores[place] = float(ended.result["score"])
+        score = None if ended is None else ended.said.get("fitness", ended.said.get("score"))
+        if isinstance(score, int | float) and not isinstance(score, bool):
+            scores[place] = float(score)
     return scores, [place for place, score in enumerate(scores) if score is None]
 
 
-def _item(search: Search, name: str, config: Mapping[str, Any], place: int, tries: int) -> dict[str, Any]:
-    generation = config["generation"]
-    return {
-        "work_id": f"{name}.g{generation}.c{place}.{tries}",
-        "work_type": "cmaes",
-        "config": {
-            "weights": config["candidates"][place],
-            "num_games": search.games,
-            "candidate": place,
-            # All candidates of a generation meet the same chance: what differs is what they are worth.
-            "seed": derived_seed(search.seed, generation, bits=53),
-        },
-        "group": name,
-        "priority": 60,
+def _item(search: Search, name: str, generation: int, candidates: Any, place: int, tries: int) -> dict[str, Any]:
+    config: dict[str, Any] = {
+        "weights": candidates[place],
+        "num_games": search.games,
+        "candidate": place,
+        # All candidates of a generation meet the same chance: what differs is what they are worth.
+        "seed": derived_seed(search.seed, generation, bits=53 if search.game.is_built_in else 31),
     }
+    if search.game.is_built_in:
+        # Workers of release 0.1 refuse a cmaes item that names its game.
+        config |= {"board_type": None, "num_players": None}
+    return search.game.item(f"{name}.g{generation}.c{place}.{tries}", name, "cmaes", config)
 
 
 # The optimiser, as plain numbers between two steps
@@ -194,7 +246,7 @@ def begin(search: Search) -> dict[str, Any]:
     import numpy as np
     from cmaes import CMA
 
-    bounds = np.asarray([(-WEIGHT_MAX, WEIGHT_MAX)] * DIMENSIONS)
+    bounds = np.asarray([(-WEIGHT_MAX, WEIGHT_MAX)] * DIMENSIONS) if search.game.is_built_in else None
     made = CMA(np.asarray(search.mean), search.sigma, bounds=bounds, seed=0, population_size=search.population)
     return _plain(made.__getstate__())
 
@@ -225,6 +277,7 @@ def _optimiser(state: Mapping[str, Any]) -> Any:
     from cmaes import CMA
 
     made = CMA.__new__(CMA)
+    state = {name: value for name, value in state.items() if name != "candidates"}
     # A whole number may have lost its point on the way: every array is one of floats.
     arrays = {name: np.asarray(value, np.float64) for name, value in state.items() if isinstance(value, list)}
     made.__setstate__({**state, **arrays})

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import pyspiel
 
-from ringraft.training.agents import RandomPlayer, search_by_network, search_by_rollouts
-from ringraft.training.boards import SIMULATIONS, Board, board
+from ringraft.training.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
+from ringraft.training.boards import SIMULATIONS, Board, board_of
 from ringraft.training.network import Network, load_for
 from ringraft.training.pairing import points_of
 from ringraft.training.seeds import derived_seed
@@ -65,9 +65,7 @@ class Plan:
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
         """From an item's config, already checked field by field. Raises ArgumentError."""
-        found = board(config["board_type"], config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        found = board_of(config)
         simulations = config.get("simulations", SIMULATIONS)
         return cls(
             found,
@@ -84,7 +82,7 @@ class Plan:
 def run(task: Task) -> Outcome:
     """The executor of ``evaluation``: plays the games and counts them from the candidate's side."""
     plan = Plan.of(task.work_id, task.config)
-    game = pyspiel.load_game(plan.board.game)
+    game = load_game(plan.board)
     networks = load_networks(plan.board, (plan.candidate, plan.opponent), task)
     tally, lengths, errors = Tally(), [], []
     said_s = time.monotonic()
@@ -134,9 +132,7 @@ class MatchPlan:
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> MatchPlan:
         """From an item's config, already checked field by field. Raises ArgumentError."""
-        found = board(config["board_type"], config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        found = board_of(config)
         if len(config["seats"]) != found.players:
             raise ArgumentError(f"/config/seats: {len(config['seats'])} agents for the {found.players} of {found.name}")
         simulations = config.get("simulations", SIMULATIONS)
@@ -153,7 +149,7 @@ class MatchPlan:
 def run_match(task: Task) -> Outcome:
     """The executor of ``tournament``: one game, its points by seat."""
     plan = MatchPlan.of(task.work_id, task.config)
-    game = pyspiel.load_game(plan.board.game)
+    game = load_game(plan.board)
     networks = load_networks(plan.board, plan.seats, task)
     seed = derived_seed(plan.seed, plan.match)
     bots = [bot(game, agent, plan.uct_c, derived_seed(seed, seat), networks) for seat, agent in enumerate(plan.seats)]

@@ -3,57 +3,69 @@
 from __future__ import annotations
 
 import importlib.util
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
 
-from ringraft.schema import Checker, Object
-from ringraft.training import boards, cmaes, resolve
+from ringraft.extras import missing_extra
+from ringraft.games import approval
+from ringraft.games.stage import setup_of
+from ringraft.schema import Checker
+from ringraft.state.games import OPEN_SPIEL
+from ringraft.training import openspiel, resolve
+from ringraft.training.boards import BOARDS
+from ringraft.training.cmaes import BUILT_IN_GAME
 from ringraft.training.planning import CARRIED, WORK_TYPE
-from ringraft.worker.executors import Executor, Executors
+from ringraft.training.stages import STAGES
+from ringraft.worker.executors import Executor, Executors, Resolved
+from ringraft.worker.reports import Cluster
 
-LIBRARIES: Final = ("pyspiel", "numpy", "cmaes")
-"""What the built-in games need."""
+Resolver = Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]]
 
-
-@dataclass(frozen=True, slots=True)
-class Stage:
-    """One stage of a game, as a work type."""
-
-    name: str
-    """Its key in ``game.yaml``."""
-    entry_point: str
-    """The function that runs it for a built-in game."""
-    arguments: Object
-    inputs: tuple[str, ...]
-    """The arguments that name files."""
-
-
-STAGES: Final = {
-    "selfplay": Stage("selfplay", "ringraft.training.selfplay:run", boards.ARGUMENTS, ("model",)),
-    "training": Stage("train", "ringraft.training.trainer:run", boards.TRAINING, ("model", "files")),
-    "evaluation": Stage("match", "ringraft.training.evaluation:run", boards.EVALUATION, ("candidate", "opponent")),
-    "tournament": Stage("match", "ringraft.training.evaluation:run_match", boards.MATCH, ("seats",)),
-    "cmaes": Stage("tune", "ringraft.training.cmaes:run", cmaes.ARGUMENTS, ()),
+RESOLVERS: Final[Mapping[str, Resolver]] = {
+    "selfplay": resolve.selfplay,
+    "training": resolve.training,
+    "evaluation": resolve.evaluation,
+    "tournament": resolve.tournament,
 }
-"""By work type."""
 
 
-def built_in_executors() -> Executors:
-    """What a worker can run without any declaration."""
-    absent = [name for name in LIBRARIES if importlib.util.find_spec(name) is None]
+def built_in_executors(approved_dir: Path | None = None) -> Executors:
+    """What a worker can run without any declaration. With ``approved_dir``, only the bundles that it names."""
+    absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
+    games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
     plan = Executor(WORK_TYPE, entry_point="ringraft.training.planning:run", inputs=(CARRIED,), resolve=resolve.plan)
-    offered, missing = {WORK_TYPE: plan}, {}
+    offered, missing, bundled = {WORK_TYPE: plan}, {}, {}
     for work_type, stage in STAGES.items():
-        if absent:
-            missing[work_type] = f"{' and '.join(absent)} not found: pip install 'ringraft[selfplay]'"
-            continue
-        offered[work_type] = Executor(
+        built_in = Executor(
             work_type,
             entry_point=stage.entry_point,
             arguments=Checker(stage.arguments),
             inputs=stage.inputs,
             partial_input="files" if "files" in stage.inputs else None,
+            resolve=RESOLVERS.get(work_type),
+            games=(BUILT_IN_GAME,) if work_type == "cmaes" else games,
             isolates_gpus=True,
             borrows_gpu=work_type == "training" and importlib.util.find_spec("torch") is not None,
         )
-    return Executors(offered, missing)
+        if absent is None:
+            offered[work_type] = built_in
+        else:
+            missing[work_type] = f"the built-in games need {absent}"
+        bundled[work_type] = replace(
+            built_in,
+            entry_point="ringraft.games.stage:run",
+            arguments=Checker(stage.bundle_arguments),
+            refusal=None if approved_dir is None else partial(_unapproved, approved_dir),
+            borrows_gpu=False,
+            games=None,
+            collect=True,
+            setup=setup_of,
+        )
+    return Executors(offered, missing, bundled)
+
+
+def _unapproved(directory: Path, item: Mapping[str, Any]) -> str | None:
+    return approval.refusal(directory, item["game"]["bundle"])

@@ -16,9 +16,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Array, Boolean, Choice, Field, Integer, Object
-from ringraft.training.boards import AGENT, BOARDS, JUDGEMENT, PLAYERS, SIMULATIONS, board
-from ringraft.training.planning import Ended, Step, check_step, plan_item
+from ringraft.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
+from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, JUDGEMENT, PARAMS, PLAYERS, SIMULATIONS
+from ringraft.training.game import Game
+from ringraft.training.planning import TALLY, Ended, Step, check_step, plan_item
 from ringraft.training.verdict import Decision, Interval, Sprt, Tally, elo, wilson
 from ringraft.worker.task import ArgumentError
 
@@ -26,12 +27,13 @@ OPPONENTS_MAX: Final = 16
 GAMES_OF_ITEM: Final = 20
 GAMES_OF_ROUND: Final = 40
 GAMES_OF_OPPONENT: Final = 400
-DEFAULT_OPPONENTS: Final = ("random", "mcts-16", "mcts-64")
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
 BARREN_ROUNDS_MAX: Final = 3
 """Rounds without a single game after which nothing is expected of the next."""
-ERROR_CHARS_MAX: Final = 300
+ERROR_CHARS_MAX: Final = 1000
+MATCH_ID: Final = re.compile(r"\.o(\d+)\.(\d+)\Z")
+"""The end of an evaluation's id: the opponent's place, and the number of the first game."""
 AGAIN: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
 """The name of a gauntlet that began anew, and how often it did: names do not grow."""
 ROUND_STATE: Final = frozenset(
@@ -41,12 +43,15 @@ ROUND_STATE: Final = frozenset(
 
 BODY: Final = Object(
     {
-        "board_type": Field(Choice(tuple(BOARDS)), "The game.", required=True),
+        "board_type": BOARD,
         "num_players": PLAYERS,
-        "candidate": Field(AGENT, "Who is judged: a model's SHA-256, or another agent.", required=True),
+        "params": PARAMS,
+        "candidate": Field(
+            ANY_AGENT, "Who is judged: a model's SHA-256, or an agent.", required=True, refers=True, always_valid=AGENT
+        ),
         "opponents": Field(
-            Array(AGENT, OPPONENTS_MAX, 1, unique=True),
-            "Whom it must beat; random, two searches and the best model if left out.",
+            Array(ANY_AGENT, OPPONENTS_MAX, 1, unique=True),
+            "Whom it must beat; the game's agents and the best model if left out.",
             refers=True,
         ),
         **JUDGEMENT,
@@ -61,24 +66,21 @@ BODY: Final = Object(
 class Gauntlet:
     """A gauntlet as it was asked for, defaults filled in."""
 
-    board_type: str
-    num_players: int
+    game: Game
     candidate: str
     opponents: tuple[str, ...]
     games_max: int
     games_per_round: int
     games_per_item: int
-    simulations: int
+    simulations: int | None
     test: Sprt
     seed: int | None
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
         """From a checked body. Raises ArgumentError for what only the fields together show."""
-        found = board(config["board_type"], config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
-        opponents = _opponents(config)
+        game = Game.of(config)
+        opponents = _opponents(config, game)
         if config["candidate"] in opponents:
             raise ArgumentError(f"opponents: the candidate {config['candidate']} cannot play against itself")
         if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
@@ -89,19 +91,18 @@ class Gauntlet:
                 config.get("elo1", 50.0),
                 config.get("alpha", 0.05),
                 config.get("beta", 0.05),
-                found.players,
+                game.players,
             )
         except ValueError as fault:
             raise ArgumentError(str(fault)) from fault
         made = cls(
-            found.name,
-            found.players,
+            game,
             config["candidate"],
             opponents,
             config.get("num_games", GAMES_OF_OPPONENT),
             config.get("games_per_round", GAMES_OF_ROUND),
             config.get("games_per_item", GAMES_OF_ITEM),
-            config.get("simulations", SIMULATIONS),
+            game.option(config, "simulations", SIMULATIONS),
             test,
             config.get("seed"),
         )
@@ -146,14 +147,14 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     return Step(report | {"rounds": round_number, "state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
-def _opponents(config: Mapping[str, Any]) -> tuple[str, ...]:
+def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
     """Those asked for, or the usual ones; and the best model, where it is not left out on purpose."""
     said, best = config.get("opponents"), config.get("promoted")
-    chosen = [agent for agent in DEFAULT_OPPONENTS if agent != config["candidate"]] if said is None else list(said)
+    chosen = [agent for agent in game.baselines if agent != config["candidate"]] if said is None else list(said)
     is_new = "round" not in config and (said is None or config.get("promote"))
     if is_new and best not in (None, model_name(config["candidate"]), *map(model_name, chosen)):
         chosen.append(best)
-    return tuple(chosen or DEFAULT_OPPONENTS[:1])
+    return tuple(chosen or game.baselines[:1])
 
 
 def model_name(agent: str) -> str:
@@ -190,24 +191,15 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -
 def _games(gauntlet: Gauntlet, name: str, place: int, first: int, count: int) -> Iterable[dict[str, Any]]:
     """Evaluation items for ``count`` games against one opponent, from game ``first`` on."""
     for start in range(first, first + count, gauntlet.games_per_item):
-        config: dict[str, Any] = {
-            "board_type": gauntlet.board_type,
-            "num_players": gauntlet.num_players,
+        config = {
             "candidate": gauntlet.candidate,
             "opponent": gauntlet.opponents[place],
             "num_games": min(gauntlet.games_per_item, first + count - start),
             "first_game": start,
             "simulations": gauntlet.simulations,
+            "seed": gauntlet.seed,
         }
-        if gauntlet.seed is not None:
-            config["seed"] = gauntlet.seed
-        yield {
-            "work_id": f"{name}.o{place}.{start}",
-            "work_type": "evaluation",
-            "config": config,
-            "group": name,
-            "priority": 60,
-        }
+        yield gauntlet.game.item(f"{name}.o{place}.{start}", name, "evaluation", config)
 
 
 @dataclass(slots=True)
@@ -227,13 +219,15 @@ def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, En
     tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
     count = Count(tallies, config.get("errors") or 0, config.get("first_error"))
     for work_id, each in sorted(done.items()):
-        result, broken, error = each.result, 0, each.error or each.state.lower()
-        if each.state == "COMPLETED" and isinstance(result, Mapping) and result.get("opponent") in tallies:
-            tallies[result["opponent"]] += Tally(result["wins"], result["draws"], result["losses"])
-            broken, error = result["errors"], result.get("first_error") or "a game broke"
-        elif "round" in config:
-            first = int(work_id.rpartition(".")[2])
-            broken = min(gauntlet.games_per_item, config["asked"] - first)
+        match = MATCH_ID.search(work_id) if "round" in config else None
+        if match is None:
+            continue
+        if each.tally is not None:
+            tallies[gauntlet.opponents[int(match[1])]] += each.tally
+            broken, error = each.said.get("errors"), str(each.said.get("first_error") or "a game broke")
+            broken = broken if type(broken) is int else 0
+        else:
+            broken, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)
         count.errors += broken
         if broken and count.first_error is None:
             count.first_error = error[:ERROR_CHARS_MAX]
@@ -252,8 +246,8 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
         together = Decision.UNDECIDED
     total = sum(tallies.values(), Tally())
     return {
-        "board_type": gauntlet.board_type,
-        "num_players": gauntlet.num_players,
+        "board_type": gauntlet.game.board_type,
+        "num_players": gauntlet.game.players,
         "candidate": gauntlet.candidate,
         "decision": str(together),
         "passed": together is Decision.BETTER,
@@ -271,7 +265,7 @@ def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
                 "draws": tally.draws,
                 "losses": tally.losses,
                 "score": _interval(wilson(tally)),
-                "elo": _interval(elo(tally, gauntlet.num_players)),
+                "elo": _interval(elo(tally, gauntlet.game.players)),
                 "decision": str(decisions[opponent]),
                 "llr": round(gauntlet.test.ratio(tally), SHOWN_DIGITS) + 0.0,  # no games give -0.0
                 "bounds": [round(bound, SHOWN_DIGITS) for bound in gauntlet.test.bounds],

@@ -6,38 +6,50 @@ there is by then.
 Everything that one step knows of the others travels in the plan's config, through the log: kill anything at any
 moment, and the loop goes on from the step whose items have not ended. A training's set of files is frozen in its
 item; a candidate becomes the model that plays only by beating the present one.
+
+The loop's best model is promoted to the best of its config. When the config has another best model, from a campaign or
+an earlier loop, the loop's last one has to beat it in a gauntlet first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Choice, Field, Integer, Number, Object
-from ringraft.training.boards import BOARDS, GAMES_MAX, SIMULATIONS_MAX, board
-from ringraft.training.planning import Ended, Step, check_step, plan_item
+from ringraft.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.state.training import game_files, games_played, trained_model
+from ringraft.training.boards import BOARD, CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
+from ringraft.training.game import GAME_KEYS, Game
+from ringraft.training.planning import STEPS_MAX, TALLY, Ended, Step, check_step, plan_item
 from ringraft.training.seeds import derived_seed
 from ringraft.training.verdict import Tally, between_two, elo, wilson
-from ringraft.worker.task import ArgumentError
 
 GENERATIONS_MAX: Final = 200
 GENERATIONS_SHOWN: Final = 100
 """The newest; with the window's files they travel in the plan's config, which is bounded."""
+WINDOW: Final = 60
 WINDOW_MAX: Final = 256
 TRIES_MAX: Final = 3
 """How often a training whose item failed is tried again before the loop ends."""
 
 BODY: Final = Object(
     {
-        "board_type": Field(Choice(tuple(BOARDS)), "The game.", required=True),
+        "board_type": BOARD,
+        "num_players": PLAYERS,
+        "params": PARAMS,
+        "model": Field(
+            Nullable(CONTENT),
+            "The model to go on from; null: none. Left out: none in a built-in game, the best model in your own.",
+            refers=True,
+        ),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of play, training and judgement; 3 if left out."),
         "num_games": Field(Integer(1, GAMES_MAX), "Games played in a generation; 200 when left out."),
         "games_per_item": Field(Integer(1, GAMES_MAX), "Games of one work item; 20 when left out.", refers=True),
         "simulations": Field(Integer(1, SIMULATIONS_MAX), "Tree search a move, with a model; 50 when left out."),
         "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "The same before there is a model; 8 if left out."),
         "epochs": Field(Integer(1, 1000), "Of a training; 10 when left out."),
-        "window": Field(Integer(1, WINDOW_MAX), "The newest files that a training learns from; 60 when left out."),
+        "window": Field(Integer(1, WINDOW_MAX), "The newest files that a training learns from; 60, or a generation's."),
         "judge_games": Field(Integer(2, GAMES_MAX), "Games of a candidate against the best; 40 when left out."),
         "final_games": Field(Integer(2, GAMES_MAX), "The last model against the first; 200 when left out."),
         "threshold": Field(Number(0.5, 1), "The score between two that makes a candidate the best; 0.55 if left out."),
@@ -51,15 +63,14 @@ BODY: Final = Object(
 class Loop:
     """A loop as it was asked for, defaults filled in."""
 
-    board_type: str
-    players: int
+    game: Game
     generations: int
     games: int
     games_per_item: int
-    simulations: int
-    first_simulations: int
-    epochs: int
-    window: int
+    simulations: int | None
+    first_simulations: int | None
+    epochs: int | None
+    window: int | None
     judge_games: int
     final_games: int
     threshold: float
@@ -68,19 +79,16 @@ class Loop:
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
         """From a checked body and the id that the seed follows from. Raises ArgumentError."""
-        found = board(config["board_type"], None)
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        game = Game.of(config)
         made = cls(
-            found.name,
-            found.players,
+            game,
             config.get("generations", 3),
             config.get("num_games", 200),
             config.get("games_per_item", 20),
-            config.get("simulations", 50),
-            config.get("first_simulations", 8),
-            config.get("epochs", 10),
-            config.get("window", 60),
+            game.option(config, "simulations", 50),
+            game.option(config, "first_simulations", 8),
+            game.option(config, "epochs", 10),
+            config.get("window"),
             config.get("judge_games", 40),
             config.get("final_games", 200),
             config.get("threshold", 0.55),
@@ -111,7 +119,8 @@ def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -
 
 def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        "board_type": loop.board_type,
+        "board_type": loop.game.board_type,
+        "num_players": loop.game.players,
         "generation": config.get("generation", 0),
         "generations": loop.generations,
         "step": config.get("step", "play"),
@@ -128,89 +137,115 @@ def _go_on(loop: Loop, name: str, config: Mapping[str, Any], step: str, spawn: I
     return Step(_report(loop, following) | {"state": "running", "next": then["work_id"]}, tuple(spawn), then)
 
 
+def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
+    return Step(_report(loop, config) | {"state": "failed", "why": why})
+
+
 def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
     """Send out the first generation's games."""
-    return _go_on(loop, name, config, "train", _games(loop, name, 0, None))
+    start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
+    if start is not None:
+        config |= {"best": start, "first": start}
+    return _go_on(loop, name, config, "train", _games(loop, name, 0, start))
 
 
 def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dict[str, Any]]:
     """The games of a generation, played with the best model there is."""
     items = []
     for first in range(0, loop.games, loop.games_per_item):
-        told: dict[str, Any] = {
-            "board_type": loop.board_type,
+        told = {
             "num_games": min(loop.games_per_item, loop.games - first),
             "simulations": loop.simulations if best else loop.first_simulations,
             "seed": derived_seed(loop.seed, generation, first, bits=53),
         }
-        if best:
-            told["model"] = best
-        items.append(_item(name, f"g{generation}.play.{first}", "selfplay", told))
+        items.append(_with_model(loop, _item(loop, name, f"g{generation}.play.{first}", "selfplay", told), best))
     return items
+
+
+def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str, Any]:
+    """An item of a registered game that names no model would take its config's best one, so it says null."""
+    if model is not None or loop.game.is_registered:
+        item["config"]["model"] = model
+    return item
 
 
 def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
     """Freeze what is learned from, and train on it."""
-    files, games = _gathered(loop, config, done)
-    if not files:
-        return Step(_report(loop, config) | {"state": "failed", "why": "no game came to an end"})
-    return _begin_training(loop, name, config | {"files": files, "played": games, "tries": 0})
+    gathered = _gathered(loop, config, _of_part(done, name, "g0.play"))
+    if isinstance(gathered, str):
+        return _failed(loop, config, gathered)
+    return _begin_training(loop, name, config | {"files": gathered[0], "played": gathered[1], "tries": 0})
 
 
-def _gathered(loop: Loop, config: Mapping[str, Any], done: Mapping[str, Ended]) -> tuple[list[str], int]:
-    """The newest files with those of the games that have ended, and how many these are."""
-    files, games = list(config.get("files", ())), 0
-    for work_id in sorted(done):
-        result = done[work_id].result
-        if done[work_id].state == "COMPLETED" and isinstance(result, Mapping) and "sha256" in result:
-            files.append(result["sha256"])
-            games += result["games"]
-    return files[-loop.window :], games
+def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]) -> tuple[list[str], int] | str:
+    """The newest files with those of these self-play items, and their games; a sentence when none brought a file."""
+    files: list[str] = []
+    games = 0
+    for work_id in sorted(played):
+        each = played[work_id]
+        own = game_files(each.result, each.artifacts) if each.state == "COMPLETED" else []
+        files += [file.hex() for file in own]
+        games += games_played(each.result, each.config) if own else 0
+    if played and not files:
+        return f"no game came to an end: {min(played)}: {played[min(played)].fault('a file of games')}"
+    window = loop.window or min(WINDOW_MAX, max(WINDOW, len(files)))
+    known = list(dict.fromkeys([*config.get("files", ()), *files]))
+    return known[-window:] if files else known, games
 
 
-def _begin_training(loop: Loop, name: str, config: dict[str, Any]) -> Step:
-    """Train, and meanwhile play the next generation's games, if that was not done during an earlier try."""
+def _begin_training(loop: Loop, name: str, config: dict[str, Any], beside: Iterable[Mapping[str, Any]] = ()) -> Step:
+    """Train, and meanwhile play the next generation's games, if that was not done during an earlier try.
+
+    Items ``beside`` go along as far as the step has room.
+    """
     generation, tries = config.get("generation", 0), config["tries"]
-    told: dict[str, Any] = {
-        "board_type": loop.board_type,
+    told = {
         "files": config["files"],
         "epochs": loop.epochs,
         "seed": derived_seed(loop.seed, "train", generation, bits=53),
     }
-    if config.get("best"):
-        told["model"] = config["best"]
-    items = [_item(name, f"g{generation}.train.{tries}", "training", told)]
+    items = [_with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", told), config.get("best"))]
     if tries == 0 and generation + 1 < loop.generations:
         items += _games(loop, name, generation + 1, config.get("best"))
-    return _go_on(loop, name, config, "judge", items)
+    return _go_on(loop, name, config, "judge", (*items, *beside)[:STEPS_MAX])
 
 
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
     """Let the new model play against the best one; the first has nobody to beat."""
-    training = f"{name}.g{config.get('generation', 0)}.train.{config['tries']}"
-    files, games = _gathered(loop, config, {work_id: each for work_id, each in done.items() if work_id != training})
-    config |= {"files": files, "ahead": config.get("ahead", 0) + games}
-    ended = done.get(training)
-    trained = ended.result if ended is not None and ended.state == "COMPLETED" else None
-    if not isinstance(trained, Mapping):
-        if config["tries"] + 1 >= TRIES_MAX:
-            why = None if ended is None else ended.error
-            return Step(_report(loop, config) | {"state": "failed", "why": f"the training failed: {why}"})
+    generation = config.get("generation", 0)
+    gathered = _gathered(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
+    if isinstance(gathered, str):
+        return _failed(loop, config, gathered)
+    config |= {"files": gathered[0], "ahead": config.get("ahead", 0) + gathered[1]}
+    training = f"{name}.g{generation}.train.{config['tries']}"
+    ended = done.get(training) or Ended("gone")
+    model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
+    if model is None:
+        if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:
+            fault = ended.fault("a model: leave one artifact, or name the model in the result")
+            return _failed(loop, config, f"the training failed: {training}: {fault}")
         return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
-    losses = [trained["policy_loss"], trained["value_loss"]]
-    known = config | {"candidate": trained["model"], "losses": losses, "positions": trained["positions"], "tries": 0}
+    losses = [_number(ended.said.get(loss)) for loss in ("policy_loss", "value_loss")]
+    known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.said.get("positions"))}
+    known["losses"] = None if losses == [None, None] else losses
     best = config.get("best")
-    if best is None or best == trained["model"]:
+    if best is None or best == model.hex():
         return _promote(loop, name, known, {})
-    items = _match(loop, name, f"g{config.get('generation', 0)}.judge", trained["model"], best, loop.judge_games)
+    items = _match(loop, name, f"g{generation}.judge", model.hex(), best, loop.judge_games)
     return _go_on(loop, name, known, "promote", items)
+
+
+def _number(value: Any) -> float | None:
+    return value if type(value) in (int, float) else None
 
 
 def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
     """The candidate is the best if it won enough; then the next generation, or the final match."""
     tally, errors = _count(done, loop.judge_games)
+    if done and not tally.games:
+        return _failed(loop, config, _no_match(done))
     best, candidate = config.get("best"), config["candidate"]
-    is_better = best is None or (tally.games > 0 and between_two(tally.score, loop.players) >= loop.threshold)
+    is_better = best is None or (tally.games > 0 and between_two(tally.score, loop.game.players) >= loop.threshold)
     generation = config.get("generation", 0)
     entry = {
         "generation": generation,
@@ -228,19 +263,43 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, E
     known |= {"history": [*config.get("history", ()), entry][-GENERATIONS_SHOWN:], "generation": generation + 1}
     known["best"] = candidate if is_better else best
     known["first"] = config.get("first") or candidate
-    if generation + 1 < loop.generations:
-        return _begin_training(loop, name, known | {"played": known.pop("ahead", 0), "tries": 0})
-    if known["best"] == known["first"]:
-        return Step(_report(loop, known) | {"state": "done", "final": None})
-    items = _match(loop, name, "final", known["best"], known["first"], loop.final_games)
-    return _go_on(loop, name, known, "end", items)
+    # The first model plays the anchor of the ratings; every later one is rated through it.
+    rating = _match(loop, name, "rate", candidate, loop.game.baselines[0], loop.judge_games) if best is None else []
+    promotes = is_better and config.get("promoted") in (None, best)
+    step = _next_generation(loop, name, known | ({"promoted": candidate} if promotes else {}), rating)
+    promotion = {"promote": {"model": candidate, "over": config.get("promoted")}} if promotes else {}
+    return replace(step, result={**step.result, **promotion})
+
+
+def _next_generation(loop: Loop, name: str, config: dict[str, Any], beside: list[dict[str, Any]]) -> Step:
+    if config["generation"] < loop.generations:
+        return _begin_training(loop, name, config | {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}, beside)
+    final = [] if config["best"] == config["first"] else _match(
+        loop, name, "final", config["best"], config["first"], loop.final_games
+    )  # fmt: skip
+    if final or beside:
+        return _go_on(loop, name, config, "end", (*final, *beside))
+    return _end(loop, name, config, {})
 
 
 def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Say how much better the last model is than the first that was trained."""
+    """Say how much better the last model is than the first."""
+    done = _of_part(done, name, "final")
     tally, errors = _count(done, loop.final_games)
+    if done and not tally.games:
+        return _failed(loop, config, _no_match(done))
+    report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
+    if config.get("promoted") in (None, config["best"]):
+        return Step(report)
+    about_game = {key: config[key] for key in GAME_KEYS if key in config}
+    told = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
+    challenge = plan_item(f"{name}.promote", name, told)
+    return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
+
+
+def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> dict[str, Any]:
     score = wilson(tally)
-    final = {
+    return {
         "model": config["best"],
         "against": config["first"],
         "games": tally.games,
@@ -251,45 +310,42 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended
         "score": {"value": round(score.value, 4), "low": round(score.low, 4), "high": round(score.high, 4)},
         "elo": _bars(loop, tally),
     }
-    return Step(_report(loop, config) | {"state": "done", "final": final})
 
 
 def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
     """Evaluation items for a match of so many games."""
-    seed = derived_seed(loop.seed, part, bits=53)
+    told = {
+        "candidate": candidate,
+        "opponent": opponent,
+        "simulations": loop.simulations,
+        "seed": derived_seed(loop.seed, part, bits=53),
+    }
+    sizes = {first: min(loop.games_per_item, games - first) for first in range(0, games, loop.games_per_item)}
     return [
-        _item(
-            name,
-            f"{part}.{first}",
-            "evaluation",
-            {
-                "board_type": loop.board_type,
-                "candidate": candidate,
-                "opponent": opponent,
-                "num_games": min(loop.games_per_item, games - first),
-                "first_game": first,
-                "simulations": loop.simulations,
-                "seed": seed,
-            },
-        )
-        for first in range(0, games, loop.games_per_item)
+        _item(loop, name, f"{part}.{first}", "evaluation", told | {"num_games": size, "first_game": first})
+        for first, size in sizes.items()
     ]
 
 
-def _item(name: str, part: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
-    return {"work_id": f"{name}.{part}", "work_type": work_type, "config": config, "group": name, "priority": 60}
+def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    return loop.game.item(f"{name}.{part}", name, work_type, config)
+
+
+def _of_part(done: Mapping[str, Ended], name: str, part: str) -> dict[str, Ended]:
+    return {work_id: each for work_id, each in done.items() if work_id.startswith(f"{name}.{part}.")}
+
+
+def _no_match(done: Mapping[str, Ended]) -> str:
+    return f"no game of the match came to an end: {min(done)}: {done[min(done)].fault(TALLY)}"
 
 
 def _bars(loop: Loop, tally: Tally) -> dict[str, float]:
     """The Elo difference with its bounds."""
-    found = elo(tally, loop.players)
+    found = elo(tally, loop.game.players)
     return {"value": round(found.value, 1), "low": round(found.low, 1), "high": round(found.high, 1)}
 
 
 def _count(done: Mapping[str, Ended], games: int) -> tuple[Tally, int]:
     """The candidate's games of a match of ``games``, and how many did not come to an end."""
-    tally = Tally()
-    for each in done.values():
-        if each.state == "COMPLETED" and isinstance(each.result, Mapping):
-            tally += Tally(each.result["wins"], each.result["draws"], each.result["losses"])
+    tally = sum((each.tally or Tally() for each in done.values()), Tally())
     return tally, games - tally.games if done else 0

@@ -231,8 +231,8 @@ class Adam:
 def load_for(board: Board, path: Path) -> Network:
     """The model in ``path``. Raises FileDamaged, also when it is one of another game."""
     network = Network.load(path)
-    if (network.shape.board, network.shape.players) != (board.name, board.players):
-        raise FileDamaged(f"{path.name} plays {network.shape.board}, not {board.name}")
+    if (network.shape.board, network.shape.players) != (board.variant, board.players):
+        raise FileDamaged(f"{path.name} plays {network.shape.board}, not {board.variant}")
     return network
 
 

@@ -8,10 +8,13 @@ and the next step is decided from the log alone. No planner asks a clock, a file
 from __future__ import annotations
 
 import json
+import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
+from ringraft.training.verdict import Tally
 from ringraft.worker.durable import write_durably
 from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
@@ -22,6 +25,9 @@ CARRIED: Final = "optimiser"
 """The member of a plan's config that goes from step to step as a file: in the log stands its name. To a planner it is
 the content."""
 CARRIED_BYTES_MAX: Final = 1 << 24
+ERROR_CHARS_MAX: Final = 1000
+"""Of an item's error that a plan repeats."""
+TALLY: Final = "wins, draws and losses in its result"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +38,29 @@ class Ended:
     result: Any = None
     error: str | None = None
     artifacts: Any = None
+    config: Any = None
+
+    @property
+    def tally(self) -> Tally | None:
+        """The games of a completed evaluation; None when its result does not count them."""
+        counts: list[Any] = [self.said.get(name) for name in ("wins", "draws", "losses")]
+        return Tally(*counts) if all(type(count) is int and count >= 0 for count in counts) else None
+
+    @property
+    def said(self) -> Mapping[str, Any]:
+        """The result of a completed item; empty for any other, and for a result that is no object."""
+        return self.result if self.state == "COMPLETED" and isinstance(self.result, Mapping) else {}
+
+    def fault(self, expected: str) -> str:
+        """Why the item has not brought what a planner ``expected`` of it."""
+        if self.state == "COMPLETED":
+            return f"it completed without {expected}"
+        return (self.error or f"it is {self.state}")[:ERROR_CHARS_MAX]
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> Ended:
         """From an item of the API's form."""
-        return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"))
+        return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"), item.get("config"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +99,8 @@ def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, 
         "config": dict(config),
         "group": group,
         "on_dependency_failure": "run",
-        # It is quick and others wait for it.
-        "priority": 90,
-        "max_attempts": 10,
+        "priority": PLAN_PRIORITY,
+        "max_attempts": PLAN_ATTEMPTS,
     }
 
 
@@ -90,7 +113,13 @@ def run(task: Task) -> Outcome:
     if planner is None:
         raise ArgumentError(f"/config/planner: {name!r} is none of {', '.join(sorted(PLANNERS))}")
     done = {work_id: Ended.of(item) for work_id, item in task.dependencies().items()}
-    step = planner(task.work_id, {**_unpacked(task), "promoted": task.best()}, done)
+    config = {**_unpacked(task), "promoted": task.best()}
+    try:
+        step = planner(task.work_id, config, done)
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as fault:
+        # A planner is a pure function, so another attempt would end the same.
+        traceback.print_exc()
+        raise ArgumentError(f"the {name} cannot go on with its config and results: {fault!r}") from fault
     if len(step.spawn) > STEPS_MAX:
         raise ArgumentError(f"the plan adds {len(step.spawn)} items at once, the most is {STEPS_MAX}")
     return _packed(task, Outcome(step.result, spawn=step.spawn, then=step.then))

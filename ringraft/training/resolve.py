@@ -1,4 +1,8 @@
-"""Reads from the cluster what an item leaves open, just before the item runs."""
+"""Reads from the cluster what an item leaves open, just before the item runs.
+
+An item that names only its game trains on the newest games, judges the newest model, or holds a tournament among the
+newest models. Every function here raises ArgumentError and ClientError.
+"""
 
 from __future__ import annotations
 
@@ -7,32 +11,130 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ringraft.client import ApiError
-from ringraft.training.boards import class_key
+from ringraft.training.boards import class_key, players_of
+from ringraft.training.game import BASELINES, BUNDLE
+from ringraft.training.planning import plan_item
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reports import Cluster
+from ringraft.worker.task import ArgumentError
 
 READS_AT_ONCE: Final = 16
 """Dependencies of a plan that are read concurrently."""
+ROUND_MODELS: Final = 4
+"""The newest models that play in a tournament that names nobody."""
+NO_GAMES: Final = "there are no games of {} to train on: add selfplay first, or name files"
+NO_MODEL: Final = "no model of {} has been trained: add a training first, or name who plays"
+
+Item = Mapping[str, Any]
 
 
-async def plan(cluster: Cluster, item: Mapping[str, Any]) -> Resolved:
-    """A plan gets the items that it waited for and the best model. Raises ClientError."""
+async def plan(cluster: Cluster, item: Item) -> Resolved:
+    """A plan gets the items that it waited for, and the best model."""
+    config = item.get("config") or {}
+    is_registered = config.get("source") == BUNDLE
+    if (
+        is_registered
+        and (await _get(cluster, f"/games/{_key(config, True).rpartition('_')[0]}")).get("source") != BUNDLE
+    ):
+        raise ArgumentError(f"game {config['board_type']} was removed: add it again and start anew")
     found: dict[str, Any] = {}
     names = item.get("depends_on") or []
     for start in range(0, len(names), READS_AT_ONCE):
         some = names[start : start + READS_AT_ONCE]
         found |= zip(some, await asyncio.gather(*(cluster.get(f"/work/item/{name}") for name in some)), strict=True)
-    best = (await _models(cluster, item)).get("model")
-    return Resolved(item.get("config") or {}, {"dependencies": found, "best": best})
+    key = class_key(config, is_registered=is_registered)
+    best = (await _get(cluster, f"/models/{key}")).get("model") if key else None
+    return Resolved(config, {"dependencies": found, "best": best})
 
 
-async def _models(cluster: Cluster, item: Mapping[str, Any]) -> Mapping[str, Any]:
-    """What the cluster knows of the item's config; empty before its first games. Raises ClientError."""
-    key = class_key(item.get("config") or {})
+async def selfplay(cluster: Cluster, item: Item) -> Resolved:
+    """A registered game is played with its best model, unless the item names a model or null."""
+    config = item["config"]
+    if "model" not in config and item.get("game"):
+        config = {**config, "model": (await _known(cluster, item)).get("model")}
+    return Resolved(_without_null(config))
+
+
+async def training(cluster: Cluster, item: Item) -> Resolved:
+    """Without ``files``, a training goes on from the best model with the newest games."""
+    config = item["config"]
+    if "files" not in config or ("model" not in config and item.get("game")):
+        known = await _known(cluster, item)
+        config = {"files": known.get("files"), "model": known.get("model"), **config}
+    if not config["files"]:
+        raise ArgumentError(NO_GAMES.format(_key_of(item)))
+    return Resolved(_without_null(config))
+
+
+async def evaluation(cluster: Cluster, item: Item) -> Resolved:
+    """The candidate is the newest model, and the opponent is the best one, unless the item names them."""
+    config = item["config"]
+    if "candidate" in config and "opponent" in config:
+        return Resolved(config)
+    known = await _known(cluster, item)
+    newest_first = [*reversed(known.get("trained", ())), known.get("model")]
+    candidate = config.get("candidate") or next(filter(None, newest_first), None)
+    if candidate is None:
+        raise ArgumentError(NO_MODEL.format(_key_of(item)))
+    # When the newest model is the best, it plays the one before it. A first model plays the game's first agent.
+    rivals = (known.get("model"), *newest_first, *await _baselines(cluster, item))
+    opponent = config.get("opponent") or next((each for each in rivals if each and each != candidate), None)
+    if opponent is None:
+        raise ArgumentError(f"{candidate} has nobody to play against: name an opponent")
+    return Resolved({**config, "candidate": candidate, "opponent": opponent})
+
+
+async def tournament(cluster: Cluster, item: Item) -> Resolved:
+    """Without ``seats``, the item starts a round robin among the newest models and completes with its id."""
+    config = item["config"]
+    if "seats" in config:
+        return Resolved(config)
+    known = await _known(cluster, item)
+    models = [each for each in (*known.get("trained", ())[-ROUND_MODELS:], known.get("model")) if each]
+    if not models:
+        raise ArgumentError(NO_MODEL.format(_key_of(item)))
+    agents, players = list(dict.fromkeys(models)), players_of(_key_of(item))
+    agents += (await _baselines(cluster, item))[: max(0, players - len(agents))]
+    if len(agents) < players:
+        raise ArgumentError(f"{len(agents)} models and agents are too few for {players} players: train more first")
+    told = {**config, "planner": "tournament", "agents": agents, "requirements": item.get("requirements")}
+    name = f"tournament-{item['lease']['token']:x}"
+    then = plan_item(name, name, _without_null(told | {"source": BUNDLE if item.get("game") else None}))
+    return Resolved(config, completion={"result": {"tournament": name, "agents": agents}, "then": then})
+
+
+def _without_null(config: Mapping[str, Any]) -> dict[str, Any]:
+    """``model: null`` asks for no model, which a program is told by its absence. ``judge: null`` has a meaning."""
+    return {name: value for name, value in config.items() if value is not None or name == "judge"}
+
+
+def _key(config: Mapping[str, Any], is_registered: bool) -> str:
+    key = class_key(config, is_registered=is_registered)
     if not key:
-        return {}
+        raise ArgumentError(f"board_type {config.get('board_type')!r} names no game")
+    return key
+
+
+def _key_of(item: Item) -> str:
+    return _key(item["config"], bool(item.get("game")))
+
+
+async def _known(cluster: Cluster, item: Item) -> Mapping[str, Any]:
+    """The models and the newest games of the item's config; empty before its first games."""
+    return await _get(cluster, f"/models/{_key_of(item)}")
+
+
+async def _baselines(cluster: Cluster, item: Item) -> list[str]:
+    if not item.get("game"):
+        return list(BASELINES)
+    game = await _get(cluster, f"/games/{item['game']['name']}")
+    return list(game["agents"]) if game.get("source") == BUNDLE else []
+
+
+async def _get(cluster: Cluster, path: str) -> Mapping[str, Any]:
+    """The answer, or nothing for 404."""
     try:
-        found: Mapping[str, Any] = await cluster.get(f"/models/{key}")
+        found: Mapping[str, Any] = await cluster.get(path)
     except ApiError as error:
         if error.status == 404:
             return {}

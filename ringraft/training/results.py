@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeGuard
 
-from ringraft.training.boards import SIMULATIONS, played
+from ringraft.training.boards import SIMULATIONS, class_key, is_built_in
 
 RECORDED: Final = "elo_result"
 """The type of an item that tells of games played elsewhere; all of it is in its config."""
@@ -131,20 +131,28 @@ class GameResult:
         return cls(key, config, work_id, source, at_wall_ms, agents, counts, points)
 
 
-def identity(name: str, simulations: int) -> str:
+def default_simulations(board_type: str, *, is_registered: bool) -> int | None:
+    """The search of a model that names none. A user's game has its own, so its models go by their hash alone."""
+    return SIMULATIONS if is_built_in(board_type) and not is_registered else None
+
+
+def identity(name: str, simulations: int | None) -> str:
     """Who ``name`` is for a rating: a model with the search it plays with, whichever way that was said.
 
     A model's name may end in ``@`` and its simulations, or leave them to the item's ``simulations``; the
     identity always says them, so that both are one agent and another search is another.
     """
     found = MODEL.match(name)
-    return name if found is None else f"{found[1].lower()}@{found[2] or simulations}"
+    if found is None:
+        return name
+    search = found[2] or simulations
+    return found[1].lower() if search is None else f"{found[1].lower()}@{search}"
 
 
 def model_of(agent: str) -> tuple[str | None, int | None]:
     """The content hash and the simulations of an identity; None and None for what is no model."""
     found = MODEL.match(agent)
-    return (None, None) if found is None or found[2] is None else (found[1], int(found[2]))
+    return (None, None) if found is None else (found[1], int(found[2]) if found[2] else None)
 
 
 def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
@@ -161,18 +169,20 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         # Its id is made of its name, and its name means one result for ever.
         key = work_id.lower()
         return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
-    where = played(config)
-    if where is None or not isinstance(said, Mapping):
+    is_registered = bool(item.get("game"))
+    key = class_key(config, is_registered=is_registered)
+    if not key or not isinstance(said, Mapping):
         return None
-    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": where.config}
-    simulations = config.get("simulations", SIMULATIONS)
-    if not _is_count(simulations, 10**6 - 1):
+    row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key}
+    simulations = config.get("simulations", default_simulations(config["board_type"], is_registered=is_registered))
+    if simulations is not None and not _is_count(simulations, 10**6 - 1):
         return None
     if work_type == "tournament":
         names = config.get("seats")
         row["points"] = said.get("points")
     else:
-        names = [config.get("candidate"), config.get("opponent")]
+        # An item that names only its game learns who plays when it starts, and says so in its result.
+        names = [config.get(each, said.get(each)) for each in ("candidate", "opponent")]
         row["counts"] = [said.get(each) for each in ("wins", "draws", "losses")]
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
         return None

@@ -18,14 +18,13 @@ from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
-import pyspiel
 
-from ringraft.training.agents import search_by_network, search_by_rollouts
-from ringraft.training.boards import Board, board
+from ringraft.training.agents import load_game, return_scale, search_by_network, search_by_rollouts
+from ringraft.training.boards import Board, board_of
 from ringraft.training.network import Network, load_for
 from ringraft.training.seeds import derived_seed
 from ringraft.worker.durable import write_durably
-from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
+from ringraft.worker.task import Outcome, Task, artifact
 
 GAMES: Final = 100
 """Games of an item that names no number."""
@@ -53,9 +52,7 @@ class Plan:
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
         """From an item's config, already checked field by field. Raises ArgumentError."""
-        found = board(config["board_type"], config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        found = board_of(config)
         return cls(
             found,
             config.get("num_games", GAMES),
@@ -71,8 +68,8 @@ class Plan:
 class Record:
     """The positions of the games so far, one row each in every list, and one row a game."""
 
-    observation: list[npt.NDArray[np.uint8]] = field(default_factory=list)
-    """Planes and counts, small whole numbers on every board here: a byte each."""
+    observation: list[npt.NDArray[Any]] = field(default_factory=list)
+    """A byte each where that is exact, as for planes and counts; else float32."""
     visits: list[npt.NDArray[np.float32]] = field(default_factory=list)
     legal: list[npt.NDArray[np.bool_]] = field(default_factory=list)
     action: list[int] = field(default_factory=list)
@@ -82,12 +79,13 @@ class Record:
     history: list[list[int]] = field(default_factory=list)
     seeds: list[int] = field(default_factory=list)
 
-    def arrays(self) -> dict[str, npt.NDArray[Any]]:
-        """What the file holds. ``outcome`` is the game's end for the player to move, -1 to 1 for two."""
-        returns = np.asarray(self.returns, dtype=np.float32)
+    def arrays(self, scale: float = 1.0) -> dict[str, npt.NDArray[Any]]:
+        """What the file holds. ``returns`` are divided by ``scale``, to lie in -1 to 1; ``outcome`` is the mover's."""
+        returns = np.asarray(self.returns, dtype=np.float32) / np.float32(scale)
         game = np.asarray(self.game, dtype=np.int32)
         player = np.asarray(self.player, dtype=np.int8)
         moves = [action for actions in self.history for action in actions]
+        action_type = np.int16 if max(moves, default=0) <= np.iinfo(np.int16).max else np.int32
         return {
             "observation": np.stack(self.observation),
             "policy": np.stack(self.visits),
@@ -95,18 +93,19 @@ class Record:
             "outcome": returns[game, player],
             "player": player,
             "game": game,
-            "action": np.asarray(self.action, dtype=np.int16),
+            "action": np.asarray(self.action, dtype=action_type),
             "returns": returns,
             "seed": np.asarray(self.seeds, dtype=np.int64),
-            "history": np.asarray(moves, dtype=np.int16),
+            "history": np.asarray(moves, dtype=action_type),
             "history_length": np.asarray([len(actions) for actions in self.history], dtype=np.int32),
+            **({} if scale == 1 else {"return_scale": np.asarray(scale, dtype=np.float32)}),
         }
 
 
 def run(task: Task) -> Outcome:
     """The executor of ``selfplay``: plays the item's games and writes them to one NPZ file."""
     plan = Plan.of(task.work_id, task.config)
-    game = pyspiel.load_game(plan.board.game)
+    game = load_game(plan.board)
     network = load_for(plan.board, task.file(plan.model)) if plan.model is not None else None
     record = Record()
     said_s = time.monotonic()
@@ -120,7 +119,7 @@ def run(task: Task) -> Outcome:
     directory = task.output_dir / plan.board.config
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{task.work_id}.npz"
-    write(path, record.arrays())
+    write(path, record.arrays(return_scale(game)))
     kept = artifact(path)
     return Outcome(result(plan, record, kept), (kept,))
 
@@ -165,7 +164,9 @@ def decide(
     visits[actions] = np.asarray(counts, dtype=np.float32) / sum(counts) if sum(counts) else 1 / len(counts)
     legal = np.zeros(size, dtype=np.bool_)
     legal[state.legal_actions()] = True
-    record.observation.append(np.asarray(state.observation_tensor(mover)).astype(np.uint8).reshape(shape))
+    seen = np.asarray(state.observation_tensor(mover), dtype=np.float32).reshape(shape)
+    small = seen.clip(0, 255).astype(np.uint8)
+    record.observation.append(small if np.array_equal(small, seen) else seen)
     record.visits.append(visits)
     record.legal.append(legal)
     record.action.append(chosen)

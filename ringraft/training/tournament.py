@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Array, Choice, Field, Integer, Object
-from ringraft.training.boards import AGENT, BOARDS, PLAYERS, SIMULATIONS, SIMULATIONS_MAX, board
+from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
+from ringraft.training.boards import AGENT, ANY_AGENT, PARAMS, PLAYERS, SIMULATIONS, SIMULATIONS_MAX
+from ringraft.training.game import Game
 from ringraft.training.pairing import (
     AGENTS_MAX,
     Match,
@@ -37,9 +38,16 @@ MATCHES_MAX: Final = 5000
 
 BODY: Final = Object(
     {
-        "board_type": Field(Choice(tuple(BOARDS)), "The game; hex8 when left out.", refers=True),
+        "board_type": Field(ID, "The game; hex8 when left out.", refers=True),
         "num_players": PLAYERS,
-        "agents": Field(Array(AGENT, AGENTS_MAX, 2, unique=True), "Who takes part.", required=True),
+        "params": PARAMS,
+        "agents": Field(
+            Array(ANY_AGENT, AGENTS_MAX, 2, unique=True),
+            "Who takes part.",
+            required=True,
+            refers=True,
+            always_valid=Array(AGENT, AGENTS_MAX, 2, unique=True),
+        ),
         "format": Field(
             Choice(("round_robin", "swiss")),
             "round_robin when left out; swiss: neighbours in the standings.",
@@ -60,39 +68,39 @@ BODY: Final = Object(
 class Tournament:
     """A tournament as it was asked for, defaults filled in."""
 
-    board_type: str
-    players: int
+    game: Game
     agents: tuple[str, ...]
     is_swiss: bool
     cycles: int
     rounds: int
-    simulations: int
+    simulations: int | None
     seed: int | None
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Tournament:
         """From a checked body. Raises ArgumentError."""
-        found = board(config.get("board_type", BOARD_DEFAULT), config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        game = Game.of(config, BOARD_DEFAULT)
         agents = tuple(config["agents"])
         made = cls(
-            found.name,
-            found.players,
+            game,
             agents,
             config.get("format", "round_robin") == "swiss",
             config.get("cycles", 1),
-            config.get("rounds", swiss_rounds(len(agents), found.players)),
-            config.get("simulations", SIMULATIONS),
+            config.get("rounds", swiss_rounds(len(agents), game.players)),
+            game.option(config, "simulations", SIMULATIONS),
             config.get("seed"),
         )
         try:
-            check(agents, found.players)
+            check(agents, game.players)
             if made.matches > MATCHES_MAX:
                 raise ArgumentError(f"this makes {made.matches} matches, the most is {MATCHES_MAX}; take fewer cycles")
         except ValueError as fault:
             raise ArgumentError(f"agents: {fault}") from fault
         return made
+
+    @property
+    def players(self) -> int:
+        return self.game.players
 
     @property
     def matches(self) -> int:
@@ -115,6 +123,9 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     upcoming = failed or _next(tournament, schedule, played, set(given_up))
     tries = tries + 1 if failed else 0
     report = table(tournament, played, given_up)
+    if not upcoming and not played:
+        why = next((done[work_id].fault("points in its result") for work_id in sorted(done)), "none was played")
+        return Step(report | {"state": "failed", "why": f"no match came to an end: {why}"})
     if not upcoming:
         return Step(report | {"state": "done"})
     following = dict(config) | {
@@ -189,36 +200,26 @@ def _results(
 
 def _points(ended: Ended | None, players: int) -> tuple[float, ...] | None:
     """What the seats got; None when the match has no result."""
-    if ended is None or ended.state != "COMPLETED" or not isinstance(ended.result, Mapping):
-        return None
-    points = ended.result.get("points")
-    return tuple(points) if isinstance(points, list) and len(points) == players else None
+    points = None if ended is None else ended.said.get("points")
+    fits = isinstance(points, list) and len(points) == players and all(type(each) in (int, float) for each in points)
+    return tuple(points) if fits and points else None
 
 
 def _item(tournament: Tournament, name: str, match: Match, tries: int) -> dict[str, Any]:
-    config: dict[str, Any] = {
-        "board_type": tournament.board_type,
-        "num_players": tournament.players,
+    config = {
         "seats": list(match.seats),
         "match": match.number,
         "simulations": tournament.simulations,
+        "seed": tournament.seed,
     }
-    if tournament.seed is not None:
-        config["seed"] = tournament.seed
-    return {
-        "work_id": f"{name}.m{match.number}.{tries}",
-        "work_type": "tournament",
-        "config": config,
-        "group": name,
-        "priority": 60,
-    }
+    return tournament.game.item(f"{name}.m{match.number}.{tries}", name, "tournament", config)
 
 
 def table(tournament: Tournament, played: Iterable[Played], given_up: list[int]) -> dict[str, Any]:
     """The standings and how far it is."""
     known = list(played)
     return {
-        "board_type": tournament.board_type,
+        "board_type": tournament.game.board_type,
         "num_players": tournament.players,
         "format": "swiss" if tournament.is_swiss else "round_robin",
         "matches": tournament.matches,

@@ -16,9 +16,10 @@ from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
-import pyspiel
 
-from ringraft.training.boards import Board, board
+from ringraft.state.training import judgement
+from ringraft.training.agents import load_game, return_scale
+from ringraft.training.boards import Board, board_of
 from ringraft.training.learner import Batch, learner_for
 from ringraft.training.network import (
     HIDDEN,
@@ -73,9 +74,7 @@ class Plan:
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
         """From an item's config, already checked field by field. Raises ArgumentError."""
-        found = board(config["board_type"], config.get("num_players"))
-        if isinstance(found, str):
-            raise ArgumentError(found)
+        found = board_of(config)
         first, second = config.get("hidden", HIDDEN)
         return cls(
             found,
@@ -95,7 +94,7 @@ class Plan:
 class Positions:
     """What is learned from, one row each: the flat observation and whose it is, the search's shares, the ends."""
 
-    observation: npt.NDArray[np.uint8]
+    observation: npt.NDArray[Any]
     player: npt.NDArray[np.int8]
     policy: Array
     legal: npt.NDArray[np.bool_]
@@ -153,27 +152,14 @@ def run(task: Task) -> Outcome:
     for name, _ in checkpoints[:-CHECKPOINTS_KEPT]:
         task.forget(name)
     made = {**result(plan, positions, losses, adam, model, missing), "engine": learner.name}
-    return Outcome(made, (model,), then=judgement(task, made))
+    return Outcome(made, (model,), then=judging_plan(task, made["model"]))
 
 
-def judgement(task: Task, made: Mapping[str, Any]) -> dict[str, Any] | None:
-    """The plan that follows a training which asks for it: the new model against the best one, to be promoted.
-
-    Those of a campaign ask for it unless they say ``null``. It is not written into their config, which a worker of
-    an earlier release would refuse.
-    """
-    judge = task.config.get("judge", None if task.campaign is None else {})
-    if judge is None:
+def judging_plan(task: Task, model: str) -> dict[str, Any] | None:
+    """The plan that judges the model. Voters of command version 6 add it for any trainer; older ones do not."""
+    told = judgement(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
+    if told is None:
         return None
-    told = {
-        **judge,
-        "planner": "gauntlet",
-        "board_type": made["board_type"],
-        "num_players": made["num_players"],
-        "candidate": made["model"],
-        "opponents": [],
-        "promote": True,
-    }
     then = plan_item(task.work_id, task.work_id, told)
     # The cluster names it: a name made of the training's could be too long.
     del then["work_id"]
@@ -190,7 +176,7 @@ def batches(plan: Plan, positions: Positions, rows: npt.NDArray[Any], epoch: int
 def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, list[Loss]]:
     """The network to go on with: the last checkpoint's when its file is here, the model's, or a fresh one."""
     size, players = positions.observation.shape[1], plan.board.players
-    shape = Shape(plan.board.name, players, size * players, positions.policy.shape[1], plan.hidden)
+    shape = Shape(plan.board.variant, players, size * players, positions.policy.shape[1], plan.hidden)
     said = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
     if isinstance(said, str) and CONTENT.match(said):
         try:
@@ -233,7 +219,7 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
             str(about["board"]), int(about["players"]), int(about["inputs"]), int(about["actions"]),
             (int(about["hidden"][0]), int(about["hidden"][1])),
         )  # fmt: skip
-        if (about["seed"], shape.board) != (plan.seed, plan.board.name):
+        if (about["seed"], shape.board) != (plan.seed, plan.board.variant):
             raise FileDamaged(f"checkpoint {path.name} is of another training")
         network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)
@@ -261,8 +247,10 @@ def load(plan: Plan, task: Task) -> Positions:
 
 def read(of: Board, path: Path) -> Positions:
     """The positions of one file of self-play. Raises FileDamaged, also when it is of another game."""
-    game = pyspiel.load_game(of.game)
+    game = load_game(of)
     arrays = read_arrays(path)
+    # Files of release 0.1 have the game's own returns.
+    scale = 1.0 if "return_scale" in arrays else return_scale(game)
     try:
         count = len(arrays["player"])
         found = Positions(
@@ -270,7 +258,7 @@ def read(of: Board, path: Path) -> Positions:
             arrays["player"],
             arrays["policy"],
             arrays["legal"],
-            arrays["returns"][arrays["game"]].astype(np.float32),
+            arrays["returns"][arrays["game"]].astype(np.float32) / np.float32(scale),
         )
         shapes = (found.observation.shape[1], found.policy.shape[1], found.returns.shape[1])
     except (KeyError, ValueError, IndexError, TypeError) as fault:

@@ -71,7 +71,7 @@ export class Ratings {
     const [simulations, found] = [...groups].sort((a, b) => plays(b[1]) - plays(a[1]) || b[1].length - a[1].length)[0] ?? [null, []];
     find("elo-plot").hidden = found.length === 0;
     say(find("elo-told"), found.length === 0 ? "No model has played a rated game of two: there is no curve yet." :
-      `Models by their first game, with ${simulations} simulations a move; the line is the best until then, ★ the one that plays.`);
+      `Models by their first game${simulations === null ? "" : `, with ${simulations} simulations a move`}; the line is the best until then, ★ the one that plays.`);
     if (found.length === 0) return;
     const points = found.map((row) => ({
       x: Date.parse(row.first_at), y: row.elo, low: row.elo - row.error, high: row.elo + row.error,

@@ -10,7 +10,7 @@ const NAMED_MIN = 0.06;
 const MARKS = {
   VOTER_REMOVED: "bad", WORK_LOCAL_REFUSED: "bad", CONFIG_QUARANTINED: "bad", CAMPAIGN_PAUSED: "warn", GANG_TIMED_OUT: "warn",
   NODE_DRAINED: "warn", WORK_TYPE_PAUSED: "warn", CLUSTER_REFOUNDED: "bad", CONSENSUS_MODE_CHANGED: "warn", VOTER_ADMITTED: "good",
-  NODE_UNDRAINED: "good", MODEL_PROMOTED: "good", CAMPAIGN_DONE: "good", VERSION_AGREED: "good",
+  NODE_UNDRAINED: "good", MODEL_PROMOTED: "good", CAMPAIGN_DONE: "good", VERSION_AGREED: "good", GAME_ADDED: "good",
 };
 const when = (atMs) => new Date(atMs).toLocaleString();
 const HOSTS = new Set(["HOST_ONLINE", "HOST_OFFLINE", "HOST_FORGOTTEN"]);

@@ -24,7 +24,7 @@ from ringraft.data.bundle import ENVIRONMENT_MARKERS, unpack
 from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
 from ringraft.worker.cargo import Cargo
-from ringraft.worker.environment import find_program
+from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.process import ItemProcess, Places, boot_id, read_json
@@ -219,7 +219,9 @@ class Bundles:
             return f"there is no program {name!r} in the bundle or on the worker's PATH"
         if not os.access(program, os.X_OK):
             return f"{name} is not executable; run chmod +x on it, or name its interpreter first"
-        executor = Executor("setup", command=(program, *arguments), environment=setup.environment)
+        executor = Executor(
+            "setup", command=(program, *arguments), environment={**for_installers(), **setup.environment}
+        )
         places = replace(self._places(f"setup-{secrets.token_hex(8)}.0"), workdir=code)
         item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
         try:

@@ -24,6 +24,12 @@ INHERITED: Final = frozenset({
 })  # fmt: skip
 """The worker's variables that programs get too. It is an allow-list, since any other one may hold a credential."""
 INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
+INSTALLER: Final = frozenset({
+    "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY",
+    "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO",
+})  # fmt: skip
+"""What a bundle's setup gets too, in either letter case: without these it could not download where the worker can."""
+INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
 """A directory for ``PYTHONPATH`` that offers ``ringraft`` and none of the packages installed beside it."""
 
@@ -47,6 +53,12 @@ def launcher_environment() -> dict[str, str]:
     directories = inherited_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
     absolute = os.pathsep.join(filter(os.path.isabs, directories))
     return {"LANG": "C.UTF-8"} | ({"LD_LIBRARY_PATH": absolute} if absolute else {})
+
+
+def for_installers() -> dict[str, str]:
+    """The worker's proxies, certificate authorities and package indexes, for a bundle's setup."""
+    found = inherited_environment().items()
+    return {name: value for name, value in found if name.upper() in INSTALLER or name.startswith(INSTALLER_PREFIXES)}
 
 
 def search_path() -> str:

@@ -107,6 +107,8 @@ class Executor:
     """An item that asks for no GPU sees none."""
     borrows_gpu: bool = False
     """An item of a built-in game that asks for no GPU is lent one that no other item has, if there is one."""
+    refusal: Callable[[Mapping[str, Any]], str | None] | None = None
+    """Says why an item must not run here. Asked before anything of the item is fetched."""
     setup: Callable[[Path], Setup | None] | None = None
     """Of an executor of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
     within: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None

@@ -213,7 +213,8 @@ class Run:
     def _fault(self) -> str | None:
         if self._executor is None:
             return f"this worker has no executor for work_type {self._item['work_type']!r}"
-        return self._executor.fault(self._item.get("config") or {})
+        refusal = self._executor.refusal and self._executor.refusal(self._item)
+        return refusal or self._executor.fault(self._item.get("config") or {})
 
     async def _start(self, cluster: Cluster) -> bool:
         """Tell the cluster that the item runs; False when it is not ours any more, or nobody answers."""

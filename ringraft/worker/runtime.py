@@ -56,6 +56,7 @@ RENEWALS_PER_LEASE: Final = 3
 RENEW_TIMEOUT_MIN_S: Final = 1.0
 KILL_AFTER_S: Final = 2.0
 """The part of ``drain_s`` between asking executors to end and ending them, if it is long enough."""
+ANNOUNCE_S: Final = 10.0
 TIDY_S: Final = 3600.0
 LAST_WORDS_S: Final = 3.0
 """How long a stopping worker still tries to reach the cluster; the spool keeps the rest."""
@@ -152,7 +153,7 @@ class Worker:
         """Set once this incarnation is registered."""
         self._phase = "new"
         self._heard_s = self._clock.monotonic_s()
-        self._may_be_forgotten = False
+        self._may_be_forgotten = self._are_games_unknown = False
         self._claimed = 0
         self._is_drained = False
         self._admitted = admitted
@@ -273,6 +274,7 @@ class Worker:
             group.create_task(self._renew_for_ever(), name="renew")
             group.create_task(self._watch_gpus(), name="gpus")
             group.create_task(self._tidy_for_ever(), name="tidy")
+            group.create_task(self._announce_games(), name="games")
             self._claiming = group.create_task(self._claim_for_ever(), name="claim")
 
     async def _tidy_for_ever(self) -> None:
@@ -339,7 +341,7 @@ class Worker:
                 "version": ringraft.__version__,
             }
             try:
-                answer = await self._client.post("/nodes/register", body)
+                answer = await self._send_registration(body)
                 break
             except ClientError as error:
                 logger.warning("cannot register yet action=register_waits error=%s", error)
@@ -350,6 +352,27 @@ class Worker:
         self._on_registered(answer)
         freed = answer.get("freed") if isinstance(answer, dict) else None
         logger.info("registered action=registered incarnation=%d freed=%s", incarnation, freed)
+
+    async def _send_registration(self, body: dict[str, Any]) -> Any:
+        """Register with the games that this worker plays, where the cluster knows of games. Raises ClientError."""
+        offer = {"games": self._executors.games(), "allow_code": bool(self._executors.bundled)}
+        if not offer["games"] and not offer["allow_code"]:
+            return await self._client.post("/nodes/register", body)
+        try:
+            answer = await self._client.post("/nodes/register", body | offer)
+        except ApiError as error:
+            if error.code != "unknown_field":
+                raise
+            answer = await self._client.post("/nodes/register", body)
+        self._are_games_unknown = not (isinstance(answer, dict) and answer.get("knows_games"))
+        return answer
+
+    async def _announce_games(self) -> None:
+        """Voters record a worker's games only once all of them are upgraded: register again until they do."""
+        while self._are_games_unknown:
+            await asyncio.sleep(ANNOUNCE_S)
+            if self._phase == "working":
+                await self._register()
 
     async def _claim_for_ever(self) -> None:
         if not self._executors.work_types:

@@ -21,6 +21,7 @@ from tests.breadth import sampled
 WEB = Path(__file__).resolve().parents[2] / "ringraft" / "web"
 TOKENS = {
     "submitter-token": Principal("submitter", Role.SUBMITTER),
+    "developer-token": Principal("developer", Role.DEVELOPER),
     "worker-token": Principal("worker-a", Role.WORKER, "a"),
     "reader-token": Principal("reader", Role.READER),
     "peer-token": Principal("peer", Role.PEER),
@@ -39,7 +40,7 @@ def routes(node: FakeNode) -> list[Route]:
 
 
 def path(route: Route) -> str:
-    names = {"{id}": "x1", "{node_id}": "x1", "{sha256}": "0" * 64, "{type}": "sync"}
+    names = {"{id}": "x1", "{node_id}": "x1", "{sha256}": "0" * 64, "{type}": "sync", "{name}": "x1"}
     return functools.reduce(lambda path, name: path.replace(name, names[name]), names, route.path)
 
 

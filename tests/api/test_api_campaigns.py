@@ -101,8 +101,10 @@ async def test_a_campaign_is_as_its_executor_takes_it_and_says_what_that_would_r
         _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1"})
         assert Checker(MATCH).faults(claimed["work"]["config"]) == [], "a match has no number of games"
         assert (await asker.get("/campaigns/t"))[1]["unit"] == "item"
-        _, made, _ = await asker.post("/campaigns", {"work_type": "selfplay", "config": {"board_type": "chess"}})
-        assert "/config/board_type" in made["warnings"][1] and "refused by selfplay" in made["warnings"][1]
+        _, made, _ = await asker.post(
+            "/campaigns", {"work_type": "selfplay", "config": {"board_type": "chess", "sims": 1}}
+        )
+        assert "/config/sims" in made["warnings"][1] and "refused by selfplay" in made["warnings"][1]
         _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1", "unit_s": {"selfplay/chess_2p": 0.001}})
         assert claimed["work"]["config"]["num_games"] == GAMES_MAX
 

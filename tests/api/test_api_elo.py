@@ -242,12 +242,12 @@ async def test_ratings_that_nobody_waited_for_to_the_end_are_kept(
 ) -> None:
     begun, release, computed = threading.Event(), threading.Event(), 0
 
-    def slow(pairs: Any) -> Any:
+    def slow(pairs: Any, anchors: Any) -> Any:
         nonlocal computed
         computed += 1
         begun.set()
         assert release.wait(10)
-        return ratings(pairs)
+        return ratings(pairs, anchors)
 
     monkeypatch.setattr(results_module, "ratings", slow)
     async with Asker(cluster.nodes["n1"]) as ask:

@@ -78,8 +78,10 @@ async def test_what_cannot_be_is_said_and_nothing_is_added(cluster: FakeCluster)
         status, problem, _ = await ask.post("/gauntlet/start", {**GAUNTLET, "candidate": "random"})
         assert (status, problem["code"]) == (422, "invalid_field")
         assert "cannot play against itself" in problem["detail"]
-        status, problem, _ = await ask.post("/gauntlet/start", {"board_type": "chess", "candidate": "alice"})
-        assert {fault["pointer"] for fault in problem["errors"]} == {"/board_type", "/candidate"}
+        status, problem, _ = await ask.post(
+            "/gauntlet/start", {"board_type": "hex5", "num_players": 3, "candidate": "al"}
+        )
+        assert {fault["pointer"] for fault in problem["errors"]} == {"/num_players", "/candidate"}
         status, problem, _ = await ask.post("/tournament/start", {**TOURNAMENT, "board_type": "maedn4"})
         assert "too few for 4 players" in problem["detail"]
         for path in ("/gauntlet/status?id=nobody", "/tournament/status?id=nobody"):
@@ -119,4 +121,5 @@ async def test_odd_results_are_data_to_who_reads_how_far_it_is(cluster: FakeClus
         await work(ask, lambda item: {"opponent": "random", "wins": -1}, items_max=2)
         status, report, _ = await ask.get(f"/gauntlet/status?id={started['id']}")
         assert (status, report["state"]) == (200, "running")
-        assert "cannot be counted" in report["why"]
+        assert (report["games"], report["errors"]) == (0, 20)
+        assert "without wins, draws and losses" in report["first_error"]

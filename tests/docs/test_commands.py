@@ -21,6 +21,7 @@ ALONE = commands(code(README, "bash")[-1])
 ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))]
 ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
+    "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/secure.md": "tests/tls/test_secure_docs.py",
     "bin/demo": "tests/cli/test_real_cluster.py",
     "bin/demo --loop": "tests/cli/test_loopdemo.py",

@@ -12,8 +12,8 @@ from ringraft.state.opcodes import COMMAND_VERSION
 from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
 
-NEWER = {"queue.retention_s": 7200}
-"""A change of settings is a command that the older build does not know."""
+NEWER = "/games/nim/remove"
+"""A command that the older build does not know. Once it is known, the answer is that there is no such game."""
 
 
 @pytest.fixture
@@ -58,12 +58,12 @@ def test_what_is_new_waits_for_the_last_voter_and_nothing_is_lost(cluster: Clust
     restart(cluster, "n3", old)
     for name in ("n1", "n2"):
         restart(cluster, name, ROOT)
-        refused = cluster.post(name, "/admin/config", NEWER).refused(503, "upgrading")
+        refused = cluster.post(name, NEWER, {}).refused(503, "upgrading")
         assert refused["retryable"] and refused["outcome"] == "not_applied"
         assert "n3" in refused["detail"]
         work()
     restart(cluster, "n3", ROOT)
-    eventually(lambda: cluster.post("n1", "/admin/config", NEWER).status == 200)
+    eventually(lambda: cluster.post("n1", NEWER, {}).status == 404)
     work()
     for name in cluster.nodes:
         assert cluster.get(name, "/work/status?consistency=linearizable").ok()["total_items"] == len(set(added))

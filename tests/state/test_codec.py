@@ -130,6 +130,11 @@ EVERY_OP_SINCE_5 = (
 """The kinds that came with version 5, and older ones with a field that did."""
 
 
+NIM = standing.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
+EVERY_OP_SINCE_6 = (NIM, standing.RemoveGame("nim", "dev"), ops.Claim("w1", None, 1, None, None, (), b"\x80"))
+"""The same for version 6."""
+
+
 def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
     batch = tuple(Command(op, Key("p", "k", bytes(range(32)))) for op in kinds)
     return Entry(12_345, WALL_START_MS, Epoch(1, 7), batch)
@@ -143,7 +148,7 @@ def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
 
 
 def test_every_command_has_an_encoding() -> None:
-    every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5
+    every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
     assert {type(op) for op in every} == set(OPS.values()) == set(ops.Op.__args__)
     assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
 
@@ -294,7 +299,9 @@ def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, 
 
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
-    machine = every_record(COMMAND_VERSION, STORY_SINCE_5)
+    machine = every_record(
+        COMMAND_VERSION, (*STORY_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
+    )
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
     assert all(tables.kept.values()), "a kind of record is not in the story"

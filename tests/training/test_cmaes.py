@@ -93,8 +93,8 @@ def test_what_fails_is_played_again_and_then_counts_as_the_worst() -> None:
     _, report = search(flaky, generations=15)
     assert report["state"] == "done" and report["best"]["score"] > report["history"][0]["best"]
     queue, report = search(lambda item: Ended("FAILED"), generations=2)
-    assert (report["state"], report["best"]["score"]) == ("done", 0.0)
-    assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 2 * 12 * (1 + cmaes.REPLAYS)
+    assert (report["state"], report["best"]) == ("failed", None)
+    assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 12 * (1 + cmaes.REPLAYS)
 
 
 def test_features_are_what_the_board_shows() -> None:
@@ -146,3 +146,36 @@ def test_the_optimiser_goes_from_step_to_step_as_a_file(tmp_path: Path) -> None:
     ended = {name: Ended.of(item) for name, item in done.items()}
     after = cmaes.plan(following.work_id, inline.then["config"], ended)
     assert planning.run(following).result == after.result
+
+
+def tune(dimensions, fitness, **body):
+    config = {"planner": "cmaes", "board_type": "mine", "source": "bundle", "dimensions": dimensions, "seed": 1, **body}
+    done, name = {}, "search"
+    while True:
+        step = cmaes.plan(name, config, done)
+        if step.then is None:
+            return step.result
+        name, config = step.then["work_id"], step.then["config"]
+        assert len(msgpack.packb({**config, "optimiser": "a file"})) < 65_536
+        done = {item["work_id"]: fitness(item["config"]["weights"]) for item in step.spawn}
+
+
+@pytest.mark.parametrize("dimensions", [1, 3])
+def test_a_game_of_ones_own_is_tuned_in_any_number_of_weights_and_on_any_scale(dimensions):
+    def fitness(weights):
+        return Ended("COMPLETED", {"fitness": -sum((weight - 900) ** 2 for weight in weights)})
+
+    report = tune(dimensions, fitness, sigma=300, generations=40)
+    assert report["best"]["weights"] == pytest.approx([900] * dimensions, abs=5)
+
+
+def test_many_weights_fit_into_a_plan():
+    report = tune(200, lambda weights: Ended("COMPLETED", {"fitness": sum(weights)}), population=64, generations=2)
+    assert (report["state"], len(report["best"]["weights"])) == ("done", 200)
+
+
+def test_a_failed_candidate_is_the_worst_and_a_search_without_any_score_fails():
+    report = tune(2, lambda weights: Ended("FAILED") if weights[0] > 0 else Ended("COMPLETED", {"fitness": -5}))
+    assert report["best"]["score"] == -5 and report["best"]["weights"][0] <= 0
+    report = tune(2, lambda weights: Ended("FAILED", None, "no engine"))
+    assert (report["state"], report["why"]) == ("failed", "no candidate has a score: no engine")

@@ -283,10 +283,8 @@ def test_a_model_file_comes_back_as_it_was(tmp_path: Path) -> None:
 
 
 def test_a_campaigns_model_is_judged_unless_it_says_no(tmp_path: Path) -> None:
-    made = {"board_type": "hex5", "num_players": 2, "model": "0" * 64}
-
     def follows(campaign: str | None, **config: Any) -> Any:
-        return trainer.judgement(Task("one", "training", 1, config, tmp_path, tmp_path, campaign=campaign), made)
+        return trainer.judging_plan(Task("one", "training", 1, config, tmp_path, tmp_path, campaign=campaign), "0" * 64)
 
     assert follows(None) is None
     assert follows(None, judge={})["config"] == follows("c1")["config"]

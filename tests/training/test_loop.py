@@ -31,7 +31,7 @@ class Players:
     def __init__(self, seed: int = 0, fails: float = 0.0, edge: float = 0.7) -> None:
         self.chance = random.Random(seed)
         self.fails, self.edge = fails, edge
-        self.strength: dict[str, int] = {}
+        self.strength: dict[str, int] = {"random": 0}
         self.trained: list[tuple[str, ...]] = []
 
     def __call__(self, item: Mapping[str, Any]) -> Ended:
@@ -122,8 +122,9 @@ def test_nobody_waits_for_a_training() -> None:
         training = queue.items[f"loop-1.g{generation}.train.0"]
         ahead = [item for name, item in queue.items.items() if f".g{generation + 1}.play." in name]
         assert len(ahead) == 10 and all(item["after"] == training["after"] == () for item in ahead)
-        plans = [item["after"] for item in queue.items.values() if training["work_id"] in item["after"]]
-        assert plans == [(training["work_id"], *(item["work_id"] for item in ahead))], "they are sent out together"
+        [after] = [item["after"] for item in queue.items.values() if training["work_id"] in item["after"]]
+        sent = [name for name in after if ".rate." not in name]
+        assert sent == [training["work_id"], *(item["work_id"] for item in ahead)], "they are sent out together"
 
 
 @given(st.integers(0, 999), st.sampled_from([0.1, 0.4, 0.8]))
@@ -131,9 +132,94 @@ def test_whatever_fails_the_loop_ends_and_nothing_runs_twice(seed: int, fails: f
     _, report = run(Players(seed, fails), generations=3, num_games=60, final_games=40)
     assert report["state"] in ("done", "failed")
     if report["state"] == "failed":
-        assert "no game came to an end" in report["why"] or "training failed: no GPU" in report["why"]
+        assert report["why"].endswith(": no GPU")
     else:
         assert len(report["history"]) == 3
         assert all(entry["errors"] in (0, 20, 40) for entry in report["history"]), "what failed is no game"
         assert report["final"] is None or report["final"]["games"] + report["final"]["errors"] == 40
     assert all(entry["games"] <= 60 for entry in report["history"])
+
+
+def test_the_loop_promotes_its_models_and_rates_the_first_against_the_anchor():
+    queue, report = run(Players(), generations=3)
+    assert queue.best == report["best"] == report["history"][-1]["model"]
+    rated = [item["config"] for name, item in queue.items.items() if ".rate." in name]
+    assert {(each["candidate"], each["opponent"]) for each in rated} == {(report["history"][0]["model"], "random")}
+    assert sum(each["num_games"] for each in rated) == 40
+
+
+@pytest.mark.parametrize(("strength", "is_replaced"), [(1, True), (9, False)])
+def test_a_loop_from_scratch_replaces_an_earlier_best_model_only_by_beating_it(strength, is_replaced):
+    players, earlier = Players(edge=0.9), "ee" * 32
+    players.strength[earlier] = strength
+    queue = PlanQueue(players, best=earlier)
+    queue.add(plan_item("loop-1", "loop-1", {"board_type": "hex5", "planner": "loop"}))
+    queue.run()
+    [ending] = [each.result for each in queue.ended.values() if "gauntlet" in each.result]
+    assert queue.best == (ending["best"] if is_replaced else earlier)
+
+
+OWN = {"board_type": "nim", "source": "bundle", "baselines": ["greedy"], "planner": "loop", "params": {"piles": 3}}
+
+
+def plain_programs(item):
+    """Programs that leave files and say no more than the contract asks."""
+    name = item["work_id"]
+    made = {
+        "selfplay": ({}, [{"name": f"{part}.db", "sha256": content(name, part)} for part in range(10)]),
+        "training": (None, [{"name": "model.pt", "sha256": content(name)}]),
+        "evaluation": ({"wins": 15, "draws": 0, "losses": 5}, None),
+    }[item["work_type"]]
+    return Ended("COMPLETED", made[0], None, made[1], item["config"])
+
+
+def run_own(play, best=None, **body):
+    queue = PlanQueue(play, best=best)
+    queue.add(plan_item("loop-1", "loop-1", OWN | body))
+    queue.run(repeats=True)
+    return queue, queue.last()
+
+
+def test_a_training_that_returns_only_its_model_is_enough():
+    queue, report = run_own(plain_programs)
+    assert (report["state"], queue.best) == ("done", content("loop-1.g2.train.0"))
+    assert [(entry["games"], entry["losses"]) for entry in report["history"]] == [(200, None)] * 3
+    first = queue.items["loop-1.g0.train.0"]["config"]
+    assert len(first.pop("files")) == 100, "the window holds a whole generation"
+    assert first == {
+        "board_type": "nim",
+        "num_players": 2,
+        "params": {"piles": 3},
+        "seed": first["seed"],
+        "model": None,
+    }
+    assert queue.items["loop-1.rate.0"]["config"]["opponent"] == "greedy"
+
+
+def test_a_loop_of_a_registered_game_goes_on_from_its_best_model():
+    queue, report = run_own(plain_programs, best="ee" * 32, generations=1)
+    assert queue.items["loop-1.g0.play.0"]["config"]["model"] == report["final"]["against"] == "ee" * 32
+    assert queue.best == report["best"] != "ee" * 32
+
+
+def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
+    needs = {"requirements": {"cpus": 2}, "stage_requirements": {"train": {"gpu": {"count": 1}}}}
+    queue, _ = run_own(plain_programs, **needs)
+    assert {item["work_type"]: item.get("requirements") for item in queue.items.values()} == {
+        "plan": None, "selfplay": {"cpus": 2}, "training": {"cpus": 2, "gpu": {"count": 1}}, "evaluation": {"cpus": 2},
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("work_type", "ending", "why"),
+    [
+        ("selfplay", Ended("COMPLETED", {"games": 20}), "it completed without a file of games"),
+        ("training", Ended("COMPLETED", {"loss": 1}), "it completed without a model"),
+        ("training", Ended("FAILED", None, "out of memory"), "the training failed: loop-1.g0.train.2: out of memory"),
+        ("evaluation", Ended("COMPLETED", {"wins": "many"}), "it completed without wins, draws and losses"),
+        ("evaluation", Ended("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
+    ],
+)
+def test_a_loop_that_cannot_go_on_fails_and_says_why(work_type, ending, why):
+    _, report = run_own(lambda item: ending if item["work_type"] == work_type else plain_programs(item))
+    assert report["state"] == "failed" and why in report["why"]

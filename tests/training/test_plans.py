@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from ringraft.schema import Checker
 from ringraft.training import gauntlet, tournament
 from ringraft.training.boards import EVALUATION, MATCH
+from ringraft.training.game import BASELINES
 from ringraft.training.planning import Ended, plan_item
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
@@ -67,7 +68,7 @@ def test_who_beats_the_best_model_is_promoted_and_nobody_else() -> None:
     queue = PlanQueue(evaluator(odds_of, random.Random(1)), best=best)
     queue.add(plan_item("g", "g", {"board_type": "hex5", "candidate": MODEL, "planner": "gauntlet"}))
     queue.run()
-    assert [each["opponent"] for each in queue.last()["opponents"]] == [*gauntlet.DEFAULT_OPPONENTS, best]
+    assert [each["opponent"] for each in queue.last()["opponents"]] == [*BASELINES, best]
     assert queue.best == best, "a gauntlet that does not say so promotes nobody"
 
 
@@ -241,7 +242,7 @@ def test_what_fails_for_ever_is_said_and_ends() -> None:
     queue, table = run_tournament(
         lambda item: Ended("FAILED"), board_type="hex5", agents=["mcts-1", "mcts-2", "mcts-3"]
     )
-    assert (table["state"], table["played"], len(table["given_up"])) == ("done", 0, 6)
+    assert (table["state"], table["played"], len(table["given_up"])) == ("failed", 0, 6)
     assert sum(".m" in name for name in queue.items) == 6 * (1 + tournament.REPLAYS)
 
 

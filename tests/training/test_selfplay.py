@@ -41,7 +41,7 @@ def test_every_board_plays_whole_games(name: str, tmp_path: Path) -> None:
         for action in moves:
             state.apply_action(action)  # an illegal one ends the process
         assert state.is_terminal()
-        assert state.returns() == pytest.approx(returns.tolist())
+        assert state.returns() == pytest.approx((returns * arrays.get("return_scale", 1)).tolist())
         assert winner == -1 or state.returns()[winner] == max(state.returns())
 
 
@@ -147,7 +147,8 @@ def test_the_largest_result_fits_into_the_log() -> None:
     ("config", "message"),
     [
         ({"board_type": "hex8", "num_players": 3}, "board_type hex8 is for 2 players, not 3"),
-        ({"board_type": "maedn"}, "board_type maedn needs num_players 3 or 4, not None"),
+        ({"board_type": "maedn", "num_players": 5}, "board_type maedn is for 2 or 3 or 4 players, not 5"),
+        ({"board_type": "hex9"}, "'hex9' is no built-in game; did you mean"),
         ({"board_type": "maedn4", "num_players": 3}, "board_type maedn4 is for 4 players, not 3"),
     ],
 )
@@ -164,7 +165,6 @@ def test_maedn_takes_its_players_from_the_item() -> None:
 @pytest.mark.parametrize(
     ("config", "message"),
     [
-        ({"board_type": "hex9"}, "'hex9' is none of hex5, hex8, hex11"),
         ({}, "is missing"),
         ({"board_type": "hex8", "num_games": 5001}, "is 5001, allowed are 1 to 5000"),
         ({"board_type": "hex8", "num_game": 1}, "did you mean 'num_games'"),

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.client import ApiError
 from ringraft.data.bundle import pack
 from ringraft.data.files import Files
 from ringraft.data.store import Store
@@ -238,3 +239,32 @@ async def test_setup_and_program_run_as_the_user_of_programs(cluster):
         finally:
             await worker.stop(drain_s=0)
         assert [one["name"] for one in cluster.reports["complete"][0]["artifacts"]] == ["who"]
+
+
+async def test_only_a_setup_gets_the_workers_proxies_and_package_indexes(start, bundle, cluster, monkeypatch):
+    monkeypatch.setenv("https_proxy", "proxy")
+    monkeypatch.setenv("PIP_INDEX_URL", "index")
+    game = bundle(setup="echo $https_proxy $PIP_INDEX_URL > seen")
+    cluster.add("a", "stage", {"script": "cat seen; echo $https_proxy $PIP_INDEX_URL"}, game=game)
+    await start()
+    assert await printed(cluster, "a") == ["proxy", "index"]
+
+
+async def test_a_worker_names_its_games_as_soon_as_the_voters_know_of_games(start, cluster, monkeypatch):
+    monkeypatch.setattr("ringraft.worker.runtime.ANNOUNCE_S", 0.01)
+    post, named = cluster.post, []
+    # A voter of the last release, one that waits for the others to be upgraded, and one that knows.
+    answers = [ApiError(422, {"code": "unknown_field"}), {}, {"knows_games": True}]
+
+    async def upgrading(path, body=None, **options):
+        if path == "/nodes/register" and "games" in body:
+            named.append(body["allow_code"])
+            if isinstance(answer := answers.pop(0), ApiError):
+                raise answer
+            return answer
+        return await post(path, body, **options)
+
+    monkeypatch.setattr(cluster, "post", upgrading)
+    await start()
+    await until(lambda: not answers and "/work/claim" in cluster.paths())
+    assert named == [True] * 3 and cluster.paths().count("/nodes/register") == 1

@@ -9,6 +9,7 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
+from ringraft.state.games import is_same_request, with_game
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import GANG_SIZE_MAX, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.policy import OPERATOR, share_of, unsatisfiable_because
@@ -103,7 +104,7 @@ class Births:
                 spawned = (answer["work_id"] for answer in self.answers)
                 new = replace(new, depends_on=tuple(dict.fromkeys((*new.depends_on, *spawned))))
             twin = self._taken(new)
-            if twin is not None and (twin.spec.new != new or twin.spec.parent != self._parent):
+            if twin is not None and (not is_same_request(twin.spec.new, new) or twin.spec.parent != self._parent):
                 told = f"{new.work_id} is the id of another work item"
                 faults[number].append(("work_id_taken", f"{pointer}/work_id", told))
                 continue
@@ -111,7 +112,7 @@ class Births:
             if twin is not None:
                 self.answers.append({"status": "exists", "work_id": twin.spec.work_id})
                 continue
-            item = self._conceive(new)
+            item = self._conceive(with_game(self._tables, new))
             fresh.append((item, number))
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
         self._check_dependencies(fresh, [pointer for _, pointer in asked], faults)

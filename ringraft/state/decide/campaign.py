@@ -13,6 +13,7 @@ from ringraft.state.campaigns import MENDED_SINCE, class_of
 from ringraft.state.decide.add import full
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.item import cancelled
+from ringraft.state.games import GAMES_SINCE
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item
@@ -27,6 +28,7 @@ from ringraft.state.standing import (
     TallyRecord,
 )
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map
 
 UNITS_MAX = 1 << 40
 """Of a target: the largest that sums well."""
@@ -280,6 +282,8 @@ class _Counts:
             newest_wall_ms = self._at.wall_ms
             tally = replace(tally, done=done, completed=completed, failures=0, newest_wall_ms=newest_wall_ms, error="")
             tally = replace(tally, fresh=max(0, tally.fresh - tally.taken), taken=0)
+            if campaign.order.games is not None and self._tables.version >= GAMES_SINCE:
+                tally = replace(tally, error=_unjudged(item))
             if campaign.order.sprt is not None:
                 tally = _with_games(tally, item)
             self._pace(item, units)
@@ -293,11 +297,11 @@ class _Counts:
         names = self._tables.indexes.rules.get(item.spec.new.class_key)
         if not names:
             return
-        games, file = _games_of(item)
+        games, new_files = _games_of(self._tables, item)
         for name in names:
             tally, order = self._tally(name), self._tables.campaigns[name].order
             assert tally is not None
-            files = tally.files if file is None else (*tally.files, file)[-order.window :]
+            files = (*tally.files, *new_files)[-order.window :] if new_files else tally.files
             self._tallies[name] = replace(tally, fresh=min(tally.fresh + games, UNITS_MAX), files=files)
 
     def _tally(self, name: str) -> TallyRecord | None:
@@ -340,14 +344,15 @@ class _Counts:
 
 def _result_of(item: Item) -> dict[str, Any]:
     """What a worker says of it; anything but a map says nothing."""
-    packed = item.end.result if item.end is not None else None
-    if not packed:
-        return {}
-    try:
-        found = msgpack.unpackb(packed, strict_map_key=False)
-    except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException):
-        return {}
-    return found if isinstance(found, dict) else {}
+    return unpacked_map(item.end.result) if item.end is not None else {}
+
+
+def _unjudged(training: Item) -> str:
+    """Why a completed training of a campaign cannot improve the model; empty when it can."""
+    assert training.end is not None
+    if trained_model(unpacked(training.end.result), unpacked(training.end.artifacts)) is not None:
+        return ""
+    return f"{training.spec.work_id} left no model to judge: leave one artifact, or name the model in the result"
 
 
 def _count_in(result: dict[str, Any], name: str) -> int:
@@ -355,15 +360,18 @@ def _count_in(result: dict[str, Any], name: str) -> int:
     return value if type(value) is int and 0 <= value <= UNITS_MAX else 0
 
 
-def _games_of(item: Item) -> tuple[int, bytes | None]:
-    """(games, SHA-256 of their file) as the result says; nothing that it does not say counts."""
+def _games_of(tables: Tables, item: Item) -> tuple[int, list[bytes]]:
+    """How many games a self-play has played, and the SHA-256 of their files."""
     result = _result_of(item)
+    if tables.version >= GAMES_SINCE and item.end is not None:
+        files = game_files(result, unpacked(item.end.artifacts))
+        return min(UNITS_MAX, games_played(result, unpacked(item.spec.new.config) if files else None)), files
     said = result.get("sha256")
     try:
         file = bytes.fromhex(said) if isinstance(said, str) and len(said) == 64 else None
     except ValueError:
         file = None
-    return _count_in(result, "games"), file
+    return _count_in(result, "games"), [] if file is None else [file]
 
 
 def _with_games(tally: TallyRecord, item: Item) -> TallyRecord:

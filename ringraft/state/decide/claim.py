@@ -11,6 +11,7 @@ from ringraft.state.decide import muster, preempt
 from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.decide.item import freed, held, lease_news, news_of, wrong_state
 from ringraft.state.decide.node import still_there
+from ringraft.state.games import offer_fault
 from ringraft.state.gang import (
     has_offered,
     has_place,
@@ -158,6 +159,8 @@ def _fault(tables: Tables, op: ops.Claim, lease_ms: int) -> Rejected | None:
         fault = capabilities_fault(op.capabilities)
         if fault is not None:
             faults.append(("/capabilities", fault))
+    if op.games and (fault := offer_fault(op.games)) is not None:
+        faults.append(("/games", fault))
     return Rejected("invalid_field", faults[0][1], tuple(faults)) if faults else None
 
 
@@ -171,7 +174,7 @@ def capabilities_of(tables: Tables, op: ops.Claim) -> bytes:
 
 def spare_of(tables: Tables, op: ops.Claim) -> Spare:
     """What the node that claims has left."""
-    return Spare(tables, op.node_id.lower(), capabilities_of(tables, op))
+    return Spare(tables, op.node_id.lower(), capabilities_of(tables, op), op.games)
 
 
 def could_claim(tables: Tables, op: ops.Claim) -> bool:

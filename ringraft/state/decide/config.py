@@ -14,10 +14,12 @@ import msgpack
 
 from ringraft.state import standing_commands as ops
 from ringraft.state.decide.control import remembered
+from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
-from ringraft.state.records import Item
+from ringraft.state.records import End, Item
 from ringraft.state.standing import ConfigRecord
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.training import game_files, unpacked
 
 GAMES = "selfplay"
 """The work type whose completed items are new games."""
@@ -34,19 +36,27 @@ GAMES_STEP_MS = 60_000
 CONFIGS_SINCE = 5
 """The version of the rules from which on anything is kept of configs."""
 
+FILES_MAX = 256
+"""The most files of games that are remembered of a config."""
+
 CONFIGS_MAX = 1024
 """Configs of which something is kept; beyond it the one without a model whose games are oldest makes room."""
 
 
-def with_games(tables: Tables, item: Item, at: At) -> dict[RecordId, ConfigRecord | None]:
+def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRecord | None]:
     """What the completion of an item says of the games of its config."""
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != GAMES or not class_key or tables.version < CONFIGS_SINCE:
         return {}
     known = tables.configs.get(class_key)
-    if known is not None and at.wall_ms - (known.games_wall_ms or 0) < GAMES_STEP_MS:
-        return {}
-    return _with(tables, replace(known or ConfigRecord(class_key), games_wall_ms=at.wall_ms))
+    record = known or ConfigRecord(class_key)
+    if known is None or end.wall_ms - (known.games_wall_ms or 0) >= GAMES_STEP_MS:
+        record = replace(record, games_wall_ms=end.wall_ms)
+    files = game_files(unpacked(end.result), unpacked(end.artifacts)) if tables.version >= GAMES_SINCE else []
+    if files:
+        kept = min(FILES_MAX, max(tables.limits.training_window, len(files)))
+        record = replace(record, files=tuple(dict.fromkeys((*record.files, *files)))[-kept:])
+    return {} if record is known else _with(tables, record)
 
 
 def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:

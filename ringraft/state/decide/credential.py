@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
+from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import TokenRecord
 from ringraft.state.tables import At, Decision, RecordId, Tables
 
-ROLES = ("admin", "submitter", "worker", "reader", "peer")
+ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
 
 TOKENS_MAX = 4096
 """Tokens at once; part of what apply does."""
@@ -23,6 +24,8 @@ def create(tables: Tables, op: ops.CreateToken, at: At) -> Decision | Rejected:
     fault = _fault(op)
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
+    if op.role == "developer" and tables.version < GAMES_SINCE:
+        return Rejected("upgrading", f"the role developer came with version {GAMES_SINCE}: upgrade every voter first")
     known = tables.tokens.get(op.token_id)
     if known is not None:
         if (known.sha256, known.role, known.node_id) != (op.sha256, op.role, op.node_id):

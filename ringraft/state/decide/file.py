@@ -5,15 +5,13 @@ What an item names stays for as long as the item is there; that needs no record.
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgpack
-
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
+from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import Item, LineageRecord, PinRecord
 from ringraft.state.tables import At, Decision, RecordId, Tables
+from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpacked, unpacked_map
 
 PINS_MAX = 10_000
 """Part of what an image holds."""
@@ -25,7 +23,6 @@ LINEAGES_MAX = 1000
 """Configs whose models are kept; of more, those that were trained last."""
 LINEAGES_SINCE = 5
 """The version of the rules from which on a completed training changes them."""
-SHA256_BYTES = 32
 TRAINING = "training"
 
 
@@ -52,15 +49,17 @@ def unpin(tables: Tables, op: ops.UnpinFile, at: At) -> Decision | Rejected:
     return Decision(answer, news=news, records={("pin", op.sha256): None}, remembered=remembered(tables, at))
 
 
-def with_model(tables: Tables, item: Item, result: bytes | None, at: At) -> dict[RecordId, LineageRecord | None]:
-    """The models of a config with the one that this training has made; nothing for any other item."""
+def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:
+    """The model that a training has made; None for any other item."""
     if item.spec.new.work_type != TRAINING or tables.version < LINEAGES_SINCE:
-        return {}
-    model = _sha256(unpacked(result).get("model"))
-    if model is None:
-        return {}
-    said = unpacked(item.spec.new.config).get("files")
-    files = [_sha256(name) for name in said[:SET_FILES_MAX]] if isinstance(said, list) else []
+        return None
+    return trained_model(unpacked(result), unpacked(artifacts) if tables.version >= GAMES_SINCE else None)
+
+
+def with_model(tables: Tables, item: Item, model: bytes, at: At) -> dict[RecordId, LineageRecord | None]:
+    """The models of a config with the one that this training has made."""
+    said = unpacked_map(item.spec.new.config).get("files")
+    files = [sha256_of(name) for name in said[:SET_FILES_MAX]] if isinstance(said, list) else []
     key = item.spec.new.class_key
     before = tables.lineages.get(key)
     models = [one for one in before.models if one != model] if before is not None else []
@@ -80,24 +79,3 @@ def _fault(op: ops.PinFile) -> tuple[str, str] | None:
     if len(op.note) > NOTE_CHARS_MAX:
         return "/note", f"has {len(op.note)} characters; at most {NOTE_CHARS_MAX}"
     return None
-
-
-def unpacked(packed: bytes | None) -> dict[str, Any]:
-    """What a worker or submitter says; anything but a map says nothing."""
-    if not packed:
-        return {}
-    try:
-        found = msgpack.unpackb(packed, strict_map_key=False)
-    except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException):
-        return {}
-    return found if isinstance(found, dict) else {}
-
-
-def _sha256(said: Any) -> bytes | None:
-    if not isinstance(said, str) or len(said) != 2 * SHA256_BYTES:
-        return None
-    try:
-        found = bytes.fromhex(said)
-    except ValueError:
-        return None
-    return found if len(found) == SHA256_BYTES else None

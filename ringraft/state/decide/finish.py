@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
+
+import msgpack
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import Births, Fault, refusal
-from ringraft.state.decide.config import promoted, with_games
-from ringraft.state.decide.file import with_model
+from ringraft.state.decide.config import JUDGED_BY, promoted, with_games
+from ringraft.state.decide.file import model_of, with_model
 from ringraft.state.decide.item import held, lease_news, longer, news_of, spent, wrong_state
 from ringraft.state.decide.muster import renewed
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
-from ringraft.state.model import Done, Limits, Rejected, WorkState
+from ringraft.state.games import GAMES_SINCE, game_name
+from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
 
 COMPLETION_NEWS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
@@ -32,6 +37,9 @@ def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
     if item.members and op.token != grant.token:
         return _own_part(item, op, at)
     faults = payload_faults(op, tables.limits)
+    model = model_of(tables, item, op.result, op.artifacts)
+    if model is not None and op.then is None:
+        op = replace(op, then=_judging_plan(tables, item, model))
     births: Births | None = None
     if op.spawn or op.then is not None:
         births = Births(tables, at, parent=item.spec.work_id, finishing=item)
@@ -75,8 +83,9 @@ def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
     if item.spec.new.work_type in COMPLETION_NEWS:
         news.append((COMPLETION_NEWS[item.spec.new.work_type], data))
     items: dict[str, Item | None] = {item.spec.id: done}
-    records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, at)}
-    records |= with_model(tables, item, op.result, at)
+    records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
+    if model is not None:
+        records |= with_model(tables, item, model, at)
     if promotion is not None:
         records |= promotion.records
         news += promotion.news
@@ -84,6 +93,28 @@ def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
         return Decision(_completed(end), items, news, records=records)
     items |= births.items
     return Decision(_completed(end), items, news + births.news, births=len(births.items), records=records)
+
+
+def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
+    """The plan that judges a training's model and promotes it, if the training asks for one."""
+    class_key = item.spec.new.class_key
+    if not class_key or tables.version < GAMES_SINCE:
+        return None
+    config = judgement(unpacked(item.spec.new.config), model, is_of_campaign=item.spec.minted is not None)
+    if config is None:
+        return None
+    game = tables.games.get(game_name(class_key))
+    if game is not None:
+        config |= {"source": "bundle", "baselines": list(game.agents)}
+    return NewItem(
+        JUDGED_BY,
+        msgpack.packb(dict(sorted(config.items()))),
+        priority=PLAN_PRIORITY,
+        max_attempts=PLAN_ATTEMPTS,
+        on_dependency_failure="run",
+        group=item.spec.work_id,
+        class_key=class_key,
+    )
 
 
 def _own_part(item: Item, op: ops.Complete, at: At) -> Decision | Rejected:

@@ -10,6 +10,7 @@ from ringraft.state.decide.add import full
 from ringraft.state.decide.item import freed, lease_news, spent
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
+from ringraft.state.games import offer_fault
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import Done, Epoch, Rejected, WorkState
 from ringraft.state.records import Item, NodeRecord
@@ -30,6 +31,8 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: At) -> Decision | Re
     fault = capabilities_fault(op.capabilities)
     if fault is not None:
         return Rejected("invalid_field", f"capabilities {fault}", (("/capabilities", fault),))
+    if (fault := offer_fault(op.games)) is not None:
+        return Rejected("invalid_field", f"games {fault}", (("/games", fault),))
     name = op.node_id.lower()
     old = tables.nodes.get(name)
     if old is not None and op.incarnation < old.incarnation:
@@ -54,13 +57,15 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: At) -> Decision | Re
         op.version,
         is_up=True if is_new or old is None else old.is_up,
         changed_wall_ms=at.wall_ms,
+        games=op.games,
     )
     if not record.is_up:
         # Whoever says who he is is not gone.
         record = replace(record, retire_log_ms=_retire_log_ms(tables, at))
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
-    return _known(tables, record, Done({"status": "registered", "freed": len(items)}), items, news)
+    answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
+    return _known(tables, record, Done(answer), items, news)
 
 
 def _known(

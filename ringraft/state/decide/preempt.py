@@ -21,7 +21,6 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.drain import is_drained
-from ringraft.state.decide.file import unpacked
 from ringraft.state.decide.item import freed, lease_news
 from ringraft.state.decide.muster import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.node import still_there
@@ -43,6 +42,7 @@ from ringraft.state.policy import (
 )
 from ringraft.state.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.training import unpacked_map
 
 PLACE_MS = 60_000
 """How long a place is kept: longer than a worker takes to end a process and to claim."""
@@ -59,7 +59,7 @@ PREEMPTED = "preempted"
 
 def has_checkpoint(item: Item) -> bool:
     """Whether it has said where to go on: its progress names files, which outlive the worker."""
-    return bool(unpacked(item.progress).get("files"))
+    return bool(unpacked_map(item.progress).get("files"))
 
 
 def able_to_yield(renewed: Iterable[Item | None]) -> list[Item]:

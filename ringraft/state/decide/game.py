@@ -1,0 +1,71 @@
+"""Registering and removing games."""
+
+from __future__ import annotations
+
+from ringraft.state import standing_commands as ops
+from ringraft.state.decide.control import remembered
+from ringraft.state.games import game_of
+from ringraft.state.matching import requirements_fault
+from ringraft.state.model import Done, Rejected
+from ringraft.state.standing import GameRecord
+from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.training import SHA256_BYTES
+
+GAMES_MAX = 256
+"""Registered games at once; each is part of every snapshot."""
+
+
+def add(tables: Tables, op: ops.AddGame, at: At) -> Decision | Rejected:
+    fault = _fault(tables, op)
+    if fault is not None:
+        return Rejected("invalid_field", fault)
+    known = tables.games.get(op.name)
+    if known is not None and known.bundle == op.bundle:
+        answer = Done({"status": "exists", "name": op.name, "version": known.version})
+        return Decision(answer, remembered=remembered(tables, at))
+    if known is None and len(tables.games) >= GAMES_MAX:
+        return Rejected("conflict", f"{GAMES_MAX} games are registered, the most there may be; remove one first")
+    version = 1 if known is None else known.version + 1
+    record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms)
+    return Decision(
+        Done({"status": "added", "name": op.name, "version": version}),
+        news=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by})],
+        records={("game", op.name): record},
+        remembered=remembered(tables, at),
+    )
+
+
+def remove(tables: Tables, op: ops.RemoveGame, at: At) -> Decision | Rejected:
+    known = tables.games.get(op.name)
+    if known is None:
+        return Rejected("not_found", f"no game {op.name} is registered")
+    users = sorted(
+        one.campaign_id
+        for one in tables.campaigns.values()
+        if not one.has_ended and game_of(tables, one.order.work_type, one.order.class_key) is known
+    )
+    if users:
+        return Rejected("conflict", f"game {op.name} is in use; cancel its campaigns first: {', '.join(users[:5])}")
+    return Decision(
+        Done({"status": "removed", "name": op.name}),
+        news=[("GAME_REMOVED", {"name": op.name, "by": op.by})],
+        records={("game", op.name): None},
+        remembered=remembered(tables, at),
+    )
+
+
+def _fault(tables: Tables, op: ops.AddGame) -> str | None:
+    if not op.name or not op.agents:
+        return "a game needs a name and an agent"
+    if len(op.bundle) != SHA256_BYTES:
+        return f"a bundle is named by {SHA256_BYTES} bytes, not {len(op.bundle)}"
+    if len(op.description) > tables.limits.payload_bytes_max:
+        limit = tables.limits.payload_bytes_max
+        return f"game.yaml has {len(op.description)} bytes of settings, the most is {limit}; move some into a file"
+    for work_type, requirements, timeout_ms, max_attempts in op.stages:
+        fault = requirements_fault(requirements)
+        if fault is not None:
+            return f"requirements of {work_type}: {fault}"
+        if max_attempts < 1 or (timeout_ms is not None and timeout_ms < 1):
+            return f"max_attempts and timeout_s of {work_type} must be above 0"
+    return None

@@ -1,0 +1,49 @@
+"""The stages of a game as work types: their arguments, and the functions that run them for built-in games."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from ringraft.schema import Array, Field, Number, Object
+from ringraft.training import boards, cmaes, openspiel
+from ringraft.training.boards import ANY_AGENT, BOARD, PARAMS, PLAYERS
+
+
+@dataclass(frozen=True, slots=True)
+class Stage:
+    """One work type of a game."""
+
+    entry_point: str
+    """The function that runs it for a built-in game."""
+    arguments: Object
+    """The config of an item of a built-in game."""
+    bundle_arguments: Object
+    """The config of an item of a registered game."""
+    inputs: tuple[str, ...]
+    """The arguments that name files."""
+
+
+def _stage(entry_point: str, arguments: Object, inputs: tuple[str, ...], *shared: str, **own: Field) -> Stage:
+    common = {"board_type": BOARD, "num_players": PLAYERS, "params": PARAMS}
+    fields = common | {name: arguments.fields[name] for name in ("seed", *shared)} | own
+    return Stage(f"ringraft.training.{entry_point}", arguments, Object(fields), inputs)
+
+
+STAGES: Final = {
+    "selfplay": _stage("selfplay:run", boards.ARGUMENTS, ("model",), "model", "num_games"),
+    "training": _stage("trainer:run", boards.TRAINING, ("model", "files"), "model", "files", "judge"),
+    "evaluation": _stage(
+        "evaluation:run", boards.EVALUATION, ("candidate", "opponent"), "num_games", "first_game",
+        candidate=Field(ANY_AGENT), opponent=Field(ANY_AGENT),
+    ),
+    "tournament": _stage(
+        "evaluation:run_match", boards.MATCH, ("seats",), "match",
+        seats=Field(Array(ANY_AGENT, openspiel.PLAYERS_MAX, 2)),
+    ),
+    "cmaes": _stage(
+        "cmaes:run", cmaes.ARGUMENTS, (), "num_games", "candidate",
+        weights=Field(Array(Number(-1e300, 1e300), 4096, 1), required=True),
+    ),
+}  # fmt: skip
+"""By work type."""
