@@ -55,6 +55,7 @@ BODY: Final = Object(
             Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
             "Where it begins; the stage's `weights`, or zeros.",
             refers=True,
+            always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
         ),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same candidates; from the id when left out."),
     }
