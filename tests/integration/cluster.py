@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from tests import forking
 from tests.forking import clean_environment
-from tests.node.processes import ROOT, STEADY, free_ports
+from tests.node.processes import ROOT, free_ports, with_timers
 
 T = TypeVar("T")
 
@@ -203,7 +203,7 @@ class Cluster:
             name = f"n{i + 1}"
             self.nodes[name] = Process(
                 directory, "ringraft.cli.voter", name, "--node-id", name, "--bind", f"127.0.0.1:{port}",
-                "--data-dir", str(directory / name), "--peers", self.peers, *STEADY, *flags, *own_flags(name),
+                "--data-dir", str(directory / name), "--peers", self.peers, *with_timers(flags), *own_flags(name),
                 environment=environment,
             )  # fmt: skip
 

@@ -10,6 +10,7 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,12 @@ wait for the time-out."""
 
 # Below those that the system gives to whoever asks for any, in another order for each process that runs tests.
 _PORTS = iter(random.Random(os.getpid()).sample(range(10_000, 32_768), 32_768 - 10_000))
+
+
+def with_timers(flags: Sequence[str]) -> list[str]:
+    """``flags`` and ``STEADY``, unless they name timers of their own: a node refuses a setting that is given twice."""
+    has_own = any(flag.startswith(("raft.heartbeat_ms=", "raft.election_")) for flag in flags)
+    return [*(() if has_own else STEADY), *flags]
 
 
 def free_ports(count: int) -> list[int]:
@@ -101,7 +108,7 @@ class Cluster:
         ports = free_ports(voters)
         peers = ",".join(f"n{i + 1}=127.0.0.1:{port}" for i, port in enumerate(ports))
         self.voters = {
-            f"n{i + 1}": VoterProcess(directory, f"n{i + 1}", f"127.0.0.1:{port}", peers, *STEADY, *flags)
+            f"n{i + 1}": VoterProcess(directory, f"n{i + 1}", f"127.0.0.1:{port}", peers, *with_timers(flags))
             for i, port in enumerate(ports)
         }
         self.session: aiohttp.ClientSession
