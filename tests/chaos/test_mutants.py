@@ -72,7 +72,7 @@ SAMPLE = (
 Rarer ones, such as ``conflict_not_cut``, are for ``python -m chaos.mutants run``, which hunts for all."""
 
 
-@pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "key_not_remembered", "term_not_kept")))
+@pytest.mark.parametrize("name", sampled(SAMPLE, usual=("token_not_compared", "term_not_kept")))
 def test_the_simulator_finds_it(name: str) -> None:
     with quiet():
         catch = hunt(Hunt(name, first=0, seeds_max=12, seconds=20.0))

@@ -1,6 +1,6 @@
 """Failover of three real processes as a property: whatever schedule hits them, in whatever mode, no promise breaks.
 
-A counterexample prints its schedule; kept as ``chaos/scenarios/NAME.json`` it is replayed by every run of the suite.
+A counterexample prints its schedule; kept as ``chaos/scenarios/NAME.json`` it is replayed by ``bin/test --long``.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def test_no_schedule_of_many_breaks_a_promise(mode: str) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", sampled(SCENARIOS, usual=SCENARIOS[:1]), ids=lambda path: path.stem)
 def test_a_scenario_that_once_broke_something_breaks_nothing(path: Path) -> None:
     try:
         broken = judged(read_plan(path))

@@ -64,6 +64,7 @@ async def test_a_schedule_is_played_and_every_fault_is_seen_to_bite(tmp_path: Pa
     assert [pid for pid in pids if psutil.pid_exists(pid)] == []
 
 
+@pytest.mark.long
 @pytest.mark.skipif(clocks.missing() != "", reason=clocks.missing())
 async def test_clocks_jump_and_run_at_rates_as_a_nodes_own_answers_show(tmp_path: Path) -> None:
     strikes = (

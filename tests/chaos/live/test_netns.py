@@ -52,6 +52,7 @@ async def add_items(arena: Arena) -> None:
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.long
 @needs_hosts
 @needs_groups
 async def test_every_fault_of_hosts_and_resources_is_seen_to_bite(tmp_path: Path) -> None:
@@ -109,6 +110,7 @@ DISKS = (
 no_volumes = volume.missing() or tracer.missing()
 
 
+@pytest.mark.long
 @needs_hosts
 @pytest.mark.skipif(no_volumes is not None, reason=str(no_volumes))
 async def test_every_fault_of_disks_is_seen_to_bite(tmp_path: Path) -> None:
