@@ -179,3 +179,26 @@ def test_games_wait_for_the_last_voter_and_workers_do_not():
     assert fitted(Command(nim()), table).code == "upgrading"
     registration = ops.RegisterNode("w", 1, ("worker",), STAGES, b"", (), "", STOCK)
     assert fitted(Command(registration), table).op == replace(registration, games=b"")
+
+
+def fail_everywhere(queue, work_id, *, starts):
+    """Six failures on three workers: enough for a quarantine. Returns whether the game's self-play is held."""
+    for node_id in ("w1", "w2", "w3") * 2:
+        for claimed in queue.claim(node_id, 1):
+            token = claimed["lease"]["token"]
+            if starts:
+                queue.done(ops.Start(work_id, token))
+            queue.done(ops.Fail(work_id, token, "broken", retryable=False))
+            queue.done(ops.Retry(work_id))
+    return queue.machine.why(work_id)["reasons"][0]["code"] == "Held"
+
+
+def test_only_the_programs_of_the_current_version_put_a_game_into_quarantine():
+    queue = Queue()
+    queue.done(nim(1))
+    queue.done(ops.Add(item("nim", "a")))
+    assert not fail_everywhere(queue, "a", starts=False), "its setup failed"
+    assert fail_everywhere(queue, "a", starts=True)
+    queue.done(nim(2))
+    restored(queue)
+    assert not fail_everywhere(queue, "a", starts=True), "the new version has lifted it, and the old one counts no more"

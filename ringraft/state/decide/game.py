@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ringraft.state import standing_commands as ops
 from ringraft.state.decide.control import remembered
+from ringraft.state.decide.quarantine import after_new_version
 from ringraft.state.games import game_of
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected
@@ -27,10 +28,11 @@ def add(tables: Tables, op: ops.AddGame, at: At) -> Decision | Rejected:
         return Rejected("conflict", f"{GAMES_MAX} games are registered, the most there may be; remove one first")
     version = 1 if known is None else known.version + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms)
+    faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),
-        news=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by})],
-        records={("game", op.name): record},
+        news=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
+        records={("game", op.name): record, **faults},
         remembered=remembered(tables, at),
     )
 

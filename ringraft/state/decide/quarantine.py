@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
+from ringraft.state.games import STAGE_TYPES, game_name, game_of
 from ringraft.state.model import Done, Rejected
 from ringraft.state.policy import is_quarantined
 from ringraft.state.records import FaultRecord, Item
@@ -28,6 +29,11 @@ def after_failure(
     if not new.class_key or grant is None:
         return {}, []
     if grant.started_log_ms is not None and at.log_ms - grant.started_log_ms > limits.quarantine_fast_ms:
+        return {}, []
+    game = game_of(tables, new.work_type, new.class_key)
+    if game is not None and (grant.started_log_ms is None or (new.game is not None and new.game[2] != game.bundle)):
+        # A bundle's setup runs before the start, and its items have to end FAILED with its output instead of being
+        # held. Nor does an earlier version of a game hold back the current one.
         return {}, []
     key = new.work_type, new.class_key
     known = tables.faults.get(key)
@@ -55,6 +61,14 @@ def after_success(tables: Tables, item: Item) -> dict[RecordId, FaultRecord | No
     key = item.spec.shape[:2]
     known = tables.faults.get(key)
     return {("fault", key): None} if known is not None and known.since_wall_ms is None else {}
+
+
+def after_new_version(tables: Tables, name: str) -> tuple[dict[RecordId, FaultRecord | None], list[News]]:
+    """A new version of a game starts without the failures and quarantines of the earlier ones."""
+    keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and game_name(key[1]) == name)
+    held = (key for key in keys if is_quarantined(tables, key))
+    news: list[News] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]
+    return {("fault", key): None for key in keys}, news
 
 
 def lift(tables: Tables, op: ops.LiftQuarantine, at: At) -> Decision | Rejected:
