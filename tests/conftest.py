@@ -14,6 +14,9 @@ from hypothesis import HealthCheck, settings
 
 from tests import breadth, forking
 
+MARK_IT = "This test starts a process from a background task or thread: mark it with @pytest.mark.process."
+"""Shown only when the skip did not reach the test, so that it failed."""
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
@@ -65,6 +68,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
 
     def skip(*_arguments: object, **_options: object) -> None:
+        item.add_report_section("call", "--quick", MARK_IT)
         pytest.skip("starts a process: not with --quick")
 
     with pytest.MonkeyPatch.context() as patch:

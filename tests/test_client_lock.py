@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 
 import pytest
@@ -32,9 +33,11 @@ def held(node: FakeNode) -> tuple[str, int] | None:
 
 
 async def test_it_is_held_inside_the_block_only(node: FakeNode, client: Client) -> None:
+    before_s = time.monotonic()
     async with Lock(client, "l", holder="a", ttl_s=20) as lock:
         assert held(node) == ("a", lock.token)
-        assert 19 < lock.left_s <= 20
+        left_s = lock.left_s
+        assert 20 - (time.monotonic() - before_s) <= left_s <= 20
         with pytest.raises(ApiError, match="lease_held"):
             await Lock(client, "l", holder="b").acquire()
         first = lock.token

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from ringraft.api import bodies
 from ringraft.games import command, manifest
 from ringraft.games.manifest import ManifestError, parse
+from tests.breadth import examples
 
 FULL = """\
 # Café rules
@@ -172,7 +173,7 @@ def test_the_limits_are_those_of_a_work_item():
         assert getattr(manifest, name) == getattr(bodies, name)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=examples(100), deadline=None)
 @given(st.integers(0, len(FULL)), st.integers(0, 30), st.text("{}[]:,-&*!|>'\"\\#%?\n\t\x01\u2028 a1", max_size=4))
 def test_an_edited_file_is_read_or_refused_and_never_crashes(start, length, inserted):
     try:

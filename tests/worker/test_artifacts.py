@@ -72,7 +72,7 @@ async def test_everything_in_a_collected_directory_is_an_artifact(run, tmp_path)
         {"name": "best.pt", "sha256": sha256("m"), "bytes": 1},
         {"name": "run/model.pt", "sha256": sha256("m"), "bytes": 1},
     ]
-    [log] = (tmp_path / "data").rglob("a.*.log")
+    [log] = (tmp_path / "data" / "work-logs").glob("a.*.log")
     assert "latest is not stored" in log.read_text() and "pipe is not stored" in log.read_text()
 
 

@@ -209,6 +209,7 @@ async def test_the_cache_is_bounded_and_keeps_what_is_in_use(start, bundle, clus
     await until(lambda: cached(tmp_path) == {newest["bundle"]})
 
 
+@pytest.mark.process
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
 async def test_setup_and_program_run_as_the_user_of_programs(cluster):
     with tempfile.TemporaryDirectory() as name:

@@ -172,7 +172,7 @@ async def test_an_item_waits_for_a_file_that_nobody_can_give_yet_and_spends_no_a
     cluster.add("a", "answer")
     await until(lambda: carrying.asked > 2)
     assert cluster.reports["fail"] == []
-    [log] = (tmp_path / "data").rglob("a.*.log")
+    [log] = (tmp_path / "data" / "work-logs").glob("a.*.log")
     assert log.read_text() == f"waits up to 60 s for what nobody can give: {MODEL}\n"
     carrying.is_cut = False
     await until(lambda: cluster.state("a") == "COMPLETED")
