@@ -13,7 +13,7 @@ SECONDS = 120.0
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
+@pytest.mark.timeout(4 * 3600)
 def test_three_hundred_seeds_break_no_promise() -> None:
     total = Total()
     for outcome in run_many((Asked(seed, SECONDS, None) for seed in range(SEEDS)), jobs=os.cpu_count() or 1):

@@ -9,8 +9,8 @@ import pytest
 
 from ringraft.data.bundle import pack
 from tests.forking import clean_environment
-from tests.integration.cluster import STEADY, call, eventually
-from tests.node.processes import ROOT, free_ports
+from tests.integration.cluster import call, eventually
+from tests.node.processes import ROOT, STEADY, free_ports
 
 pytestmark = pytest.mark.timeout(400)
 END_S = 300
