@@ -102,7 +102,7 @@ campaign:
   failures_max: 20         # failed items in a row after which a campaign pauses, so that a broken one takes no fleet. cluster-wide
   training_games_min: 2000 # new games of a config before its next training by rule. cluster-wide
   training_cooldown_s: 600 # from one training of a rule to the next. cluster-wide
-  training_window: 64      # newest files of games in a training's frozen set. cluster-wide
+  training_window: 64      # newest self-play items whose files a training gets. cluster-wide
   schedules_max: 1000      # schedules kept. cluster-wide
   populate_s: 60           # how often the leader looks at mix, depth, factors and stop rules
   pending_high: 500        # waiting items of the cluster's own that a worker could run, from which on campaigns only feed idle nodes

@@ -14,7 +14,6 @@ from ringraft.api.bodies import WORK_TYPE_ALIASES
 from ringraft.schema import Checker, Fault, nearest
 from ringraft.state.games import offered_types, takes_any_game
 from ringraft.state.tables import Tables
-from ringraft.training.boards import class_key
 from ringraft.training.game import BUNDLE, EXECUTOR
 from ringraft.training.resolve import NO_GAMES, NO_MODEL
 from ringraft.training.stages import STAGES
@@ -47,7 +46,7 @@ def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: 
     faults = catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
     if faults or waits or work_type == "selfplay":
         return faults
-    return _of_material(tables, work_type, config, class_key(config, is_registered=is_registered))
+    return _of_material(tables, work_type, config, catalog.with_players(tables, dict(config))[1])
 
 
 def sentence(fault: Fault) -> str:

@@ -78,7 +78,7 @@ def _body(limits: Limits) -> Object:
         {
             "min_games": Field(Nullable(Integer(1, UNITS_MAX)), "New games of its config before each training."),
             "cooldown_s": Field(Nullable(Number(0, COOLDOWN_S_MAX)), "From one training to the next."),
-            "window": Field(Nullable(Integer(1, WINDOW_MAX)), "The newest files of games in its frozen set."),
+            "window": Field(Nullable(Integer(1, WINDOW_MAX)), "The newest self-play items whose files it trains on."),
         }
     )
     return Object(

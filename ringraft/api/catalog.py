@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgpack
 
 from ringraft.games.manifest import Manifest
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.schema import Checker, Fault, nearest, shown
 from ringraft.state.games import has_own_executor, offered_games
 from ringraft.state.standing import GameRecord
@@ -18,7 +19,7 @@ from ringraft.state.tables import Tables
 from ringraft.training import openspiel
 from ringraft.training.boards import AGENT, BOARDS, Board, board, class_key
 from ringraft.training.cmaes import BUILT_IN_GAME
-from ringraft.training.game import BASELINES, BUNDLE, EXECUTOR, STAGE_NAMES
+from ringraft.training.game import BASELINES, BUNDLE, EXECUTOR
 
 BUILT_IN: Final = "built_in"
 RESERVED: Final = frozenset({*BOARDS, "maedn"})
@@ -89,9 +90,15 @@ def why_unknown(tables: Tables, name: str) -> str:
     obstacle = openspiel.catalog().get(name)
     if isinstance(obstacle, str):
         return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
-    near = nearest(name.lower(), sorted({*built_in(), *offered_games(tables)}))
+    near = _nearest_game(name.lower(), frozenset(tables.games), offered_games(tables))
     hint = f"did you mean {near!r}?" if near else "add it with `ringraft game add DIR`;"
     return f"there is no game {shown(name)}; {hint} `ringraft game list` shows the known ones"
+
+
+@lru_cache(maxsize=1024)
+def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> str | None:
+    """Cached, because each add of a game that only workers over REST know asks, and the search takes long."""
+    return nearest(name, sorted({*built_in(), *added, *offered}))
 
 
 def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[str, Any], str]:

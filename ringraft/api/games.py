@@ -19,6 +19,7 @@ from ringraft.data.bundle import BundleError, read_member
 from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
 from ringraft.games import approval, manifest
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.schema import ID, Checker, Field, Object
 from ringraft.state.commands import Op
 from ringraft.state.decide.schedule import page as page_of
@@ -29,7 +30,7 @@ from ringraft.state.records import ItemSpec
 from ringraft.state.standing_commands import AddGame, RemoveGame
 from ringraft.state.tables import Tables
 from ringraft.training.boards import CONTENT
-from ringraft.training.game import BUNDLE, STAGE_NAMES
+from ringraft.training.game import BUNDLE
 
 Body = dict[str, Any]
 
@@ -65,7 +66,10 @@ async def add(call: Call) -> Reply:
     outcome = await call.service.outcome(call, call.command(ADDED, op), passed, ADDED)
     if isinstance(outcome, Reply):
         return outcome
-    return Reply({**outcome.value, "bundle": sha256, "warnings": _warnings(call.node.replica.machine.tables, game)})
+    tables = call.node.replica.machine.tables
+    is_new = (outcome.value["status"], outcome.value["version"]) == ("added", 1)
+    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else [])
+    return Reply({**outcome.value, "bundle": sha256, "warnings": warnings})
 
 
 async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
@@ -121,6 +125,15 @@ def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
             if why is not None:
                 stages.setdefault(why, []).append(name)
     return [f"{', '.join(names)}: {why}" for why, names in stages.items()]
+
+
+def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
+    """Warnings for files that an earlier game of the name has left, such as OpenSpiel's."""
+    return [
+        f"{key} already has games or models, and this game will get them; if another program made them, rename the game"
+        for key in (f"{game.name}_{players}p" for players in game.players)
+        if key in tables.lineages or ((known := tables.configs.get(key)) is not None and (known.files or known.model))
+    ]
 
 
 async def remove(call: Call) -> Reply:
@@ -202,5 +215,5 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Its items keep their version.", shape({"status": word("removed"), "name": TEXT}),
                               {"status": "removed", "name": "nim"})],
               problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
-              doc="Refused while a campaign uses the game. Its models and ratings stay."),
+              doc="Refused while a campaign or a schedule uses the game. Its models and ratings stay."),
     ]  # fmt: skip

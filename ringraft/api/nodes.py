@@ -77,7 +77,7 @@ async def register(call: Call) -> Reply:
         capabilities=capabilities(body.get("capabilities") or {}),
         addresses=tuple(body.get("addresses") or ()),
         version=body.get("version") or "",
-        games=games_offer(body.get("games") or {}, allow_code=bool(body.get("allow_code"))),
+        games=games_offer(body.get("games"), allow_code=bool(body.get("allow_code"))),
     )
     outcome = await call.service.outcome(call, Command(op), Passed("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):

@@ -16,16 +16,17 @@ from ringraft.api.forward import Passed
 from ringraft.api.problems import Problem, of_faults
 from ringraft.api.route import Answer, Consistency, Route
 from ringraft.api.service import ensure_key
-from ringraft.api.shapes import ANY, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.shapes import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
 from ringraft.api.submission import Verb
 from ringraft.api.work import find_item
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.schema import ID, Checker, Fault, Field, Object
 from ringraft.state.games import with_game
 from ringraft.state.policy import unsatisfiable_because
 from ringraft.state.records import ItemSpec
 from ringraft.state.tables import Tables
 from ringraft.training import cmaes, gauntlet, loop, tournament
-from ringraft.training.game import BUNDLE, EXECUTOR, STAGE_NAMES, Game
+from ringraft.training.game import BUNDLE, EXECUTOR, Game
 from ringraft.training.planning import WORK_TYPE, Ended, Reporter, plan_item
 from ringraft.worker.task import ArgumentError
 
@@ -223,7 +224,8 @@ def routes() -> list[Route]:
         done = kind.report(name, EXAMPLES[kind.name], {})
         report = shape(
             {"id": TEXT, "error": TEXT_OR_NULL, "state": TEXT},
-            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT},
+            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT}
+            | ({"files_left_out": COUNT} if kind.name == "loop" else {}),
         )
         table += [
             Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",

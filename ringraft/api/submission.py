@@ -185,21 +185,24 @@ class Submission:
             token=body["token"],
             result=None if result is None else self._payload(result, f"{pointer}/result", faults),
             artifacts=None if artifacts is None else self._payload(artifacts, f"{pointer}/artifacts", faults),
-            spawn=tuple([self._item(item, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)])
+            spawn=tuple([self.new_item(item, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)])
             if spawn
             else (),
-            then=None if then is None else self._item(then, f"{pointer}/then", faults),
+            then=None if then is None else self.new_item(then, f"{pointer}/then", faults),
             holder=principal.node_id,
         )
 
-    def _item(self, body: Body, pointer: str, faults: list[Fault], *, fold: bool = False) -> NewItem:
+    def _item(
+        self, body: Body, pointer: str, faults: list[Fault], *, fold: bool = False, later: bool = False
+    ) -> NewItem:
         find = body.get
         config = find("config") or {}
         if fold and not body.keys() <= self._item_fields:
             config = self._folded(body, config)
         config, key = catalog.with_players(self.tables(), config)
         if find("strict"):
-            faults += [fault._replace(pointer=pointer + fault.pointer) for fault in self._advice(body, config)]
+            found = self._advice(body, config, later=later)
+            faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
         timeout_s = find("timeout_s")
         not_before = find("not_before")
         needs = find("requirements")
@@ -229,9 +232,9 @@ class Submission:
             strict=find("strict") or False,
         )
 
-    def _advice(self, body: Body, config: Body) -> list[Fault]:
+    def _advice(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
-        waits = bool(body.get("depends_on") or body.get("not_before"))
+        waits = later or bool(body.get("depends_on") or body.get("not_before"))
         return [] if tables is None else advice.advise(tables, body["work_type"], config, waits=waits)
 
     def _warned(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
@@ -255,8 +258,7 @@ class Submission:
         warnings: list[str] = []
         for answer, item in zip(value["items"], body["items"], strict=True):
             if answer["status"] == "added":
-                config = item.get("config") or {}
-                own = (item["work_type"], config.get("board_type"), config.get("params"), *config)
+                own = (item["work_type"], item.get("config"), item.get("depends_on"), item.get("not_before"))
                 if own != like:
                     like, warnings = own, self._warned({}, item).get("warnings", [])
                 answer = {**answer, "warnings": [*warnings, *answer.get("warnings", ())]} if warnings else answer
@@ -265,7 +267,7 @@ class Submission:
 
     def new_item(self, body: Body, pointer: str, faults: list[Fault]) -> NewItem:
         """An item that something else than an add will add; what is wrong with it goes into ``faults``."""
-        return self._item(body, pointer, faults)
+        return self._item(body, pointer, faults, later=True)
 
     def packed(self, value: Any, pointer: str, faults: list[Fault]) -> bytes:
         """A config as the log has it."""
@@ -337,10 +339,12 @@ def capabilities(offered: Body) -> bytes:
     return _packed(dict(sorted(out.items())))
 
 
-def games_offer(by_type: Mapping[str, list[str]], *, allow_code: bool = False) -> bytes:
-    """The games that a worker plays, as the log has them (``state.games``); empty when it names none."""
-    types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in by_type.items()}
-    return _packed({"code": allow_code, "types": dict(sorted(types.items()))}) if types or allow_code else b""
+def games_offer(by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False) -> bytes:
+    """The games that a worker plays, as the log has them (``state.games``); empty when it says nothing of them."""
+    if by_type is None and not allow_code:
+        return b""
+    types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
+    return _packed({"code": allow_code, "types": dict(sorted(types.items()))})
 
 
 def _amount(value: Any) -> Any:

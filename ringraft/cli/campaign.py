@@ -38,7 +38,7 @@ def campaign() -> None:
 @click.option("--sprt", metavar="ELO0,ELO1", help="End when the test of these over its games is decided.")
 @click.option("--min-games", type=click.IntRange(1), help="Trainings: new games before each.")
 @click.option("--cooldown-s", type=click.FloatRange(0), help="Trainings: from one to the next.")
-@click.option("--window", type=click.IntRange(1, 256), help="Trainings: newest files in the frozen set.")
+@click.option("--window", type=click.IntRange(1, 256), help="Trainings: use the files of so many self-play items.")
 @cluster_command
 async def create(target_: Target, **said: Any) -> int:
     """Have something done: ``ringraft campaign create selfplay board_type=hex8 --target 100000``.
@@ -135,7 +135,7 @@ async def show(target: Target, campaign_id: str) -> int:
         say("enough waits without campaigns: they give work only to nodes that would be idle")
     rule = found["training"]
     if rule is not None:
-        say(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} of {rule['window']} files")
+        say(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")
     return ExitCode.OK
 
 

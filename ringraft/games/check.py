@@ -16,6 +16,7 @@ from ringraft.data.store import StoreError
 from ringraft.games import child, manifest, stage
 from ringraft.games.child import Host, ProgramFailed
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.worker import workdir
 from ringraft.worker.artifacts import Found, find_artifacts
 from ringraft.worker.environment import find_program, for_installers
@@ -188,7 +189,7 @@ class _Trial:
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run one item and record its step; its result, or None when it has failed."""
-        name, places, stage_name = self._named(name), self._places(), stage.STAGE_OF[work_type]
+        name, places, stage_name = self._named(name), self._places(), STAGE_NAMES[work_type]
         declared, work, out = self._game.stages[stage_name], places.scratch, places.output
         workdir.populate(work, self._bundle, self._shared)
         common = {

@@ -20,54 +20,15 @@ from ringraft.filenames import OVERFLOW_NAME, FileName
 from ringraft.games import child, command, manifest
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
-from ringraft.games.results import COUNTS, GAMES_MAX, Run, storable_keys, winners_share
-from ringraft.schema import Array, Field, Integer, Nullable, Number, String
+from ringraft.games.results import COUNTS, Run, storable_keys, winners_share
+from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Setup
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task
 
-STAGE_OF: Final = {
-    "selfplay": "selfplay",
-    "training": "train",
-    "evaluation": "match",
-    "tournament": "match",
-    "cmaes": "tune",
-}
-"""The stage that each work type runs."""
-DEFAULT_GAMES: Final = {"selfplay": 100, "evaluation": 20, "cmaes": 40}
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
-LIST_ITEMS_MAX: Final = 100_000
-"""More than fit into the config of an item."""
 MISSING_SHOWN: Final = 100
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
-
-_SHA256: Final = String(64, 64, r"^[0-9a-fA-F]{64}$", "a SHA-256")
-_PLAYER: Final = String(128, 1, what="a model's SHA-256 or an agent's name")
-_COUNT: Final = Field(Nullable(Integer()))
-_GAMES: Final = Field(Nullable(Integer(1, GAMES_MAX)))
-_COMMON: Final = {
-    "num_players": _COUNT,
-    "seed": _COUNT,
-    "params": Field(Nullable(schema.Map(schema.Anything(), LIST_ITEMS_MAX))),
-}
-_OWN: Final = {
-    "selfplay": {"num_games": _GAMES, "model": Field(Nullable(_SHA256))},
-    "training": {"files": Field(Array(_SHA256, LIST_ITEMS_MAX, 1), required=True), "model": Field(Nullable(_SHA256))},
-    "evaluation": {
-        "candidate": Field(_PLAYER, required=True),
-        "opponent": Field(_PLAYER, required=True),
-        "num_games": _GAMES,
-        "first_game": _COUNT,
-    },
-    "tournament": {"seats": Field(Array(_PLAYER, manifest.PLAYERS_MAX, 2), required=True), "match": _COUNT},
-    "cmaes": {
-        "weights": Field(Array(Number(-float(schema.INTEGER_MAX)), LIST_ITEMS_MAX, 1), required=True),
-        "num_games": _GAMES,
-        "candidate": _COUNT,
-    },
-}
-CONFIGS: Final = {work_type: schema.Object({**_COMMON, **own}, open=True) for work_type, own in _OWN.items()}
-"""The fields that each work type reads from its config. Others are ignored."""
 
 
 def setup_of(directory: Path) -> Setup | None:
@@ -77,20 +38,21 @@ def setup_of(directory: Path) -> Setup | None:
 
 
 def run(task: Task, host: Host | None = None) -> Outcome:
-    """Run the item's stage. Raises ArgumentError if no attempt can succeed, otherwise FileMissing or ProgramFailed."""
+    """Run the item's stage. Its executor has checked and completed the config (``training/executors.py``).
+
+    Raises ArgumentError if no attempt can succeed, otherwise FileMissing or ProgramFailed.
+    """
     if task.bundle is None:
         raise ArgumentError("the item has no bundle; register its game with 'ringraft game add DIR'")
     try:
         game = manifest.load(task.bundle)
     except ManifestError as error:
         raise ArgumentError("; ".join(error.faults)) from None
-    name = STAGE_OF.get(task.work_type)
+    name = STAGE_NAMES.get(task.work_type)
     if name is None:
-        raise ArgumentError(f"a game runs the work types {', '.join(STAGE_OF)}, not {task.work_type}")
+        raise ArgumentError(f"a game runs the work types {', '.join(STAGE_NAMES)}, not {task.work_type}")
     if name not in game.stages:
         raise ArgumentError(f"{task.work_type} needs the stage {name}; add it to the {FILE_NAME} of {game.name}")
-    if faults := schema.Checker(CONFIGS[task.work_type]).faults(dict(task.config), "/config"):
-        raise ArgumentError("; ".join(f"{fault.pointer}: {fault.message}" for fault in faults))
     config = {key: value for key, value in task.config.items() if value is not None}
     players = config.get("num_players", game.players[0])
     if players not in game.players:

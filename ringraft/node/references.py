@@ -21,7 +21,7 @@ PAGE_ITEMS: Final = 32
 
 
 async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
-    """Every file that an item, a campaign, a schedule, a game or a pin names, and the newest models of each config.
+    """Every file that an item, a campaign, a schedule, a game or a pin names, and each config's newest files.
 
     Items are looked at in slices, those that come meanwhile as well; ``after_seq``: only those younger than that.
     """
@@ -42,6 +42,7 @@ def _standing(tables: Tables) -> Iterable[str]:
     for lineage in tables.lineages.values():
         yield from (sha256.hex() for sha256 in (*lineage.models, *lineage.files))
     yield from (one.model.hex() for one in tables.configs.values() if one.model)
+    yield from (sha256.hex() for one in tables.configs.values() for sha256 in one.files)
     yield from (game.bundle.hex() for game in tables.games.values())
     for tally in tables.tallies.values():
         yield from (sha256.hex() for sha256 in tally.files)

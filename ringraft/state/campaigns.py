@@ -14,7 +14,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state.commands import Claim
-from ringraft.state.games import game_of, stage_requirements, with_game
+from ringraft.state.games import game_of, requirements_of, with_game
 from ringraft.state.model import NewItem, WorkState
 from ringraft.state.policy import (
     Spare,
@@ -41,7 +41,7 @@ def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
     shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
-    return (*shape[:2], with_code(stage_requirements(tables, shape)), *shape[3:])
+    return (*shape[:2], with_code(requirements_of(tables, shape)), *shape[3:])
 
 
 def class_of(order: CampaignOrder) -> ClassKey:
@@ -237,7 +237,7 @@ class Mint:
         work_id = self._name(campaign, tally.minted)
         spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units))
         self.items[spec.id] = Item(spec, WorkState.PENDING)
-        self._spare.take(new.requirements)
+        self._spare.take(spec.shape)
         self._new_shapes.add(spec.shape)
         self.tallies[name] = replace(
             tally,
@@ -296,7 +296,7 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tabl
     if order.games is None:
         config |= {order.unit: units} if order.unit or tables.version < MENDED_SINCE else {}
     else:
-        config["files"] = [file.hex() for file in tally.files[-order.window :]]
+        config["files"] = [file.hex() for file in tally.files]
     known = tables.configs.get(order.class_key)
     if order.takes_best and known is not None and known.model:
         config["model"] = known.model.hex()

@@ -90,6 +90,8 @@ class Digest:
         del self._items[item.spec.seq]
         old = noted[0]
         self._sum += _hash(packed) + (_hash(spec) if old is None else -_hash(pack_item(old)))
+        if old is not None and old.spec is not item.spec:
+            self._sum += _hash(spec) - _hash(pack_spec(old.spec))
 
     def fold(self, clock: bytes) -> None:
         """Take in all that is noted. ``clock`` is the encoding of what changes with every entry."""
@@ -106,9 +108,13 @@ class Digest:
     def _fold_items(self, changes: Collection[tuple[Item | None, Item | None]]) -> None:
         # All of one kind after the other, as in ``image.Reader``.
         gone = [pack_item(old) for old, _ in changes if old is not None]
-        gone += [pack_spec(old.spec) for old, new in changes if old is not None and new is None]
+        gone += [
+            pack_spec(old.spec) for old, new in changes if old is not None and (new is None or new.spec is not old.spec)
+        ]
         come = [pack_item(new) for _, new in changes if new is not None]
-        come += [pack_spec(new.spec) for old, new in changes if old is None and new is not None]
+        come += [
+            pack_spec(new.spec) for old, new in changes if new is not None and (old is None or old.spec is not new.spec)
+        ]
         self._sum += sum(map(_hash, come)) - sum(map(_hash, gone))
 
     def _fold_records(self, changes: Collection[tuple[Record | None, Record | None]]) -> None:

@@ -7,6 +7,7 @@ runs bundles. A name with the prefix ``open_spiel/`` is a game that the worker k
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
@@ -15,7 +16,7 @@ import msgpack
 
 from ringraft.state.matching import unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
-from ringraft.state.records import ShapeKey, needs_code
+from ringraft.state.records import Item, NodeRecord, ShapeKey, needs_code
 from ringraft.state.standing import GameRecord
 from ringraft.state.tables import Offers, Tables
 
@@ -26,6 +27,13 @@ STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cm
 OPEN_SPIEL = "open_spiel/"
 NO_GAME, NO_CODE = "game", "allow_code"
 """Why a worker is refused an item: it does not play the game, or it does not run bundles."""
+VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
+"""The name of an OpenSpiel game with parameters, or with their hash, as a class key has it."""
+FIRST_RELEASE = "0.1.0"
+FIRST_RELEASE_OFFER: bytes = msgpack.packb(
+    {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
+)
+"""Stands for the offer of a worker from before games. It runs no bundles, and fails the plans of any other game."""
 
 
 class Offer(NamedTuple):
@@ -33,6 +41,7 @@ class Offer(NamedTuple):
 
     allows_code: bool
     by_type: dict[str, frozenset[str]]
+    is_first_release: bool
 
     def names(self, work_type: str) -> frozenset[str] | None:
         """None: any game."""
@@ -48,7 +57,15 @@ def offer_of(packed: bytes) -> Offer:
         isinstance(names, list) and all(isinstance(name, str) for name in names) for names in types.values()
     ):
         raise ValueError("not a map of work types to lists of names")
-    return Offer(said.get("code") is True, {work_type: frozenset(names) for work_type, names in types.items()})
+    by_type = {work_type: frozenset(names) for work_type, names in types.items()}
+    return Offer(said.get("code") is True, by_type, said.get("first_release") is True)
+
+
+def registered_offer(tables: Tables, node: NodeRecord) -> bytes:
+    """The packed offer of a node. Only ringraft's own workers run plans or syncs, and newer ones always name games."""
+    if node.games or node.version != FIRST_RELEASE or tables.version < GAMES_SINCE:
+        return node.games
+    return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 
 
 def offer_fault(packed: bytes) -> str | None:
@@ -81,15 +98,18 @@ def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
     work_type, name = shape[0], game_name(shape[1])
     offer = offer_of(packed)
     names = offer.names(work_type)
-    if names is None or name in names:
+    if (names is None and not offer.is_first_release) or name in (names or ()):
+        return None
+    if needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None:
+        return None if offer.allows_code else NO_CODE
+    if names is None:
         return None
     if not name:
         # The executor decides what to make of an item that names no game.
         return None if names else NO_GAME
-    if needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None:
-        return None if offer.allows_code else NO_CODE
-    # The key of an OpenSpiel game has its parameters behind a dot.
-    if OPEN_SPIEL + name.partition(".")[0] in names and not has_own_executor(tables, work_type, name):
+    if work_type in STAGE_TYPES and (variant := VARIANT.fullmatch(name)):
+        name = variant[1]
+    if name in names or (OPEN_SPIEL + name in names and not has_own_executor(tables, work_type, name)):
         return None
     return NO_GAME
 
@@ -113,10 +133,9 @@ def offered_types(tables: Tables) -> frozenset[str] | None:
     return offers_of(tables).work_types
 
 
-def offered_games(tables: Tables) -> set[str]:
-    """Every game that is registered or that a worker names."""
-    named = (name for names in offers_of(tables).names.values() for name in names or ())
-    return {*tables.games, *(name.removeprefix(OPEN_SPIEL) for name in named)}
+def offered_games(tables: Tables) -> frozenset[str]:
+    """Every game that a registered worker names."""
+    return offers_of(tables).games
 
 
 def offers_of(tables: Tables) -> Offers:
@@ -125,11 +144,12 @@ def offers_of(tables: Tables) -> Offers:
         kinds = {(node.work_types, node.games) for node in tables.nodes.values() if node.is_worker}
         names: dict[str, frozenset[str] | None] = {}
         for work_types, packed in kinds:
-            for work_type in work_types or ():
+            for work_type in STAGE_TYPES if work_types is None else work_types:
                 own, others = offer_of(packed).names(work_type), names.get(work_type, frozenset())
                 names[work_type] = None if own is None or others is None else own | others
         takes_all = any(work_types is None for work_types, _ in kinds)
-        tables.offers = Offers(None if takes_all else frozenset(names), names)
+        games = frozenset(name.removeprefix(OPEN_SPIEL) for own in names.values() for name in own or ())
+        tables.offers = Offers(None if takes_all else frozenset(names), names, games)
     return tables.offers
 
 
@@ -150,8 +170,19 @@ def with_game(tables: Tables, new: NewItem) -> NewItem:
     return new
 
 
-def stage_requirements(tables: Tables, shape: ShapeKey) -> bytes:
-    """The requirements of items that were added before their game was registered: they run its current version."""
+def with_late_game(tables: Tables, item: Item) -> Item:
+    """An item as it is granted. One that was added before its game gets the current version, and keeps it."""
+    spec = item.spec
+    if not tables.games or spec.new.game is not None or (new := with_game(tables, spec.new)) is spec.new:
+        return item
+    new = replace(new, max_attempts=max(new.max_attempts, item.attempt + 1))
+    return item._replace(spec=replace(spec, new=new))
+
+
+def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
+    """What items of a shape need. Those that were added before their game need what its current version asks for."""
+    if not tables.games or needs_code(shape[2]):
+        return shape[2]
     game = game_of(tables, shape[0], shape[1])
     defaults = (stage[1] for stage in game.stages if stage[0] == shape[0]) if game is not None else iter(())
     return merged(next(defaults, b""), shape[2])

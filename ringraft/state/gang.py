@@ -82,7 +82,7 @@ def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
     if has_offered(record, spare.node_id):
         return True
     others = list(standing_offers(tables, record, tables.log_ms))
-    if spare.has(item.spec.new.requirements):
+    if spare.has(item.spec.shape):
         if has_leases(tables, item.spec.shape):
             return True
         others = [one for one in others if is_free(tables, one[0], item)]
@@ -92,7 +92,7 @@ def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
 def is_free(tables: Tables, node_id: str, item: Item) -> bool:
     """Whether a node that has offered has no other lease in the item's way."""
     node = tables.nodes.get(node_id.lower())
-    return node is None or Spare(tables, node_id.lower(), node.capabilities).has(item.spec.new.requirements)
+    return node is None or Spare(tables, node_id.lower(), node.capabilities).has(item.spec.shape)
 
 
 def is_complete(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
@@ -100,7 +100,7 @@ def is_complete(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
     item = tables.items[record.work_id]
     others = [one for one in standing_offers(tables, record, tables.log_ms) if one[0].lower() != spare.node_id]
     free = sum(1 for one in others if is_free(tables, one[0], item))
-    is_free_too = spare.has(item.spec.new.requirements) and has_leases(tables, item.spec.shape)
+    is_free_too = spare.has(item.spec.shape) and has_leases(tables, item.spec.shape)
     return is_free_too and free + 1 >= size_of(item.spec.shape)
 
 

@@ -152,13 +152,18 @@ class Indexes:
     # -- items -------------------------------------------------------------------------------------------------
 
     def replace(self, old: Item | None, new: Item | None) -> None:
-        """Follow one change of ``items``; an item never changes its spec while it is held."""
+        """Follow one change of ``items``. An item changes its spec only as it is granted (``with_late_game``)."""
         either = old if new is None else new
         assert either is not None
         spec = either.spec
         was, now = standing(old) if old is not None else None, standing(new) if new is not None else None
         if old is None:
             self._enter(spec)
+        elif old.spec is not spec:
+            before = self._shape(old.spec)
+            self._move(old.spec, was, None, old, None, before)
+            self._part(old.spec, before)
+            old = was = None
         if was != now:
             was_live, is_live = old is not None and old.end is None, new is not None and new.end is None
             shape = self._shape(spec) if was_live or is_live else None

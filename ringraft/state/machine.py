@@ -275,8 +275,7 @@ class StateMachine:
         if version != tables.version:
             tables.version = version
             # The rules of matching depend on the version.
-            tables.satisfiable.clear()
-            tables.strength.clear()
+            tables.forget_matches()
             self._account("")  # Whose all is that was there before submitters had turns.
             if not tables.configured:
                 self._put("configured", tables.configured, "", ConfiguredRecord(at.index))
@@ -434,7 +433,7 @@ class StateMachine:
     def item(self, work_id: str, token: int | None = None) -> dict[str, Any] | None:
         """The item in the API's shape, or None; with a token as that member of its gang sees it."""
         found = self._tables.item(work_id)
-        return None if found is None else view.item(found, token, self._tables)
+        return None if found is None else view.item(found, token)
 
     def items(
         self,
@@ -453,7 +452,7 @@ class StateMachine:
         Raises ValueError for a cursor that no page has given.
         """
         found, following = view.page(self._tables, view.Filter(state, work_type, group, node_id, prefix), cursor, limit)
-        return [view.item(one, None, self._tables) for one in found], following
+        return [view.item(one) for one in found], following
 
     def records(self, *, state: str, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
         """As ``items`` for one state, the records themselves: they never change, whatever comes after."""
@@ -461,7 +460,7 @@ class StateMachine:
 
     def items_for_node(self, node_id: str) -> list[dict[str, Any]]:
         """What a node holds now, oldest first."""
-        return [view.item_on(one, node_id.lower(), self._tables) for one in node.held_by(self._tables, node_id.lower())]
+        return [view.item_on(one, node_id.lower()) for one in node.held_by(self._tables, node_id.lower())]
 
     def work_status(self) -> dict[str, Any]:
         """Counts by state and type, the oldest pending item's age, room left, leases by node."""

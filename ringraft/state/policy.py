@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator
 
-from ringraft.state.games import NO_CODE, NO_GAME, game_name, game_refusal, stage_requirements
+from ringraft.state.games import NO_CODE, NO_GAME, game_name, game_refusal, registered_offer, requirements_of
 from ringraft.state.indexes import ClassIndex, Shape, seq_at
 from ringraft.state.load import Load, need_of
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, mismatch
@@ -21,7 +21,6 @@ from ringraft.state.records import (
     ShapeKey,
     SubmitterRecord,
     Vain,
-    needs_code,
 )
 from ringraft.state.tables import Tables
 
@@ -53,23 +52,21 @@ SATISFIABLE_MAX = 8192
 def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes, games: bytes) -> str | None:
     """Why a node (lower-case id) may not have items of a shape, or None: the first of target_node,
     excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels."""
-    _, _, requirements, target, excluded, _, _ = shape
+    _, _, _, target, excluded, _, _ = shape
     if target is not None and target != node_id:
         return "target_node"
     if node_id in excluded:
         return "excluded_nodes"
     if games and (why := game_refusal(tables, shape, games)) is not None:
         return why
-    if tables.games and not needs_code(requirements):
-        requirements = stage_requirements(tables, shape)
-    return mismatch(requirements, capabilities, tables.version)
+    return mismatch(requirements_of(tables, shape), capabilities, tables.version)
 
 
 def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
     """As ``refused_because`` for a registered worker, which may offer only some work types."""
     if node.work_types is not None and shape[0] not in node.work_types:
         return "work_type"
-    return refused_because(tables, shape, node.node_id.lower(), node.capabilities, node.games)
+    return refused_because(tables, shape, node.node_id.lower(), node.capabilities, registered_offer(tables, node))
 
 
 def unsatisfiable_because(tables: Tables, shape: ShapeKey) -> str | None:
@@ -233,7 +230,7 @@ class Spare:
         """``games`` left out: those that the node registered with."""
         if games is None:
             node = tables.nodes.get(node_id)
-            games = b"" if node is None else node.games
+            games = b"" if node is None else registered_offer(tables, node)
         self._games = games
         self._tables = tables
         self.node_id = node_id
@@ -247,15 +244,15 @@ class Spare:
         """Why the node may not have items of a shape even when idle, or None."""
         return refused_because(self._tables, shape, self.node_id, self.capabilities, self._games)
 
-    def has(self, requirements: bytes) -> bool:
+    def has(self, shape: ShapeKey) -> bool:
         """Whether what an item needs is free, if the idle node has it."""
-        if not requirements or self._load is None:
+        if self._load is None or not (requirements := requirements_of(self._tables, shape)):
             return True
         return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
 
     def fits(self, shape: ShapeKey) -> bool:
         """Whether an item that the idle node could run may be its next; a gang may, and waits until it is free."""
-        return shape[5] > 0 or self.has(shape[2])
+        return shape[5] > 0 or self.has(shape)
 
     def give_back(self, item: Item) -> None:
         """The node is asked about without its lease on this item."""
@@ -263,11 +260,12 @@ class Spare:
             self._load = self._load.copy()
             self._load.add(item.spec.new.requirements, -1, item.shared_gpu_on(self.node_id))
 
-    def take(self, requirements: bytes, token: int | None = None) -> tuple[int, ...]:
+    def take(self, shape: ShapeKey, token: int | None = None) -> tuple[int, ...]:
         """The claim gives the node an item. Returns the id of its shared GPU if it asks for a fraction, else nothing.
 
         A new shared GPU's id is the ``token`` of its first lease. Without one the id is only good for counting.
         """
+        requirements = requirements_of(self._tables, shape)
         if not requirements or not self._does_count:
             return ()
         if not self.has_shrunk:

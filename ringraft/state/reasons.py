@@ -443,7 +443,7 @@ def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str]
         return NODE_LIMIT
     if held is not None and name in held:
         return GANG
-    return None if Spare(tables, name, node.capabilities).has(shape[2]) else BUSY
+    return None if Spare(tables, name, node.capabilities).has(shape) else BUSY
 
 
 def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:

@@ -60,7 +60,7 @@ KeyId = tuple[str, str]
 
 @record
 class ItemSpec:
-    """The part of an item that is fixed when it is added."""
+    """The part of an item that is fixed when it is added; only a game that came later is entered at a grant."""
 
     work_id: str
     """As submitted, or minted; the state finds it by its lower-case form."""

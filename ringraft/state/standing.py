@@ -111,6 +111,8 @@ class TallyRecord:
     """Of a rule: those of ``fresh`` that were there when the newest training was minted; its completion uses them."""
     error: Annotated[str, Since(5)] = ""
     """Of the newest failed item, until one is completed."""
+    file_counts: Annotated[tuple[int, ...], Since(6)] = ()
+    """Of a rule: how many files each self-play in the window has left; empty while each has left one."""
 
 
 @record

@@ -94,6 +94,8 @@ class Offers(NamedTuple):
     """None: one of them takes every type."""
     names: Mapping[str, frozenset[str] | None]
     """By work type, the games that they name; None: one of them takes any game."""
+    games: frozenset[str]
+    """All that they name, without the prefix of OpenSpiel's."""
 
 
 class Tables:

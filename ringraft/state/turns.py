@@ -56,8 +56,8 @@ class Queue:
         self._left -= 1
         (_, name), _, shape, _ = self._heads[0]
         # A gang takes what its workers have left when it comes together, and nothing follows it in a claim.
-        if shape.key[2] and not shape.key[5]:
-            self._spare.take(shape.key[2])
+        if not shape.key[5]:
+            self._spare.take(shape.key)
         return name
 
     def priority(self) -> int:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgpack
 
-from ringraft.state.games import with_game
 from ringraft.state.gang import member_on
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, HistoryEntry, WorkState
@@ -45,17 +43,11 @@ def unpacked(packed: bytes | None) -> Any:
     return None if not packed else msgpack.unpackb(packed, strict_map_key=False)
 
 
-def item(one: Item, token: int | None = None, tables: Tables | None = None) -> dict[str, Any]:
-    """A work item as GET /work/item shows it; with a token as that member of a gang sees it, with its own lease.
-
-    With ``tables``, a live item that was added before its game was registered shows the game's current version.
-    """
+def item(one: Item, token: int | None = None) -> dict[str, Any]:
+    """A work item as GET /work/item shows it; with a token as that member of a gang sees it, with its own lease."""
     # A claim of a hundred shows a hundred of these: what is mostly absent is asked for before it is called for.
     spec, state, grant, end = one.spec, one.state, one.grant, one.end
     new = spec.new
-    if tables is not None and tables.games and new.game is None and end is None:
-        current = with_game(tables, new)
-        new = replace(new, game=current.game, requirements=current.requirements)
     lease = started_at = None
     if grant is not None:
         if state in LEASED:
@@ -104,10 +96,10 @@ def item(one: Item, token: int | None = None, tables: Tables | None = None) -> d
     return shown
 
 
-def item_on(one: Item, node_id: str, tables: Tables) -> dict[str, Any]:
+def item_on(one: Item, node_id: str) -> dict[str, Any]:
     """A work item as a node (lower-case id) that holds it sees it."""
     member = member_on(one, node_id)
-    return item(one, None if member is None else member.token, tables)
+    return item(one, None if member is None else member.token)
 
 
 def _gang(one: Item, lease: dict[str, Any] | None, token: int | None) -> dict[str, Any]:

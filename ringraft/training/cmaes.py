@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
 from ringraft.training.boards import PARAMS, PLAYERS
 from ringraft.training.game import Game
@@ -37,7 +38,7 @@ GENERATIONS_SHOWN: Final = 100
 WEIGHT_MAX: Final = 100.0
 SIGMA: Final = 1.0
 GENERATIONS: Final = 10
-GAMES: Final = 40
+GAMES: Final = DEFAULT_GAMES["cmaes"]
 REPLAYS: Final = 2
 """How often an evaluation that failed is played again before its candidate counts as the worst."""
 
@@ -97,6 +98,8 @@ class Search:
         mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
         if not mean:
             raise ArgumentError(f"say how many weights {game.board_type} has: give mean=[…] or dimensions=N")
+        if len(mean) > DIMENSIONS_MAX:
+            raise ArgumentError(f"{game.board_type} has {len(mean)} weights; CMA-ES tunes at most {DIMENSIONS_MAX}")
         if "dimensions" in config and dimensions != len(mean):
             raise ArgumentError(f"mean has {len(mean)} weights and dimensions is {dimensions}: leave one out")
         if game.is_built_in and (game.board_type != BUILT_IN_GAME or game.params):

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pyspiel
 
+from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training.agents import RandomPlayer, load_game, search_by_network, search_by_rollouts
 from ringraft.training.boards import SIMULATIONS, Board, board_of
 from ringraft.training.network import Network, load_for
@@ -22,7 +23,7 @@ from ringraft.training.selfplay import drawn, winner
 from ringraft.training.verdict import Tally
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
-GAMES: Final = 20
+GAMES: Final = DEFAULT_GAMES["evaluation"]
 UCT_C: Final = 1.4
 OPENING_MOVES: Final = 2
 PROGRESS_EVERY_S: Final = 0.5

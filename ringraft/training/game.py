@@ -6,13 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.games.work_types import STAGE_NAMES
 from ringraft.training.boards import BOARDS, board, class_key, is_built_in, players_of
 from ringraft.worker.task import ArgumentError
 
-STAGE_NAMES: Final = {
-    "selfplay": "selfplay", "training": "train", "evaluation": "match", "tournament": "match", "cmaes": "tune",
-}  # fmt: skip
-"""The stage of a game that runs each work type."""
 BUNDLE, EXECUTOR = "bundle", "executor"
 """``source`` in a plan's config: the game is registered, or workers declare executors for it. Absent: built in."""
 GAME_KEYS: Final = ("board_type", "num_players", "params", "source", "baselines", "requirements", "stage_requirements")

@@ -19,6 +19,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training.agents import load_game, return_scale, search_by_network, search_by_rollouts
 from ringraft.training.boards import Board, board_of
 from ringraft.training.network import Network, load_for
@@ -26,7 +27,7 @@ from ringraft.training.seeds import derived_seed
 from ringraft.worker.durable import write_durably
 from ringraft.worker.task import Outcome, Task, artifact
 
-GAMES: Final = 100
+GAMES: Final = DEFAULT_GAMES["selfplay"]
 """Games of an item that names no number."""
 SIMULATIONS: Final = 32
 UCT_C: Final = 1.4

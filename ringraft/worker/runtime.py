@@ -356,8 +356,6 @@ class Worker:
     async def _send_registration(self, body: dict[str, Any]) -> Any:
         """Register with the games that this worker plays, where the cluster knows of games. Raises ClientError."""
         offer = {"games": self._executors.games(), "allow_code": bool(self._executors.bundled)}
-        if not offer["games"] and not offer["allow_code"]:
-            return await self._client.post("/nodes/register", body)
         try:
             answer = await self._client.post("/nodes/register", body | offer)
         except ApiError as error:

@@ -164,3 +164,49 @@ async def test_a_claim_gets_the_games_that_it_names(ask):
     ):
         _, claimed, _ = await ask.post("/work/claim", body | {"max_items": 9})
         assert [each["work_id"] for each in claimed["items"]] == work_ids
+
+
+async def test_strict_accepts_any_game_for_a_worker_that_takes_every_type(ask):
+    await ask.post("/nodes/register", {"node_id": "w2", "incarnation": 1, "roles": ["worker"]})
+    for config in ({"board_type": "square8"}, {"board_type": "hex8", "own_option": 1}):
+        status, added, _ = await ask.post("/work/add", {"work_type": "selfplay", "config": config, "strict": True})
+        assert (status, added.get("warnings")) == (200, [])
+
+
+async def test_strict_does_not_ask_for_the_games_of_a_training_that_comes_later(ask):
+    training = {"work_type": "training", "config": {"board_type": "hex8"}, "strict": True}
+    assert (await ask.post("/schedules", {"item": training, "every_s": 3600}))[0] == 200
+    await ask.post("/work/add", {"work_type": "selfplay", "board_type": "hex8", "work_id": "a"})
+    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+    grant = {"work_id": "a", "token": claimed["work"]["lease"]["token"], "result": {"sha256": "ab" * 32}}
+    assert (await ask.post("/work/complete", grant | {"spawn": [training], "then": training}))[0] == 200
+
+
+async def test_a_warning_names_the_config_with_the_games_own_number_of_players(cluster, ask, tmp_path):
+    await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
+    _, added, _ = await ask.post("/work/add", {"work_type": "training", "board_type": "mine"})
+    assert "no games of mine_3p" in added["warnings"][0]
+
+
+async def test_each_item_of_a_batch_gets_its_own_warnings(ask):
+    items = [{"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": count}} for count in (3, 2, 4)]
+    training = {"work_type": "training", "config": {"board_type": "hex8"}}
+    items += [training | {"work_id": "first"}, training | {"depends_on": ["first"]}]
+    _, batch, _ = await ask.post("/work/add_batch", {"items": items})
+    assert [len(each["warnings"]) for each in batch["items"]] == [1, 0, 1, 1, 0]
+
+
+async def test_a_game_that_takes_over_the_files_of_another_says_so(cluster, ask, tmp_path):
+    await ask.post("/work/add", {"work_type": "selfplay", "board_type": "othello", "work_id": "a"})
+    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+    grant = {"work_id": "a", "token": claimed["work"]["lease"]["token"]}
+    await ask.post("/work/complete", grant | {"result": {"sha256": "ab" * 32}})
+    _, added, _ = await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, name="othello"))
+    assert "othello_2p already has games or models" in added["warnings"][-1]
+
+
+async def test_more_weights_than_cmaes_takes_are_refused(cluster, ask, tmp_path):
+    text = f"name: mine\ntune: {{command: [tune, '{{weights}}'], weights: {[0] * 513}}}"
+    assert (await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, text=text)))[0] == 200
+    status, problem, _ = await ask.post("/cmaes/start", {"board_type": "mine"})
+    assert status == 422 and "at most 512" in problem["detail"]

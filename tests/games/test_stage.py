@@ -36,7 +36,7 @@ def task(tmp_path_factory):
         for sha256, path in inputs.items():
             path.write_text(sha256[0])
         game = {"name": "g", "agents": ["random", "greedy"], **fields}
-        game.setdefault(stage.STAGE_OF[work_type], {}).setdefault("command", ["sh", "run.sh", *arguments])
+        game.setdefault(stage.STAGE_NAMES[work_type], {}).setdefault("command", ["sh", "run.sh", *arguments])
         (root / "bundle" / "game.yaml").write_text(json.dumps(game))
         (root / "bundle" / "run.sh").write_text(f'out="$RINGRAFT_OUTPUT_DIR"\n{script}\n')
         config = {"board_type": "g", **(CONFIGS.get(work_type, {}) if config is None else config)}
@@ -229,10 +229,8 @@ def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_typ
 @pytest.mark.parametrize(
     ("work_type", "config", "words"),
     [
-        ("selfplay", {"num_games": 0}, "/config/num_games"),
         ("selfplay", {"num_players": 4}, "has players: [3]"),
         ("selfplay", {"params": {"a": "\0"}}, "NUL"),
-        ("training", {}, "/config/files: is missing"),
         ("evaluation", PAIR | {"opponent": "randon"}, "did you mean 'random'"),
         ("tournament", {"seats": [A, B]}, "2 names for 3 players"),
         ("tournament", {"seats": [A, B, "random"]}, "needs {agents}"),

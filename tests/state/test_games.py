@@ -1,18 +1,25 @@
 """Registered games: which version an item runs, which workers get it, and what its completion sets off."""
 
+import itertools
+import random
 from dataclasses import replace
 
 import msgpack
 import pytest
 
+from ringraft.node.references import referenced
 from ringraft.state import commands as ops
 from ringraft.state import standing_commands as standing
 from ringraft.state.agreement import fitted
+from ringraft.state.machine import StateMachine
+from ringraft.state.matching import gpu_count
 from ringraft.state.model import Command, NewItem
 from ringraft.state.records import VoterRecord, VoterTable
-from ringraft.state.standing import CampaignOrder
+from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.training import gauntlet
+from tests.breadth import by_tier
 from tests.state.test_campaigns import restored
-from tests.state.test_model_properties import Queue, code
+from tests.state.test_model_properties import LIMITS, Queue, code
 
 pack = msgpack.packb
 STAGES = ("selfplay", "training", "evaluation")
@@ -202,3 +209,174 @@ def test_only_the_programs_of_the_current_version_put_a_game_into_quarantine():
     queue.done(nim(2))
     restored(queue)
     assert not fail_everywhere(queue, "a", starts=True), "the new version has lifted it, and the old one counts no more"
+
+
+HALF_GPU = pack({"gpu": {"count": 0.5}})
+ONE_GPU = pack({"cpus": 8, "gpus": [{"name": "A100", "vram_gb": 80}]})
+
+
+@pytest.mark.parametrize("gang", [{}, {"gang_size": 1, "gang_timeout_ms": 1000}])
+def test_items_added_before_their_game_count_against_the_worker_with_its_requirements(gang):
+    queue = Queue()
+    queue.done(ops.RegisterNode("w", 1, ("worker",), STAGES, ONE_GPU, (), "", offer(allow_code=True)))
+    for number in range(4):
+        queue.done(ops.Add(item("nim", f"early-{number}", **gang)))
+    queue.done(nim(1, (("selfplay", HALF_GPU, 60_000, 5),)))
+    claimed = [each for _ in range(4) for each in queue.claim("w", 9)]
+    assert [(each["timeout_s"], each["max_attempts"]) for each in claimed] == [(60, 5)] * 2
+    assert claimed[0]["lease"]["shared_gpu"] == claimed[1]["lease"]["shared_gpu"]
+    restored(queue)
+
+
+def test_an_item_added_before_its_game_keeps_the_version_of_its_first_grant():
+    queue = Queue()
+    register(queue, "code", CODE)
+    queue.done(ops.Add(item("nim", "early", "evaluation")))
+    queue.done(nim(1))
+    [claimed] = queue.claim("code")
+    queue.done(nim(2))
+    assert queue.done(ops.Add(item("nim", "early", "evaluation")))["status"] == "exists"
+    queue.done(ops.Complete("early", claimed["lease"]["token"]))
+    assert queue.item("early")["game"] == claimed["game"]
+    restored(queue)
+
+
+def test_an_item_that_runs_as_openspiels_game_does_not_become_a_game_that_is_added_meanwhile():
+    queue = Queue()
+    register(queue, "stock", STOCK)
+    queue.done(ops.Add(item("nim", "a")))
+    assert granted(queue, "stock") == ["a"]
+    queue.done(nim())
+    assert "game" not in queue.item("a")
+
+
+def test_a_worker_of_the_release_gets_no_bundle_and_no_plan_that_it_would_fail():
+    queue = Queue()
+    queue.done(ops.RegisterNode("old", 1, ("worker",), (*STAGES, "plan", "sync"), b"", (), "0.1.0"))
+    queue.done(ops.RegisterNode("rest", 1, ("worker",), STAGES, b"", (), "0.1.0"))
+    queue.done(nim())
+    for game in ("nim", "square8", "hex8"):
+        queue.done(ops.Add(item(game, game)))
+        queue.done(ops.Add(item(game, f"plan-{game}", "plan")))
+    assert sorted(granted(queue, "old")) == ["hex8", "plan-hex8", "square8"]
+    assert "nim" in granted(queue, "rest")
+
+
+def test_a_worker_that_takes_every_type_goes_before_openspiel():
+    queue = Queue()
+    register(queue, "stock", STOCK)
+    queue.done(ops.RegisterNode("any", 1, ("worker",), None, b"", (), ""))
+    queue.done(ops.Add(item("nim", "a")))
+    assert (granted(queue, "stock"), granted(queue, "any")) == ([], ["a"])
+
+
+def test_a_declared_game_keeps_its_items_with_params_and_a_dot_alone_names_another_game():
+    queue = Queue()
+    register(queue, "stock", STOCK)
+    register(queue, "own", offer("go"))
+    for game in ("go.board_size-9", "go.0123456789ab", "go.v2", "nim.v2"):
+        queue.done(ops.Add(item(game, game)))
+    assert (granted(queue, "stock"), sorted(granted(queue, "own"))) == ([], ["go.0123456789ab", "go.board_size-9"])
+
+
+def test_a_game_that_a_schedule_uses_is_not_removed():
+    queue = Queue()
+    queue.done(nim())
+    queue.done(standing.CreateSchedule(ScheduleOrder(item("nim"), "", 60_000, "UTC", "skip", 0), 1, "nightly"))
+    assert "nightly" in queue.do(standing.RemoveGame("nim")).detail
+    queue.done(standing.DeleteSchedule("nightly"))
+    queue.done(standing.RemoveGame("nim"))
+
+
+def test_the_model_of_a_removed_game_is_not_judged_as_openspiels():
+    queue = Queue()
+    queue.done(nim())
+    queue.done(ops.Add(item("nim", "a", "training", {"judge": {}})))
+    queue.done(standing.RemoveGame("nim"))
+    _, answer = finish(queue, "training", {"model": "cd" * 32})
+    assert queue.item(answer["then"])["config"]["source"] == "bundle"
+
+
+def test_the_model_of_a_declared_game_is_judged_without_options_of_the_built_in_search():
+    queue = Queue()
+    register(queue, "code", offer("nim"))
+    campaigns(queue)
+    _, answer = finish(queue, "training", {"model": "cd" * 32})
+    step = gauntlet.plan("judge", queue.item(answer["then"])["config"], {})
+    assert step.spawn and not any("simulations" in each["config"] for each in step.spawn)
+
+
+def test_the_window_of_a_campaign_holds_all_files_of_its_newest_items():
+    queue = Queue()
+    order = CampaignOrder("training", pack({"board_type": "nim"}), "nim_2p", games=10, window=2)
+    queue.done(standing.CreateCampaign(order, "train"))
+    numbers, made = itertools.count(), []
+    for count, kept in ((1, 1), (5, 6), (3, 8), (1, 4), (1, 2), (200, 201), (200, 256)):
+        made += [f"{next(numbers):064x}" for _ in range(count)]
+        queue.done(ops.Add(item("nim")))
+        finish(queue, "selfplay", {"games": 10}, [{"sha256": name} for name in made[-count:]])
+        assert [name.hex() for name in queue.machine.tables.tallies["train"].files] == made[-kept:]
+        restored(queue)
+    assert finish(queue, "training", None)[0]["config"]["files"] == made[-256:]
+
+
+def random_command(chance, machine):
+    """Few names, so that most commands hit something; a worker's verbs name a lease that is held."""
+    pick, game, node_id = chance.choice, chance.choice(["nim", "nim", "go"]), chance.choice(["a", "b"])
+    needs = [b"", TWO_CPUS, HALF_GPU, pack({"gpu": {"count": 0.3}}), pack({"gpu": "A100"})]
+    offers = [b"", STOCK, CODE, CODE, offer("nim"), b"\xc1", pack({"types": [1]})]
+    work_type, names = pick(STAGES), [f"i{number}" for number in range(12)]
+    new = item(
+        game, pick([None, *names]), work_type, pick([{}, {"judge": {}}]), requirements=pick([b"", *needs]),
+        gang_size=pick([0, 0, 0, 1, 2]), gang_timeout_ms=4000, group=pick([None, "g"]), priority=pick([10, 50, 90]),
+        depends_on=pick([(), (), (), (pick(names),)]),
+    )  # fmt: skip
+    leased = [one for one in machine.tables.items.values() if one.is_leased]
+    if leased and chance.random() < 0.35:
+        one = pick(leased)
+        holder = pick(one.members or [one.grant])
+        lease = one.spec.work_id, holder.token
+        files = pack([{"sha256": chance.randbytes(32).hex()} for _ in range(pick([0, 1, 1, 3]))])
+        result = pick([None, b"\xc1", pack([1]), pack({"games": 4}), pack({"model": {}}), pack({"model": "cd" * 32})])
+        renewal = ops.Renew(holder.node_id, (ops.LeaseRef(*lease, pack({"files": ["ab"]})),))
+        return pick([
+            ops.Start(*lease), renewal, ops.Release(*lease), ops.Fail(*lease, "broke", pick([True, False])),
+            ops.Complete(*lease, result, files), ops.Complete(*lease, result, pick([files, b"\xc1"])),
+        ])  # fmt: skip
+    stages = tuple((name, pick(needs), pick([None, 3000]), pick([1, 3])) for name in STAGES)
+    rule = {"games": 4, "window": 2} if work_type == "training" else {"item_units": 2, "target": 8}
+    order = CampaignOrder(work_type, new.config, new.class_key, requirements=new.requirements, **rule)
+    claim = ops.Claim(node_id, None, pick([1, 3]), None, None, (), pick([None, None, None, *offers]))
+    return pick([
+        *[ops.Add(new)] * 5, *[claim] * 6, nim(pick([1, 2, 3]), stages), *[standing.RemoveGame("nim")] * 2,
+        ops.RegisterNode(node_id, 1, ("worker",), pick([STAGES, None]), ONE_GPU, (), "", pick(offers)),
+        standing.CreateCampaign(order, work_type), standing.EndCampaign(work_type, "enough"),
+        ops.Retry(pick(names), None), ops.Cancel(None, "g"), ops.SetPriority(90, pick(names), None),
+    ])  # fmt: skip
+
+
+@pytest.mark.parametrize("seed", range(by_tier(4, long=100)))
+def test_a_replica_that_is_often_restored_agrees_on_games(seed):
+    chance, queue = random.Random(seed), Queue(replace(LIMITS, preempt_margin=10))
+    twin = StateMachine.restore(queue.machine.snapshot(), strict=True)
+    for step in range(1, 301):
+        outcome = queue.do(random_command(chance, queue.machine), chance.choice([0, 0, 0, 100, 2000]))
+        assert twin.apply(queue.index, queue.entries[-1]).outcomes == (outcome,)
+        for node_id in "ab":
+            needs = [each["requirements"] for each in queue.machine.items_for_node(node_id)]
+            assert sum(gpu_count(each.get("gpu")) for each in needs) <= 1
+        for one in twin.tables.items.values() if step % 7 == 0 else ():
+            twin.pack(one)  # The archive's way of folding an item into the digest.
+        if step % 15 == 0:
+            twin = StateMachine.restore(twin.snapshot(), strict=True)
+            assert twin.digest() == queue.machine.digest()
+    assert sum(name == "WORK_COMPLETED" for name, _ in queue.events) > 3
+
+
+async def test_the_games_that_a_plain_training_would_get_outlive_their_items():
+    queue = Queue()
+    queue.done(ops.Add(item("nim", "a")))
+    finish(queue, "selfplay", {"sha256": "ab" * 32})
+    queue.do(ops.Tick(), LIMITS.retention_ms)
+    assert queue.machine.item("a") is None
+    assert "ab" * 32 in await referenced(queue.machine.tables)

@@ -571,5 +571,6 @@ async def test_a_worker_without_the_extra_says_what_to_install(
     await until(lambda: "/nodes/register" in cluster.paths())
     body: dict[str, Any] = next(body for path, body in cluster.calls if path == "/nodes/register")
     assert "selfplay" not in body["work_types"]
+    assert body["games"] == {}, "voters take a worker that says nothing of games for one of release 0.1"
     assert "ringraft[selfplay]" in caplog.text and "open-spiel" in caplog.text
     assert "ringraft[selfplay]" in worker.status()["missing"]["selfplay"]

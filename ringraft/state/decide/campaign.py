@@ -301,8 +301,12 @@ class _Counts:
         for name in names:
             tally, order = self._tally(name), self._tables.campaigns[name].order
             assert tally is not None
-            files = (*tally.files, *new_files)[-order.window :] if new_files else tally.files
-            self._tallies[name] = replace(tally, fresh=min(tally.fresh + games, UNITS_MAX), files=files)
+            if new_files:
+                # The window counts items, or one that leaves a file for each game would push out its own games.
+                counts = (*(tally.file_counts or (1,) * len(tally.files)), len(new_files))[-order.window :]
+                files = (*tally.files, *new_files)[-min(sum(counts), WINDOW_MAX) :]
+                tally = replace(tally, files=files, file_counts=counts if max(counts) > 1 else ())
+            self._tallies[name] = replace(tally, fresh=min(tally.fresh + games, UNITS_MAX))
 
     def _tally(self, name: str) -> TallyRecord | None:
         return self._tallies.get(name) or self._tables.tallies.get(name)

@@ -11,7 +11,7 @@ from ringraft.state.decide import muster, preempt
 from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.decide.item import freed, held, lease_news, news_of, wrong_state
 from ringraft.state.decide.node import still_there
-from ringraft.state.games import offer_fault
+from ringraft.state.games import offer_fault, with_late_game
 from ringraft.state.gang import (
     has_offered,
     has_place,
@@ -82,7 +82,8 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
                 break
             return muster.offer(tables, item, op, spare, lease_ms, at)
         grant = Grant(op.node_id, token, lease_ms, at.log_ms + lease_ms, at.wall_ms + lease_ms)
-        shared_gpus = granted.take(item.spec.new.requirements, token)
+        item = with_late_game(tables, item)
+        shared_gpus = granted.take(item.spec.shape, token)
         items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress, shared_gpus)
         if made is not None:
             news.append(("WORK_ADDED", news_of(item.spec)))

@@ -15,7 +15,7 @@ from ringraft.state.decide.item import held, lease_news, longer, news_of, spent,
 from ringraft.state.decide.muster import renewed
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
-from ringraft.state.games import GAMES_SINCE, game_name
+from ringraft.state.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
@@ -106,6 +106,10 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
     game = tables.games.get(game_name(class_key))
     if game is not None:
         config |= {"source": "bundle", "baselines": list(game.agents)}
+    elif item.spec.new.game is not None:
+        config["source"] = "bundle"  # The plan fails, and says that the game was removed.
+    elif isinstance(name := config.get("board_type"), str) and has_own_executor(tables, "evaluation", name):
+        config["source"] = "executor"
     return NewItem(
         JUDGED_BY,
         msgpack.packb(dict(sorted(config.items()))),

@@ -48,6 +48,13 @@ def remove(tables: Tables, op: ops.RemoveGame, at: At) -> Decision | Rejected:
     )
     if users:
         return Rejected("conflict", f"game {op.name} is in use; cancel its campaigns first: {', '.join(users[:5])}")
+    users = sorted(
+        one.schedule_id
+        for one in tables.schedules.values()
+        if game_of(tables, one.order.item.work_type, one.order.item.class_key) is known
+    )
+    if users:
+        return Rejected("conflict", f"game {op.name} is in use; delete its schedules first: {', '.join(users[:5])}")
     return Decision(
         Done({"status": "removed", "name": op.name}),
         news=[("GAME_REMOVED", {"name": op.name, "by": op.by})],

@@ -8,6 +8,7 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.item import news_of
+from ringraft.state.games import with_late_game
 from ringraft.state.gang import (
     OFFER_MS,
     has_offered,
@@ -64,14 +65,14 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
     size = size_of(item.spec.shape)
     free = [one for one in others if is_free(tables, one[0], item)]
     may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
-    if may_have and spare.has(item.spec.new.requirements) and len(free) + 1 >= size:
-        return _granted_to_all(tables, item, (*free, own)[-size:], op, spare, at)
+    if may_have and spare.has(item.spec.shape) and len(free) + 1 >= size:
+        return _granted_to_all(tables, with_late_game(tables, item), (*free, own)[-size:], op, spare, at)
     busy = [one for one in others if one not in free]
     if busy and len(others) >= size:
         # Who is free takes the place of the newest that is not.
         others.remove(busy[-1])
     # Who is free has nothing left to promise; that something was ended for the gang is kept in mind.
-    is_busy = not spare.has(item.spec.new.requirements)
+    is_busy = not spare.has(item.spec.shape)
     promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
     answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
@@ -116,7 +117,7 @@ def _granted_to_all(
         name = member.node_id.lower()
         node = tables.nodes.get(name)
         left = spare if member.is_told else Spare(tables, name, b"" if node is None else node.capabilities)
-        shared_gpus += left.take(item.spec.new.requirements, member.token)
+        shared_gpus += left.take(item.spec.shape, member.token)
     granted = with_members(
         item._replace(state=WorkState.ASSIGNED, shared_gpus=shared_gpus), members, Grant("", 0, 0, 0, 0)
     )

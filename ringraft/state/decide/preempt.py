@@ -24,6 +24,7 @@ from ringraft.state.decide.drain import is_drained
 from ringraft.state.decide.item import freed, lease_news
 from ringraft.state.decide.muster import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.node import still_there
+from ringraft.state.games import with_late_game
 from ringraft.state.gang import OFFER_MS, is_free, size_of, standing_offers, standing_promises
 from ringraft.state.indexes import priority_at
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
@@ -75,7 +76,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
     spare = Spare(tables, node.node_id.lower(), node.capabilities)
     spare.give_back(one)
     has_type = other.spec.shape[0] == one.spec.shape[0] or has_room(tables, spare.node_id, other.spec.shape[0])
-    return has_type and spare.has(other.spec.new.requirements)
+    return has_type and spare.has(other.spec.shape)
 
 
 def _lowest_for_one(tables: Tables, node: NodeRecord, running: list[Item], at: At) -> tuple[Item, Item] | None:
@@ -205,12 +206,13 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: A
     item = tables.items[place.work_id]
     shape, key = item.spec.shape, class_of_shape(item.spec.shape)
     is_offered = any(key == offered for offered, _ in offered_classes(tables, op.work_types))
-    if not is_offered or not has_room(tables, spare.node_id, shape[0]) or not spare.has(shape[2]):
+    if not is_offered or not has_room(tables, spare.node_id, shape[0]) or not spare.has(shape):
         return None
     if spare.refuses(shape) is not None:
         return None
     if size_of(shape):
         return offer(tables, item, op, spare, lease_ms, at)
+    item = with_late_game(tables, item)
     token = at.index * TOKENS_PER_ENTRY + at.grants
     grant = Grant(op.node_id, token, lease_ms, at.log_ms + lease_ms, at.wall_ms + lease_ms)
     turn, clock, submitter = after_grant(tables, key)
@@ -219,7 +221,7 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: A
         records["submitter", submitter.name] = submitter
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
-        {item.spec.id: item._replace(state=WorkState.ASSIGNED, grant=grant, shared_gpus=spare.take(shape[2], token))},
+        {item.spec.id: item._replace(state=WorkState.ASSIGNED, grant=grant, shared_gpus=spare.take(shape, token))},
         (("WORK_CLAIMED", lease_news(item.spec, grant)),),
         {turn.key: turn},
         nodes=still_there(tables, spare.node_id, at),

@@ -1,0 +1,12 @@
+"""The work types that a game's stages run, for built-in and registered games alike."""
+
+from __future__ import annotations
+
+from typing import Final
+
+STAGE_NAMES: Final = {
+    "selfplay": "selfplay", "training": "train", "evaluation": "match", "tournament": "match", "cmaes": "tune",
+}  # fmt: skip
+"""The stage of a game that runs each work type."""
+DEFAULT_GAMES: Final = {"selfplay": 100, "evaluation": 20, "cmaes": 40}
+"""The games of an item that names no number."""
