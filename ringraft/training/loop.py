@@ -127,6 +127,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
         "best": config.get("best"),
         "files": len(config.get("files", ())),
         "history": list(config.get("history", ())),
+        **({"files_left_out": config["files_left_out"]} if "files_left_out" in config else {}),
     }
 
 
@@ -174,11 +175,11 @@ def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, End
     gathered = _gathered(loop, config, _of_part(done, name, "g0.play"))
     if isinstance(gathered, str):
         return _failed(loop, config, gathered)
-    return _begin_training(loop, name, config | {"files": gathered[0], "played": gathered[1], "tries": 0})
+    return _begin_training(loop, name, config | gathered[0] | {"played": gathered[1], "tries": 0})
 
 
-def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]) -> tuple[list[str], int] | str:
-    """The newest files with those of these self-play items, and their games; a sentence when none brought a file."""
+def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]) -> tuple[dict[str, Any], int] | str:
+    """The config's files with those of these self-play items, and their games; a sentence when none brought a file."""
     files: list[str] = []
     games = 0
     for work_id in sorted(played):
@@ -190,7 +191,9 @@ def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]
         return f"no game came to an end: {min(played)}: {played[min(played)].fault('a file of games')}"
     window = loop.window or min(WINDOW_MAX, max(WINDOW, len(files)))
     known = list(dict.fromkeys([*config.get("files", ()), *files]))
-    return known[-window:] if files else known, games
+    kept = known[-window:] if files else known
+    left_out = config.get("files_left_out", 0) + len(set(files).difference(kept))
+    return {"files": kept, **({"files_left_out": left_out} if left_out else {})}, games
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], beside: Iterable[Mapping[str, Any]] = ()) -> Step:
@@ -216,7 +219,7 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, End
     gathered = _gathered(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
     if isinstance(gathered, str):
         return _failed(loop, config, gathered)
-    config |= {"files": gathered[0], "ahead": config.get("ahead", 0) + gathered[1]}
+    config |= gathered[0] | {"ahead": config.get("ahead", 0) + gathered[1]}
     training = f"{name}.g{generation}.train.{config['tries']}"
     ended = done.get(training) or Ended("gone")
     model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
@@ -289,7 +292,9 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended
     if done and not tally.games:
         return _failed(loop, config, _no_match(done))
     report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
-    if config.get("promoted") in (None, config["best"]):
+    if config.get("promoted") is None:
+        return Step(report | {"promote": {"model": config["best"], "over": None}})
+    if config["promoted"] == config["best"]:
         return Step(report)
     about_game = {key: config[key] for key in GAME_KEYS if key in config}
     told = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}

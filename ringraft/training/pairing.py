@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 AGENTS_MAX: Final = 64
-SEATS: Final = (2, 3, 4)
+SEATS: Final = range(2, 9)
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +168,7 @@ def check(agents: Sequence[str], players: int) -> None:
     """Raises ValueError with every reason why these cannot have a tournament."""
     faults = []
     if players not in SEATS:
-        faults.append(f"players {players} must be one of {', '.join(map(str, SEATS))}")
+        faults.append(f"players {players} must be from {SEATS[0]} to {SEATS[-1]}")
     elif len(agents) < players:
         faults.append(f"{len(agents)} agents are too few for {players} players")
     if len(agents) > AGENTS_MAX:

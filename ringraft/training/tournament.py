@@ -1,4 +1,4 @@
-"""Tournaments: round robin or Swiss, for two to four players a match; every match is an item.
+"""Tournaments: round robin or Swiss, for two to eight players a match; every match is an item.
 
 A match that failed is played again by the next step, never dropped and never counted as a draw; a
 tournament in which one fails again and again says so and ends without it.
@@ -6,6 +6,7 @@ tournament in which one fails again and again says so and ends without it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -31,10 +32,9 @@ REPLAYS: Final = 2
 """How often a match that failed is played again, each time with all attempts of an item."""
 CYCLES_MAX: Final = 100
 MATCHES_OF_STEP: Final = 500
-SHARES: Final = 12
-"""Points are written as twelfths, which halves, thirds and quarters are."""
+FEW_PLAYERS: Final = 4
 MATCHES_MAX: Final = 5000
-"""Results of all matches travel in the plan's config, which is bounded."""
+"""Results of all matches travel in the plan's config, which is bounded. Half as many above ``FEW_PLAYERS``."""
 
 BODY: Final = Object(
     {
@@ -92,8 +92,10 @@ class Tournament:
         )
         try:
             check(agents, game.players)
-            if made.matches > MATCHES_MAX:
-                raise ArgumentError(f"this makes {made.matches} matches, the most is {MATCHES_MAX}; take fewer cycles")
+            most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
+            if made.matches > most:
+                fix = "take fewer cycles or agents, or format=swiss"
+                raise ArgumentError(f"this makes {made.matches} matches, the most is {most}; {fix}")
         except ValueError as fault:
             raise ArgumentError(f"agents: {fault}") from fault
         return made
@@ -103,11 +105,16 @@ class Tournament:
         return self.game.players
 
     @property
+    def shares(self) -> int:
+        """The parts that a point is written in, so that any number of winners can divide it."""
+        return 12 if self.players <= FEW_PLAYERS else 840
+
+    @property
     def matches(self) -> int:
         """How many there are in all."""
         if self.is_swiss:
             return self.rounds * (len(self.agents) // self.players)
-        return len(round_robin(self.agents, self.players, self.cycles))
+        return self.cycles * self.players * math.comb(len(self.agents), self.players)
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
@@ -128,12 +135,13 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
         return Step(report | {"state": "failed", "why": f"no match came to an end: {why}"})
     if not upcoming:
         return Step(report | {"state": "done"})
+    shares = tournament.shares
     following = dict(config) | {
         "tournament": name,
         "step": step + 1,
         "tries": tries,
         "given_up": given_up,
-        "played": [[each.match.number, [round(point * SHARES) for point in each.points]] for each in played],
+        "played": [[each.match.number, [round(point * shares) for point in each.points]] for each in played],
         "open": [match.number for match in upcoming],
     }
     if tournament.is_swiss:
@@ -185,7 +193,7 @@ def _results(
 ) -> tuple[list[Played], list[Match]]:
     """Every match with a result so far, and those that were to be played and have none."""
     played = {
-        number: Played(schedule[number], tuple(share / SHARES for share in shares))
+        number: Played(schedule[number], tuple(share / tournament.shares for share in shares))
         for number, shares in config.get("played", ())
     }
     failed = []

@@ -223,3 +223,23 @@ def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
 def test_a_loop_that_cannot_go_on_fails_and_says_why(work_type, ending, why):
     _, report = run_own(lambda item: ending if item["work_type"] == work_type else plain_programs(item))
     assert report["state"] == "failed" and why in report["why"]
+
+
+def test_a_loop_whose_first_model_is_never_beaten_promotes_it():
+    players, start = Players(edge=0.2), "ee" * 32
+    players.strength[start] = 0
+    queue, report = run(players, generations=2, model=start)
+    assert queue.best == report["best"] == start
+
+
+def test_a_loop_that_was_under_way_before_loops_promoted_promotes_its_best():
+    best = "ee" * 32
+    config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
+    done = {"l.final.0": Ended("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
+    assert loop.plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
+
+
+def test_a_loop_says_how_many_files_were_too_many_to_train_on():
+    assert "files_left_out" not in run_own(plain_programs)[1]
+    _, report = run_own(plain_programs, num_games=600, generations=2)
+    assert report["files_left_out"] == 2 * (300 - loop.WINDOW_MAX)

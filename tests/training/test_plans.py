@@ -272,3 +272,23 @@ def test_nobody_is_named_twice() -> None:
 def test_an_impossible_tournament_is_explained(body: dict[str, Any], told: str) -> None:
     with pytest.raises(ArgumentError, match=told):
         tournament.Tournament.of({"agents": ["mcts-1", "mcts-2", "mcts-3"], **body})
+
+
+@pytest.mark.parametrize("players", [5, 7, 8])
+@pytest.mark.parametrize("form", ["round_robin", "swiss"])
+def test_a_tournament_seats_up_to_eight_and_shared_points_add_up(players, form):
+    queue = PlanQueue(lambda item: Ended("COMPLETED", {"points": [1 / players] * players}))
+    config = {"board_type": "mine", "source": "bundle", "num_players": players, "planner": "tournament"}
+    agents = [f"a{number}" for number in range(players + 1)]
+    queue.add(plan_item("t", "t", config | {"agents": agents, "format": form}))
+    queue.run()
+    table = queue.last()
+    assert (table["state"], table["played"]) == ("done", table["matches"])
+    assert sum(each["points"] for each in table["standings"]) == pytest.approx(table["matches"], abs=1e-3)
+
+
+def test_too_many_matches_are_refused_without_listing_them(monkeypatch):
+    monkeypatch.setattr(tournament, "round_robin", None)
+    agents = [f"mcts-{number}" for number in range(1, 65)]
+    with pytest.raises(ArgumentError, match="254150400 matches"):
+        tournament.Tournament.of({"board_type": "maedn4", "agents": agents, "cycles": 100})
