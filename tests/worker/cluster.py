@@ -104,7 +104,7 @@ class FakeCluster:
             raise Unreachable("nobody there", "not_applied")
         match path:
             case "/nodes/register":
-                return {"status": "registered", "freed": 0, "knows_games": True}
+                return {"status": "registered", "freed": 0, **({"knows_games": True} if "games" in body else {})}
             case "/work/claim":
                 return await self._claim(body, options.get("key"))
             case "/work/start":
