@@ -217,7 +217,7 @@ def pointed_at(doc: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
 
 async def test_the_document_says_what_routes_have_in_common_once(asker: Asker) -> None:
     _, doc, _ = await asker.get("/openapi.json")
-    assert len(json.dumps(doc, separators=(",", ":"))) < 420_000
+    assert len(json.dumps(doc, separators=(",", ":"))) < 3_180 * sum(map(len, doc["paths"].values()))
     batch = doc["paths"]["/work/add_batch"]["post"]["requestBody"]["content"]["application/json"]["schema"]
     assert batch["properties"]["items"]["items"] == {"$ref": "#/components/schemas/NewWorkItem"}
     refusals = [
