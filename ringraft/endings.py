@@ -66,6 +66,9 @@ def exited(code: int, last_line: str = "") -> Broken:
 
 def raised(error: BaseException) -> Broken:
     """The failure of a task that raised ``error``."""
+    # The message of a task group's ExceptionGroup says only how many errors it holds. Python 3.10 lacks the class.
+    while type(error).__name__ in ("ExceptionGroup", "BaseExceptionGroup") and getattr(error, "exceptions", None):
+        error = error.exceptions[0]  # type: ignore[attr-defined]
     if isinstance(error, SystemExit):
         return exited(exit_code(error), "" if isinstance(error.code, int | None) else str(error.code))
     # Unlike ``str(error)``, this survives an exception whose ``__str__`` is broken.
@@ -74,7 +77,7 @@ def raised(error: BaseException) -> Broken:
         return _broken(f"bad arguments: {message}", False)
     if isinstance(error, NotStorable):
         return _broken(message, False)
-    return _broken(f"{type(error).__name__}: {message}", True)
+    return _broken(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)
 
 
 def _broken(error: str, retryable: bool) -> Broken:

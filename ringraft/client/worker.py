@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import logging
-import signal
-import threading
 from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
 
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.queue import LONG_POLL_S, Queue
+from ringraft.client.subtasks import is_ctrl_c, run_contained
 from ringraft.client.work import LEASE_S, LeaseGone, TaskFailed, Work
 from ringraft.endings import exit_code, raised
 
@@ -62,11 +63,16 @@ class Worker:
         """Work until cancelled; what runs then is released, without an attempt being spent."""
         if not self._tasks:
             raise ValueError("no task was declared: put @worker.task(TYPE) on a function")
-        async with asyncio.TaskGroup() as group:
-            for _ in range(self._slots):
-                group.create_task(self._serve())
+        # The loop's own pool may have fewer threads than there are slots, and renewals need it to look up names.
+        threads = ThreadPoolExecutor(max(1, self._slots), thread_name_prefix="ringraft-task")
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(self._slots):
+                    group.create_task(self._serve(threads))
+        finally:
+            threads.shutdown(wait=False)
 
-    async def _serve(self) -> None:
+    async def _serve(self, threads: ThreadPoolExecutor) -> None:
         while True:
             try:
                 work = await self._queue.claim(
@@ -80,16 +86,17 @@ class Worker:
                 await asyncio.sleep(REST_S)
                 continue
             if work is not None:
-                await self._work(work)
+                await self._work(work, threads)
 
-    async def _work(self, work: Work) -> None:
+    async def _work(self, work: Work, threads: ThreadPoolExecutor) -> None:
         function = self._tasks[work.item.work_type]
         try:
             async with work:
                 if inspect.iscoroutinefunction(function):
                     value = function(work)
                 else:
-                    value = await asyncio.to_thread(_call, function, work)
+                    loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+                    value = await loop.run_in_executor(threads, context.run, _call, function, work)
                 work.result = await _await(value, work) if inspect.iscoroutine(value) else value
         except LeaseGone as error:
             logger.warning("%s action=lease_gone", error)
@@ -110,7 +117,7 @@ def _call(function: Callable[[Work], Any], work: Work) -> Any:
 async def _await(running: Coroutine[Any, Any, Any], work: Work) -> Any:
     """The result of an async task. Raises TaskFailed, or what stops the worker itself."""
     try:
-        return await running
+        return await run_contained(running)
     except BaseException as error:
         if _stops_worker(error):
             raise
@@ -124,10 +131,4 @@ def _stops_worker(error: BaseException) -> bool:
     task = asyncio.current_task()
     if isinstance(error, asyncio.CancelledError | KeyboardInterrupt) and task is not None and task.cancelling():
         return True
-    # ``asyncio.run`` turns Ctrl-C into a cancellation; other ways to run a loop leave Python's own handler.
-    is_main = threading.current_thread() is threading.main_thread()
-    return (
-        isinstance(error, KeyboardInterrupt)
-        and is_main
-        and signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    )
+    return is_ctrl_c(error)

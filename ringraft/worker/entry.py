@@ -26,6 +26,8 @@ from ringraft.worker.workdir import populate
 
 EXIT_S: Final = 5
 """How long ``atexit`` functions and the interpreter's own shutdown may take after the function has ended."""
+CANCEL_S: Final = 2
+"""How long the asyncio tasks that an async function leaves behind may take to end."""
 
 
 def main(arguments: list[str]) -> int:
@@ -89,10 +91,26 @@ def call(entry_point: str, task: Task) -> Any:
     module_name, _, name = entry_point.partition(":")
     value = getattr(importlib.import_module(module_name), name)(task)
     if isinstance(value, Coroutine):
-        import asyncio  # slow to import, and few entry points need it
-
-        value = asyncio.run(value)
+        value = run_async(value)
     return {} if value is None else value
+
+
+def run_async(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """As ``asyncio.run``, which would wait for ever for a thread of ``to_thread`` or a task that resists its cancel."""
+    import asyncio  # slow to import, and few entry points need it
+
+    runner = asyncio.Runner()
+    loop = runner.get_loop()
+    try:
+        return runner.run(coroutine)
+    finally:
+        left = asyncio.all_tasks(loop)
+        for task in left:
+            task.cancel()
+        if left:
+            loop.run_until_complete(asyncio.wait(left, timeout=CANCEL_S))
+        loop.run_until_complete(asyncio.wait({loop.create_task(loop.shutdown_asyncgens())}, timeout=CANCEL_S))
+        loop.close()
 
 
 def report_error(error: BaseException, directory: Path) -> int:

@@ -4,6 +4,7 @@ import asyncio
 import atexit
 import collections
 import concurrent.futures
+import contextlib
 import math
 import multiprocessing
 import os
@@ -11,6 +12,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 from ringraft.worker.task import ArgumentError, Outcome
 
@@ -21,7 +23,8 @@ def run(task):
 
 async def run_async(task):
     await asyncio.sleep(0)
-    return run(task)
+    value = run(task)
+    return await value if asyncio.iscoroutine(value) else value
 
 
 def plain(task):
@@ -154,12 +157,69 @@ def generator_exit(task):
     raise GeneratorExit
 
 
+def no_message(task):
+    raise AssertionError
+
+
+async def _exit(code):
+    await asyncio.sleep(0)
+    sys.exit(code)
+
+
+async def subtask_exits(task):
+    await asyncio.gather(_exit(3), asyncio.sleep(600))
+
+
+async def forgotten_subtask_exits(task):
+    async def parent():
+        await asyncio.wait({asyncio.create_task(_exit(64))})
+
+    await asyncio.wait({asyncio.create_task(parent()), asyncio.create_task(asyncio.Event().wait())})
+
+
+async def subtask_exits_0(task):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(_exit(0))
+        await asyncio.sleep(600)
+
+
+async def subtask_raises(task):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(run_async(SimpleNamespace(config={"ending": "raises"})))
+
+
+async def subtask_never_starts(task):
+    asyncio.create_task(_exit(3)).cancel()
+    await asyncio.sleep(0.01)
+    return {"n": 1}
+
+
+async def cancels_itself(task):
+    asyncio.current_task().cancel()
+    await asyncio.sleep(600)
+
+
 # The rest needs a process of its own.
 
 
 def thread_lives(task):
     threading.Thread(target=time.sleep, args=(600,)).start()
     concurrent.futures.ThreadPoolExecutor().submit(time.sleep, 600)
+    return {"n": 1}
+
+
+async def pool_thread_lives(task):
+    asyncio.get_running_loop().run_in_executor(None, time.sleep, 600)
+    return {"n": 1}
+
+
+async def subtask_lives(task):
+    async def persist():
+        while True:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(600)
+
+    await asyncio.wait({asyncio.create_task(persist())}, timeout=0.01)
     return {"n": 1}
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import threading
 
 import pytest
 
@@ -59,9 +60,18 @@ TABLE = {
     "cancelled": fails_each_time("^CancelledError"),
     "stop_iteration": fails_each_time("StopIteration"),
     "generator_exit": fails_each_time("^GeneratorExit"),
+    "no_message": fails_each_time("^AssertionError$"),
+    "subtask_exits": fails_each_time("^exit code 3$"),
+    "forgotten_subtask_exits": fails_once("^exit code 64"),
+    "subtask_exits_0": done(None),
+    "subtask_raises": fails_each_time("^ValueError: shapes differ$"),
+    "subtask_never_starts": done({"n": 1}),
+    "cancels_itself": fails_each_time("^CancelledError$"),
 }  # fmt: skip
 OWN_PROCESS = {
     "thread_lives": done({"n": 1}),
+    "pool_thread_lives": done({"n": 1}),
+    "subtask_lives": done({"n": 1}),
     "exit_hangs": done({"n": 1}),
     "exit_crashes": done({"n": 1}),
     "child_lives": fails_each_time("^ValueError: shapes differ$"),
@@ -134,6 +144,21 @@ async def test_cancelling_the_librarys_worker_spends_no_attempt(url):
         await asyncio.wait({running})
         item = await queue.item(added.work_id)
         assert (item.state, item.attempt) == ("PENDING", 0)
+
+
+async def test_the_librarys_worker_has_a_thread_for_each_slot(url):
+    slots = 33  # The pool of an event loop has at most 32.
+    async with Client([url]) as client:
+        queue, work_type, together = Queue(client), fresh(), threading.Barrier(slots, timeout=60)
+        worker = Worker(client, node_id=fresh(), slots=slots)
+        worker.task(work_type)(lambda work: together.wait())
+        added = await queue.add_many(work_type, [{}] * slots, max_attempts=1)
+        running = asyncio.create_task(worker.run())
+        try:
+            assert {(await queue.wait(one.work_id, wait_s=100)).result for one in added} == set(range(slots))
+        finally:
+            running.cancel()
+            await asyncio.wait({running})
 
 
 def test_a_claimed_block_that_exits_or_leaves_a_bad_result_fails_its_item(url):
