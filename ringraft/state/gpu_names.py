@@ -14,8 +14,8 @@ VENDOR_WORDS = ("nvidia", "geforce", "amd", "radeon", "tesla", "quadro", "instin
 
 MIG = re.compile(r"\b(?:mig ?)?((?:\d{1,2}c )?\d{1,2}g (\d{1,4})gb)\b.*|\bmig\b")
 """``MIG 1g.10gb``, ``1c.3g.20gb``, ``1g.10gb+me``, or ``MIG`` alone."""
-MEMORY = re.compile(r"\b(\d{1,4}) ?(?:gb|gib|g)\b|(?<=\d) (\d{1,3})[qc]$")
-"""``80GB``, ``144G``, or a vGPU profile such as ``A10-24Q``."""
+MEMORY = re.compile(r"\b(\d{1,4}) ?(?:gb|gib|g)\b|(?<=\w) (\d{1,3})[qc]$|(?<=[avh]100) +(16|32|40|80|94)\b")
+"""``80GB``, ``144G``, a vGPU profile such as ``A10-24Q``, or the bare size of ``A100-80``."""
 LAPTOP = re.compile(r"laptop|mobile|(?:with )?max q design")
 FORMS = {
     "sxm": re.compile(r"sxm\d?|nvlink|\bdgxs\b"),
@@ -28,15 +28,17 @@ FORMS = {
 }
 FILLER = re.compile(
     r"\b(?:gpu|generation|edition|blackwell|tensor core|grid|oam|mega|lhr|lite hash rate|hbm\de?|gddr\dx?"
-    r"|pg\d{3} \d{3}|ac|pc|ls|[hn]$)\b"
+    r"|pg\d{3} \d{3}|3e|ac|pc|ls|[hn]$)\b"
 )
 """Words that tell no two models apart, and the board codes at the end of some data-centre names."""
 SPELLINGS = (
     (re.compile(r"^(?:q?rtx|gtx)(?=.)"), ""),
-    (re.compile(r"^(\d{4})(?:sti|superti)"), r"\1tisuper"),
+    (re.compile(r"^(\d{4})(?:sti|superti|tis$)"), r"\1tisuper"),
     (re.compile(r"^(\d{4})s$"), r"\1super"),
     (re.compile(r"^(\d{4})pro"), r"pro\1"),
     (re.compile(r"^ada(\d{4})"), r"\1ada"),
+    # As vGPU profiles name the card: ``GRID A100D-40C``, ``H100XM-80C``.
+    (re.compile(r"^(a100(?=dx?$)|h100(?=xm$)).*"), r"\1"),
 )
 SXM_UNLESS_SAID = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200", "gb300")
 """Models whose SXM modules have no form factor in their name."""
@@ -82,7 +84,7 @@ def parse_gpu_name(name: str) -> GpuName:
     if not forms and "hbm3" in text.split():
         forms.add("sxm")  # The driver calls the H100 SXM "H100 80GB HBM3".
     memory = MEMORY.search(text)
-    size = (mig and mig[2]) or (memory and (memory[1] or memory[2]))
+    size = (mig and mig[2]) or (memory and (memory[1] or memory[2] or memory[3]))
     model = fold_gpu_name(FILLER.sub(" ", MEMORY.sub(" ", text).strip()))
     for pattern, spelling in SPELLINGS:
         model = pattern.sub(spelling, model)

@@ -15,11 +15,11 @@ from tests.state.test_model_properties import Queue, new_item
 MODELS = {
     "A100|nvidia-tesla-a100|NVIDIA A100 Tensor Core GPU": (
         "NVIDIA A100-SXM4-80GB|NVIDIA A100-SXM4-40GB|A100-PCIE-40GB|NVIDIA A100 80GB PCIe|NVIDIA A100-PG509-200"
-        "|NVIDIA A100-SXM-64GB|A100_SXM4|A100 PCIE|A100-80GB"
+        "|NVIDIA A100-SXM-64GB|A100_SXM4|A100 PCIE|A100-80GB|GRID A100D-40C|GRID A100DX-80C"
     ),
     "H100|h100": "NVIDIA H100 80GB HBM3|NVIDIA H100 PCIe|NVIDIA H100 NVL|NVIDIA H100|H100 SXM|nvidia-h100-mega-80gb",
     "H200": "NVIDIA H200|NVIDIA H200 NVL",
-    "H20": "NVIDIA H20",
+    "H20": "NVIDIA H20|NVIDIA H20-3e",
     "H800": "NVIDIA H800|NVIDIA H800 PCIe",
     "GH200": "NVIDIA GH200 480GB|NVIDIA GH200 120GB|NVIDIA GH200 144G HBM3e|GH200 96GB HBM3",
     "B200": "NVIDIA B200",
@@ -38,7 +38,7 @@ MODELS = {
     "A40": "NVIDIA A40",
     "L4|nvidia-l4": "NVIDIA L4",
     "L40": "NVIDIA L40",
-    "L40S": "NVIDIA L40S",
+    "L40S": "NVIDIA L40S|NVIDIA L40S-48Q",
     "T4": "Tesla T4|GRID T4-16Q",
     "T400": "NVIDIA T400 4GB",
     "RTX A400": "NVIDIA RTX A400",
@@ -47,7 +47,7 @@ MODELS = {
     "A2000 Laptop": "NVIDIA RTX A2000 8GB Laptop GPU",
     "A6000|RTXA6000": "NVIDIA RTX A6000",
     "RTX 6000|Q RTX 6000": "Quadro RTX 6000",
-    "RTX 6000Ada|RTX6000-Ada|6000 Ada": "NVIDIA RTX 6000 Ada Generation",
+    "RTX 6000Ada|RTX6000-Ada|6000 Ada": "NVIDIA RTX 6000 Ada Generation|NVIDIA RTX6000-Ada-48Q",
     "RTX 4000 Ada": "NVIDIA RTX 4000 Ada Generation|NVIDIA RTX 4000 SFF Ada Generation",
     "RTX PRO 6000|RTXPRO6000|RTX 6000 Pro|RTX PRO 6000 Blackwell": (
         "NVIDIA RTX PRO 6000 Blackwell Server Edition|NVIDIA RTX PRO 6000 Blackwell Workstation Edition"
@@ -56,7 +56,7 @@ MODELS = {
     "4070|RTX 4070|rtx4070": "NVIDIA GeForce RTX 4070",
     "4070 Ti|RTX_4070Ti": "NVIDIA GeForce RTX 4070 Ti",
     "4070 Super|RTX 4070S": "NVIDIA GeForce RTX 4070 SUPER",
-    "4070 Ti Super|RTX_4070S_Ti": "NVIDIA GeForce RTX 4070 Ti SUPER",
+    "4070 Ti Super|RTX_4070S_Ti|4070TiS": "NVIDIA GeForce RTX 4070 Ti SUPER",
     "4090|GeForceRTX4090": "NVIDIA GeForce RTX 4090",
     "RTX 4090D": "NVIDIA GeForce RTX 4090 D",
     "4090 Laptop|RTX 4090 Mobile": "NVIDIA GeForce RTX 4090 Laptop GPU",
@@ -88,6 +88,11 @@ def test_a_model_matches_its_own_cards_and_no_others(spellings):
         ("A100-80GB", "NVIDIA A100 80GB PCIe", 80, True),
         ("A100-80GB", "NVIDIA A100-SXM4-40GB", 40, False),
         ("A100-40GB", "A100", 80, False),
+        ("A100-80", "NVIDIA A100 80GB PCIe", 80, True),
+        ("A100 SXM4 40", "NVIDIA A100-SXM4-40GB", 40, True),
+        ("V100-32", "Tesla V100-SXM2-16GB", 16, False),
+        ("H100", "NVIDIA H100XM-80C", 80, True),
+        ("H20 141GB", "NVIDIA H20-3e", 141, True),
         ("nvidia-a100-80gb", "A100", 80, True),
         ("A100 SXM", "NVIDIA A100-SXM4-40GB", 40, True),
         ("A100 SXM", "NVIDIA A100-PCIE-40GB", 40, False),
