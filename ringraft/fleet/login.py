@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Mapping, Sequence
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import asyncssh
 
@@ -17,6 +20,7 @@ from ringraft.fleet.hosts import Host
 from ringraft.fleet.remote import Access, HostFailed, Kind
 
 CONFIG = Path("~/.ssh/config")
+KNOWN_HOSTS = "~/.ssh/known_hosts"
 KEEPALIVE_S = 15
 KEEPALIVES_MISSED = 3
 """A connection on which nothing is heard for 45 s is given up."""
@@ -35,6 +39,8 @@ class Login:
     port: int
     unused_keys: tuple[str, ...]
     """Each key file that was named and cannot be used, with the reason."""
+    jumps: tuple[Login, ...] = ()
+    """The hosts of ``ProxyJump``, in the order in which they are entered."""
 
     @property
     def address(self) -> str:
@@ -43,17 +49,19 @@ class Login:
 
 def resolve(host: Host, access: Access, scratch: Path) -> Login:
     """The login for a host. ``scratch`` must exist until the connection is made. Blocks; raises HostFailed."""
+    entry = host.entry
+    target = {"host": entry.host, "port": entry.ssh_port, "username": entry.user or access.user}
+    return _resolve(target, entry.key_file, access, scratch, is_jump=False)
+
+
+def _resolve(target: Mapping[str, Any], key_file: str | None, access: Access, scratch: Path, *, is_jump: bool) -> Login:
     arguments: dict[str, Any] = {
-        "host": host.entry.host, "known_hosts": str(access.known_hosts),
+        **{name: value for name, value in target.items() if value}, "known_hosts": str(access.known_hosts),
         "config": [CONFIG.expanduser()] if os.access(CONFIG.expanduser(), os.R_OK) else None,
         "keepalive_interval": KEEPALIVE_S, "keepalive_count_max": KEEPALIVES_MISSED,
         # A terminal would alter copied files, and a rented machine has no use for the operator's agent or display.
         "request_pty": False, "agent_forwarding": False, "x11_forwarding": False,
     }  # fmt: skip
-    if host.entry.ssh_port is not None:
-        arguments["port"] = host.entry.ssh_port
-    if user := host.entry.user or access.user:
-        arguments["username"] = user
     try:
         found = _parse(arguments)
     except (ValueError, OSError) as error:
@@ -62,14 +70,49 @@ def resolve(host: Host, access: Access, scratch: Path) -> Login:
             found = _parse(arguments)
         except (ValueError, OSError) as again:
             raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {again}; correct it") from None
-    named = [host.entry.key_file] if host.entry.key_file else found.config.get("IdentityFile") or []
+    named = [key_file] if key_file else found.config.get("IdentityFile") or []
     assert isinstance(named, list)
     readable, private, unused = _sort_keys(named)
     if named:
         # As in OpenSSH, a key file that cannot be used is skipped, and the agent is still asked.
         arguments["client_keys"] = private
         arguments["agent_identities"] = readable if found.config.get("IdentitiesOnly") and readable else None
-    return Login(arguments, found.host, found.port, tuple(unused))
+    usual = (found.config.get("UserKnownHostsFile") or [KNOWN_HOSTS]) if is_jump else []
+    assert isinstance(usual, list)
+    arguments["known_hosts"] = _read_known_hosts([access.known_hosts, *usual])
+    # asyncssh would enter these itself, and fail at the first key file that it cannot use.
+    hops = found.tunnel.split(",") if isinstance(found.tunnel, str) and not is_jump else []
+    jumps = tuple(_resolve(_hop(hop), None, access, scratch, is_jump=True) for hop in hops)
+    return Login(arguments, found.host, found.port, tuple(unused), jumps)
+
+
+def _hop(text: str) -> dict[str, Any]:
+    """The parts of ``[user@]host[:port]`` in a ``ProxyJump``. Raises HostFailed."""
+    user, _, address = text.strip().removeprefix("ssh://").rpartition("@")
+    try:
+        parts = urlsplit(f"//{address}")
+        port = parts.port
+    except ValueError as error:
+        raise HostFailed(Kind.SSH_CONFIG, f"ProxyJump {text} in {CONFIG}: {error}; correct it") from None
+    # Not ``parts.hostname``, which is in lower case and would miss a ``Host`` line.
+    host = address if port is None else address.rpartition(":")[0]
+    return {"host": host.strip("[]"), "port": port, "username": user}
+
+
+def _read_known_hosts(paths: Iterable[str | Path]) -> asyncssh.SSHKnownHosts:
+    """The keys in those files that exist. As in OpenSSH, a damaged line is skipped. Raises HostFailed."""
+    known = asyncssh.SSHKnownHosts()
+    for path in paths:
+        try:
+            text = Path(path).expanduser().read_text("utf-8-sig", "replace")
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            raise HostFailed(Kind.HOST_KEY, f"{path} cannot be read: {error.strerror}") from None
+        for line in text.splitlines():
+            with contextlib.suppress(ValueError):
+                known.load(line)
+    return known
 
 
 def _parse(arguments: Mapping[str, Any]) -> asyncssh.SSHClientConnectionOptions:
@@ -125,6 +168,6 @@ def _ask_openssh(arguments: Mapping[str, Any], scratch: Path, timeout_s: float, 
             *before, last = value.split(",")
             jump = [*base, "-oBatchMode=yes", *(["-J", ",".join(before)] if before else [])]
             lines.append(f"proxycommand {shlex.join([*jump, '-W', '[%h]:%p', f'ssh://{last}'])}")
-    resolved = scratch / "config"
+    resolved = Path(tempfile.mkdtemp(dir=scratch)) / "config"
     resolved.write_text("\n".join(lines) + "\n")
     return resolved

@@ -6,10 +6,12 @@ The host's key is always checked against a known-hosts file; there is no switch 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import io
 import json
 import os
+import re
 import secrets
 import shlex
 import tempfile
@@ -27,6 +29,7 @@ from ringraft.fleet.remote import Access, HostFailed, Kind
 COPY_BYTES_PER_S_MIN = 256 * 1024
 """Slower than this a copy counts as hanging."""
 DETAIL_CHARS = 2000
+READ_BYTES = 1 << 20
 PYTHONS = ("python3", "python3.13", "python3.12", "python3.11", "python3.14")
 FIND_PYTHON = (
     "for p in {candidates}; do command -v $p >/dev/null 2>&1 && "
@@ -36,8 +39,13 @@ COPY = (
     'umask 077; mkdir -p "$(dirname "$1")" && cat >"$1.$$" && [ "$(wc -c <"$1.$$")" -eq "$2" ] && mv "$1.$$" "$1" '
     '|| { rm -f "$1.$$"; exit 4; }'
 )
-FRAMED = "mark() {{ printf %s%s {0} {1}; printf %s%s {0} {1} >&2; }}; mark; ({script}); code=$?; mark; exit $code"
+FRAMED = (
+    "mark() {{ printf %s%s%s. {0} {1} $1; printf %s%s%s. {0} {1} $1 >&2; }}; "
+    "mark 0; ({script}); code=$?; mark $code; exit $code"
+)
 """Puts a marker before and after a script's output, to tell it from what the login shell's own files print.
+
+The second marker has the exit code and ends the call: a process that those files started may keep the session open.
 
 The marker is written in two halves, so that a shell which echoes its commands does not print it.
 """
@@ -48,7 +56,7 @@ async def connect(host: Host, access: Access) -> SshHost:
     """Enter a machine and put the program there. Raises HostFailed."""
     with tempfile.TemporaryDirectory(prefix="ringraft-ssh-") as scratch:
         login = await asyncio.to_thread(resolve, host, access, Path(scratch))
-        connection = await _log_in(login, access)
+        connection = await _log_in_through_jumps(login, access)
     try:
         made = SshHost(login.address, connection, access)
         await made.prepare()
@@ -58,7 +66,24 @@ async def connect(host: Host, access: Access) -> SshHost:
     return made
 
 
-async def _log_in(login: Login, access: Access) -> asyncssh.SSHClientConnection:
+async def _log_in_through_jumps(login: Login, access: Access) -> asyncssh.SSHClientConnection:
+    connection = None
+    for hop in (*login.jumps, login):
+        tunnel = connection
+        try:
+            connection = await _log_in(hop, access, tunnel)
+        except BaseException:
+            if tunnel is not None:
+                tunnel.abort()
+            raise
+        connection.set_tunnel(tunnel)  # so that it is closed with this connection
+    assert connection is not None
+    return connection
+
+
+async def _log_in(
+    login: Login, access: Access, tunnel: asyncssh.SSHClientConnection | None
+) -> asyncssh.SSHClientConnection:
     how_to_know = (
         f"ask its provider for the fingerprint, compare, and add it: "
         f"ssh-keyscan -p {login.port} {login.hostname} >> {access.known_hosts}"
@@ -67,7 +92,7 @@ async def _log_in(login: Login, access: Access) -> asyncssh.SSHClientConnection:
         raise HostFailed(Kind.HOST_KEY, f"there is no {access.known_hosts}; {how_to_know}")
     try:
         async with asyncio.timeout(access.connect_s):
-            return await asyncssh.connect(**login.arguments)
+            return await asyncssh.connect(**login.arguments, tunnel=tunnel or ())
     except asyncssh.HostKeyNotVerifiable as error:
         said = f"its host key is not the one in {access.known_hosts} ({error.reason}); {how_to_know}"
         raise HostFailed(Kind.HOST_KEY, said) from None
@@ -175,24 +200,33 @@ class SshHost:
         halves = ("ringraft-", secrets.token_hex(8))
         command = shlex.join(("sh", "-c", FRAMED.format(*halves, script=script), "sh", *arguments))
         feed = {"input": given} if isinstance(given, bytes) else {"stdin": str(given)}
+        marker = re.compile("".join(halves).encode() + rb"(\d+)\.")
         try:
             async with asyncio.timeout(timeout_s):
-                done = await self._connection.run(command, encoding=None, **feed)
+                process = await self._connection.create_process(command, encoding=None, **feed)
+                with contextlib.closing(process):
+                    said, errors = await asyncio.gather(_read(process.stdout, marker), _read(process.stderr, marker))
+                    code = int(said[3]) if len(said) > 3 else (await process.wait()).exit_status
         except TimeoutError:
             raise HostFailed(Kind.TIMEOUT, f"{self._ssh_address} did not finish within {timeout_s:.0f} s") from None
         except (asyncssh.Error, OSError) as error:
             raise HostFailed(Kind.UNREACHABLE, f"the connection to {self._ssh_address} broke: {error}") from None
-        said, errors = done.stdout, done.stderr
-        assert isinstance(said, bytes) and isinstance(errors, bytes), "asked for without an encoding"
-        marker = "".join(halves).encode()
-        if marker not in said:
+        if len(said) == 1:
             raise HostFailed(
                 Kind.FAILED,
-                f"the login shell at {self._ssh_address} ended with {done.exit_status} before it ran the command: "
-                f"{_tail(said + errors) or 'nothing said'}; check the user, and that its shell's start-up files "
+                f"the login shell at {self._ssh_address} ended with {code} before it ran the command: "
+                f"{_tail(said[0] + errors[0]) or 'nothing said'}; check the user, and that its shell's start-up files "
                 "(.bashrc) neither exit nor start another program when there is no terminal",
             )
-        return done.exit_status, said.split(marker)[1], _tail(errors.split(marker)[1] if marker in errors else errors)
+        return code, said[2], _tail(errors[2] if len(errors) > 1 else errors[0])
+
+
+async def _read(stream: asyncssh.SSHReader[bytes], marker: re.Pattern[bytes]) -> list[bytes]:
+    """A stream up to its second marker or its end, split at the markers: noise, 0, output, exit code, noise."""
+    data = b""
+    while len(parts := marker.split(data)) <= 3 and (chunk := await stream.read(READ_BYTES)):
+        data += chunk
+    return parts
 
 
 def _tail(output: bytes) -> str:

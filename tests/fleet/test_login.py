@@ -107,6 +107,30 @@ async def test_what_bashrc_prints_is_no_answer(enter, tmp_path, bashrc):
 
 
 @needs_bash
+async def test_a_process_that_bashrc_leaves_running_holds_up_no_command(enter, tmp_path):
+    (tmp_path / "hold").touch()
+    try:
+        await enter(bashrc=f"while [ -e {tmp_path}/hold ]; do sleep 0.2; done &\n")
+    finally:
+        (tmp_path / "hold").unlink()
+
+
+async def test_damaged_lines_of_known_hosts_are_skipped(enter, server):
+    damaged = b"half-a-line\n@odd a b c\n# caf\xe9\n"
+    (server.home / "damaged").write_bytes(damaged)
+    assert (await failure(enter(known_hosts="damaged"))).kind is Kind.HOST_KEY
+    (server.home / "damaged").write_bytes(damaged + (server.home / "known_hosts").read_bytes())
+    await enter(known_hosts="damaged")
+
+
+async def test_jump_hosts_skip_unusable_key_files_too(enter):
+    hosts = "Host 127.0.0.1\n ProxyJump Gate,Gate:{port}\nHost Gate\n HostName 127.0.0.1\nHost *\n Port {port}\n"
+    keys = " IdentityFile {home}/missing\n IdentityFile {home}/locked\n"
+    await enter(hosts + keys + " IdentityFile {home}/id\n")
+    assert "missing (No such file" in str(await failure(enter(hosts + keys)))
+
+
+@needs_bash
 async def test_a_shell_that_runs_no_command_is_quoted(enter):
     failed = await failure(enter(bashrc="echo 'Please login as the user ubuntu'; exit 142\n"))
     assert failed.kind is Kind.FAILED
