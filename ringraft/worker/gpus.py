@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,14 +28,20 @@ class Gpus:
     """The GPUs of this worker, and the leases that hold them.
 
     The cluster grants no more than fits, so each item finds its cards at once. It waits only while the process of a
-    lost or cancelled lease still runs on them.
+    lost or cancelled lease, or of an item that has borrowed them, still runs on them.
     """
 
-    def __init__(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False) -> None:
+    def __init__(
+        self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False,
+        recall: Callable[[int], None] = lambda token: None,
+    ) -> None:  # fmt: skip
         """``offered`` as the capabilities have them, ``ids`` as ``CUDA_VISIBLE_DEVICES`` names them, in one order.
 
-        ``isolate``: no item sees a GPU unless it asks for one.
+        ``isolate``: no item sees a GPU unless it asks for one. ``recall`` stops the item with this token, whose
+        borrowed card a lease needs.
         """
+        self._recall = recall
+        self._gangs: set[int] = set()
         self._isolate = isolate
         self._lent: dict[int, str] = {}
         """The cards of items that asked for none, by token. The cluster does not count them."""
@@ -51,7 +57,8 @@ class Gpus:
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
         """Assign cards to the items of one claim: first the leased ones, then what is left to those that borrow."""
-        for item, _ in items:
+        self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
+        for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
             self.reserve(*_request(item))
         for item, executor in items:
             held = {name for hold in self._holds.values() for name in hold.ids} | {*self._lent.values()}
@@ -84,13 +91,18 @@ class Gpus:
         Leases with the same ``shared_gpu`` get the same card. Otherwise the smallest cards that fit are chosen.
         """
         if token not in self._holds:
-            ids = self._choose(wanted, shared_gpu)
+            ids = self._choose(wanted, shared_gpu, is_gang=token in self._gangs)
             if ids is None:
                 self._waiting.add(token)
                 return False
             self._waiting.discard(token)
             self._holds[token] = Hold(ids, gpu_fraction(wanted) or WHOLE_GPU, shared_gpu)
-        return True
+            for borrower in self._borrowers(token):
+                self._recall(borrower)
+        return not self._borrowers(token)
+
+    def _borrowers(self, token: int) -> list[int]:
+        return [borrower for borrower, name in self._lent.items() if name in self._holds[token].ids]
 
     async def take(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> tuple[str, ...]:
         """The ids of a lease's cards; waits until they can be reserved."""
@@ -99,16 +111,26 @@ class Gpus:
             await self._freed.wait()
         return self._holds[token].ids
 
+    def end_loan(self, token: int) -> None:
+        """The item's process has ended, so it needs no borrowed card while its files are stored."""
+        if self._lent.pop(token, None):
+            self._freed.set()
+
     def give_back(self, token: int) -> None:
-        """The lease's process has ended."""
-        self._lent.pop(token, None)
+        """The lease's run has ended."""
+        self.end_loan(token)
+        self._gangs.discard(token)
         self._waiting.discard(token)
         if self._holds.pop(token, None):
             self._freed.set()
 
-    def _choose(self, wanted: Wanted, shared_gpu: int | None) -> tuple[str, ...] | None:
+    def _choose(self, wanted: Wanted, shared_gpu: int | None, *, is_gang: bool) -> tuple[str, ...] | None:
         fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
-        # A gang can be granted a lent card. Its member shares the card then, rather than hold up the others.
+        count = min(max(1, int(gpu_count(wanted))), len(fitting))
+        # Claims leave lent cards out, so another card is about to be free. A gang is placed on all registered cards.
+        not_lent = [name for name in fitting if name not in self._lent.values()]
+        if not is_gang and len(not_lent) >= count:
+            fitting = not_lent
         fitting.sort(key=lambda name: (name in self._lent.values(), self._size(name)))
         part = gpu_fraction(wanted) or WHOLE_GPU
         used = {name: sum(hold.part for hold in self._holds.values() if name in hold.ids) for name in fitting}
@@ -121,7 +143,6 @@ class Gpus:
         else:
             # Room on a card that others share is not enough: the cluster may fill both shared GPUs.
             usable = [name for name in fitting if not used[name]]
-        count = min(max(1, int(gpu_count(wanted))), len(fitting))
         return tuple(usable[:count]) if len(usable) >= count else None
 
     def _size(self, name: str) -> float:

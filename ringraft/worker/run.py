@@ -369,6 +369,7 @@ class Run:
             process.kill()
             raise
         self._process = None  # its number may soon be another's
+        self._gpus.end_loan(self.token)
         ending = process.ending(code)
         logger.info("ended action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
         if isinstance(ending, Finished) and code == 0 and (self._stopped is None or self._release):

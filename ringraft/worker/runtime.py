@@ -141,7 +141,7 @@ class Worker:
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
         self._reports = Reports(Spool(data_dir / "spool" / "results"), client, self._clock, self._disk)
         self._capabilities: dict[str, Any] = {}
-        self._gpus = Gpus((), (), isolate=config.isolate_gpus)
+        self._gpus = Gpus((), (), isolate=config.isolate_gpus, recall=self._recall_gpu)
         self._health = Health(config, data_dir, self._clock)
         self._looking = asyncio.Lock()
         self._runs: dict[int, Run] = {}
@@ -480,6 +480,10 @@ class Worker:
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
         run.task.add_done_callback(lambda task: self._ended(token, task))
+
+    def _recall_gpu(self, token: int) -> None:
+        """Release the item that has borrowed a card which a lease now needs."""
+        self._runs[token].stop("gpu_leased", release=True)
 
     def _ended(self, token: int, task: asyncio.Task[None]) -> None:
         run = self._runs.pop(token)

@@ -70,6 +70,43 @@ async def test_a_fraction_waits_for_the_process_of_a_cancelled_lease_on_its_shar
     assert await waiting == [("a",)]
 
 
+async def test_a_lease_waits_for_a_cancelled_process_and_leaves_the_lent_card_alone():
+    recalled = []
+    gpus = two_cards(recall=recalled.append)
+    assert await seen(gpus, (item(1, 1), STAGE), (item(2), TRAINING)) == [("a",), ("b",)]
+    waiting = asyncio.create_task(seen(gpus, (item(3, 1), STAGE)))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    gpus.give_back(1)
+    assert await waiting == [("a",)] and not recalled
+
+
+async def test_a_gang_recalls_a_lent_card_only_when_no_other_is_free():
+    recalled, gang = [], {"rank": 0}
+    gpus = two_cards(recall=recalled.append)
+    assert await seen(gpus, (item(1), TRAINING)) == [("a",)]
+    assert await seen(gpus, (item(2, 1, gang=gang), STAGE)) == [("b",)] and not recalled
+    waiting = asyncio.create_task(seen(gpus, (item(3, 1, gang=gang), STAGE)))
+    await asyncio.sleep(0)
+    assert recalled == [1] and not waiting.done()
+    gpus.end_loan(1)
+    assert await waiting == [("a",)]
+
+
+async def test_training_is_released_when_a_gang_is_granted_its_card(make, cluster, monkeypatch):
+    Nvml(monkeypatch).has(H100)
+    waits = Executor("training", command=("/bin/sleep", "600"), isolates_gpus=True, borrows_gpu=True)
+    worker = make(Config(WORKLOADS, capabilities={}), built_in=Executors({"training": waits}, {}))
+    await worker.start()
+    cluster.add("t", "training")
+    await until(lambda: any(run["pid"] for run in worker.status()["running"]))
+    gang = {"rank": 0, "members": [{"node_id": "w1"}]}
+    cluster.add("g", "environment", requirements={"gpu": {"count": 1}}, gang=gang)
+    await until(lambda: cluster.state("g") == "COMPLETED" and cluster.reports["release"])
+    assert cluster.reports["complete"][0]["result"]["environment"]["CUDA_VISIBLE_DEVICES"] == "GPU-a0"
+    assert [report["work_id"] for report in cluster.reports["release"]] == ["t"] and not cluster.reports["fail"]
+
+
 async def test_programs_get_uuids_and_an_isolated_one_gets_an_empty_list(make, cluster, monkeypatch):
     Nvml(monkeypatch).has(H100)
     await make(Config(WORKLOADS, capabilities={}, isolate_gpus=True)).start()
@@ -86,7 +123,7 @@ def bodies(cluster, path):
 
 async def test_a_lent_card_is_left_out_of_claims_until_the_training_ends(cluster, tmp_path, monkeypatch):
     Nvml(monkeypatch).has(H100)
-    waits = Executor("training", command=("sleep", "60"), isolates_gpus=True, borrows_gpu=True)
+    waits = Executor("training", command=("/bin/sleep", "60"), isolates_gpus=True, borrows_gpu=True)
     config, built_in = Config(capabilities={}), Executors({"training": waits}, {})
     worker = Worker(
         node_id="w1", incarnation=1, data_dir=tmp_path, client=cluster, config=config, poll_s=0.05, built_in=built_in
