@@ -24,6 +24,10 @@ INHERITED: Final = frozenset({
 })  # fmt: skip
 """The worker's variables that programs get too. It is an allow-list, since any other one may hold a credential."""
 INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
+REPLACEABLE: Final = frozenset(
+    {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
+)
+"""Defaults that give way to the worker's own value when ``worker.pass_environment`` names them."""
 INSTALLER: Final = frozenset({
     "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY",
     "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO",
@@ -75,9 +79,10 @@ def find_program(program: str, declared: Mapping[str, str]) -> str | None:
     return None if found is None else os.path.abspath(found)
 
 
-def python_path(declared: Mapping[str, str]) -> str:
-    """A program's ``PYTHONPATH``: the declared one, then ``ringraft`` alone."""
-    return os.pathsep.join(filter(None, (declared.get("PYTHONPATH"), str(RINGRAFT_ONLY))))
+def python_path(declared: Mapping[str, str], from_worker: Mapping[str, str]) -> str:
+    """A program's ``PYTHONPATH``: the declared one, the worker's if it is passed on, then ``ringraft`` alone."""
+    passed = map(os.path.abspath, filter(None, from_worker.get("PYTHONPATH", "").split(os.pathsep)))
+    return os.pathsep.join(filter(None, (declared.get("PYTHONPATH"), *passed, str(RINGRAFT_ONLY))))
 
 
 def thread_counts(cpus: float | None) -> dict[str, str]:

@@ -6,6 +6,7 @@ item says becomes part of a command line: it arrives as data. Bundles are the ex
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
@@ -234,6 +235,10 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         return replace(common, entry_point=entry_point)
     program, *rest = declaration["command"]
     found = find_program(program, environment)
+    if found is None and os.sep in program and os.path.isfile(program):
+        raise ProgramMissing(
+            f"{where}.command: {program!r} is not executable; chmod +x it or put its interpreter first, and restart"
+        )
     if found is None:
         raise ProgramMissing(
             f"{where}.command: there is no program {program!r}; install it or give its full path, and restart"

@@ -14,6 +14,8 @@ CUT: Final = b"[... earlier output was dropped ...]\n"
 HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
 """Where writing goes on in the file that takes the place of a full one."""
 LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
+TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+"""A colour or a cursor movement, as loggers and progress bars write them."""
 
 
 class ItemLog:
@@ -46,7 +48,8 @@ class ItemLog:
     def last_line(self, chars_max: int) -> str:
         """The last line that is not empty, printable characters only."""
         self._file.seek(max(0, self._size - 4096))
-        lines = [line.strip() for line in self._file.read().decode("utf-8", "replace").splitlines()]
+        text = TERMINAL_CODE.sub("", self._file.read().decode("utf-8", "replace"))
+        lines = [line.strip() for line in text.splitlines()]
         self._file.seek(self._size)
         return printable(next((line for line in reversed(lines) if line), ""), chars_max)
 

@@ -33,6 +33,7 @@ from ringraft.worker import launch
 from ringraft.worker.artifacts import Sources
 from ringraft.worker.cargo import named_files
 from ringraft.worker.environment import (
+    REPLACEABLE,
     inherited,
     launcher_environment,
     python_path,
@@ -306,10 +307,10 @@ def prepare(
     places.scratch.mkdir(exist_ok=True)
     (places.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
     places.output.mkdir(parents=True, exist_ok=True)
-    if (mode := places.output.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
-        places.output.chmod(mode | stat.S_IRWXU)  # an earlier item has copied a read-only directory onto it
+    restore_access(places.output)
     if writable_home(places.user) is None:
         places.home.mkdir(mode=0o700, exist_ok=True)
+        restore_access(places.home)
         if places.user is not None:
             os.chown(places.home, places.user.uid, places.user.gid)
             places.home.chmod(0o700)
@@ -346,6 +347,12 @@ def prepare(
         os.chown(places.output, places.user.uid, places.user.gid)
 
 
+def restore_access(directory: Path) -> None:
+    """Make a directory that items share writable again: an earlier one may have copied a read-only one onto it."""
+    if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
+        directory.chmod(mode | stat.S_IRWXU)
+
+
 def environment(
     executor: Executor,
     places: Places,
@@ -359,8 +366,9 @@ def environment(
     ``gpus`` are the ids of those that it may see; None: all there are. ``cpus`` is what the item asked for, and
     ``link`` is a short path to ``places.run``.
     """
+    from_worker = inherited(places.passed_variables)
     return {
-        **inherited(places.passed_variables),
+        **from_worker,
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
         "PATH": search_path(),
         "HOME": str(places.home),
@@ -371,8 +379,9 @@ def environment(
         "PYTHONUNBUFFERED": "1",
         "PYTHONHASHSEED": "0",
         **thread_counts(cpus),
+        **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
         **executor.environment,
-        "PYTHONPATH": python_path(executor.environment),
+        "PYTHONPATH": python_path(executor.environment, from_worker),
         "RINGRAFT_ITEM_FILE": str(places.run / ITEM_FILE),
         "RINGRAFT_RESULT_FILE": str(places.run / RESULT_FILE),
         "RINGRAFT_ERROR_FILE": str(places.run / ERROR_FILE),

@@ -15,6 +15,12 @@ from ringraft.worker.gpus import Gpus
 from ringraft.worker.task import Task
 
 
+def test_the_last_line_of_a_log_has_no_colour_codes(tmp_path: Path) -> None:
+    with logs.Logs(tmp_path).open("w", 1) as log:
+        log.write(b"1%\r2%\r\x1b[1;31mout of memory\x1b[0m\n\x1b[?25h\n")
+        assert log.last_line(100) == "out of memory"
+
+
 def test_a_log_keeps_its_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "LOG_BYTES_MAX", 1000)
     with logs.Logs(tmp_path).open("w", 1) as log:

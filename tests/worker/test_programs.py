@@ -165,6 +165,32 @@ async def test_a_missing_program_costs_only_its_executor(make, cluster):
     assert "there is no program 'no-such-program'" in worker.status()["missing"]["sync"]
 
 
+async def test_a_spare_home_that_an_item_left_read_only_is_writable_for_the_next(make, cluster, monkeypatch):
+    monkeypatch.setenv("HOME", "/nonexistent")
+    await make(Config({"locks": shell('[ "$(stat -c %a ~)" = 700 ] && chmod 500 ~')})).start()
+    for name in "ab":
+        cluster.add(name, "locks")
+        await until(lambda name=name: cluster.state(name) == "COMPLETED" or cluster.reports["fail"])
+    assert not cluster.reports["fail"]
+
+
+async def test_a_script_that_is_not_executable_is_not_called_missing(make, tmp_path):
+    (tmp_path / "train.py").write_text("")
+    worker = make(Config({"train": {"command": [str(tmp_path / "train.py")]}}))
+    await worker.start()
+    assert "train.py' is not executable; chmod +x" in worker.status()["missing"]["train"]
+
+
+async def test_a_passed_variable_replaces_its_default_but_not_the_executors(run, monkeypatch):
+    passed = {"PYTHONPATH": "/srv/lib", "OMP_NUM_THREADS": "7", "LANG": "C"}
+    for name, value in (passed | {"PYTHONHASHSEED": "5"}).items():
+        monkeypatch.setenv(name, value)
+    own = {"PYTHONPATH": "/srv/mine", "LANG": "POSIX"}
+    echo = shell("echo $PYTHONPATH $OMP_NUM_THREADS $LANG $PYTHONHASHSEED", environment=own)
+    report = await run(echo, passed=tuple(passed))
+    assert report["output"] == f"/srv/mine:/srv/lib:{environment.RINGRAFT_ONLY} 7 POSIX 0\n"
+
+
 async def test_a_script_without_a_first_line_is_run_by_the_shell(run, tmp_path):
     assert (await run({"command": [script(tmp_path / "plain", "echo $1"), "hi"]}))["output"] == "hi\n"
 
