@@ -17,7 +17,7 @@ from ringraft.api.route import Answer, Consistency, Route
 from ringraft.api.shapes import COUNT, EVENT_EXAMPLE, FLAG, TEXT, listed, ref, shape
 from ringraft.api.work import PAGE_DEFAULT, PAGE_MAX
 from ringraft.node.events import EventPage
-from ringraft.schema import ID, Array, Fault, Field, Integer, Number
+from ringraft.schema import ID, Array, Boolean, Fault, Field, Integer, Number
 from ringraft.state.model import Event
 
 SSE_TYPE = "text/event-stream"
@@ -40,7 +40,7 @@ async def events(call: Call) -> Reply | web.StreamResponse:
     since, limit = call.query.get("since", 0), call.query.get("limit", PAGE_DEFAULT)
     if call.wait_s > 0:
         await ring.wait(since, min(call.wait_s, call.left_s()))
-    found = ring.since(since, limit)
+    found = ring.since(since, limit, newest=call.query.get("newest", False))
     shown = [event_view(event) for event in _wanted(call, found)]
     return Reply({"items": shown, "next": found.next, "lost": found.lost})
 
@@ -125,6 +125,7 @@ def routes() -> list[Route]:
             query={
                 "since": Field(Integer(), "Only events with a higher number; all that are kept when left out."),
                 "limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
+                "newest": Field(Boolean(), "Return the last page instead of the first."),
                 "without": Field(
                     Array(ID, WITHOUT_MAX, 1),
                     "Leave out the types that begin with one of these words (`WORK,LOCK`); `next` counts them all.",

@@ -30,7 +30,8 @@ LOG_BYTES_MAX = 4 * 1024 * 1024
 LOGS_MAX = 10
 PATHS = (
     "/health", "/status", "/peers", "/raft/status", "/election/status", "/work/status", "/metrics",
-    "/events?limit=1000", "/gossip/peers", "/swim/status", "/admin/config", "/raft/log?limit=200",
+    "/events?limit=1000", "/events?limit=1000&newest=true", "/gossip/peers", "/swim/status", "/admin/config",
+    "/raft/log?limit=200",
 )  # fmt: skip
 """What each node is asked; work items themselves are not taken, for they are the user's."""
 

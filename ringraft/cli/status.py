@@ -12,7 +12,7 @@ from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.output import data_console, print_json
 from ringraft.cli.statusview import verdict, view
 from ringraft.cli.watch import watched
-from ringraft.client import Client, ClientError
+from ringraft.client import ApiError, Client, ClientError
 
 LEADER_S = 2.0
 """How long the leader has to answer before the asked node's own view is shown."""
@@ -44,7 +44,11 @@ async def look(client: Client) -> Answer:
     # Of whom the status is: a node that has started only now has not heard of every worker yet.
     peers = await _asked_at(client, cluster.get("url"), "/peers") or await client.get("/peers")
     listed = peers["items"] if isinstance(peers, dict) else peers
-    events = await client.get("/events", params={"since": 0, "wait_s": 0})
+    try:
+        events = await client.get("/events", params={"newest": "true"})
+    except ApiError:
+        # Release 0.1 refuses the parameter.
+        events = await client.get("/events")
     rows = cluster["voters"]
     told = await asyncio.gather(*(_asked_at(client, row["url"], "/raft/status", deadline_s=VOTER_S) for row in rows))
     own = {row["node_id"]: said for row, said in zip(rows, told, strict=True) if said is not None}

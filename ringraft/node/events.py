@@ -66,9 +66,11 @@ class EventRing:
         self._lost_through = (index + 1) * EVENTS_PER_ENTRY - 1
         self._wake()
 
-    def since(self, seq: int, limit: int) -> EventPage:
-        """At most ``limit`` events with a number above ``seq``, oldest first."""
+    def since(self, seq: int, limit: int, *, newest: bool = False) -> EventPage:
+        """The first ``limit`` events with a number above ``seq``, or the last with ``newest``; oldest first."""
         start = bisect.bisect_right(self._events, seq, key=lambda event: event.seq)
+        if newest:
+            start = max(start, len(self._events) - limit)
         # What lies beyond ``size`` is as good as cut: how much a reader gets must not depend on when.
         oldest = max(0, len(self._events) - self._size)
         lost = seq < (self._events[oldest - 1].seq if oldest else self._lost_through)

@@ -15,9 +15,11 @@ from ringraft.api import events, strictjson
 from ringraft.api.app import ROUTES
 from ringraft.api.openapi import SLICE_MS, DocumentText, document, problem_codes
 from ringraft.api.problems import KINDS
+from ringraft.cli.status import look
+from ringraft.client import Client
 from ringraft.clock import TurnableClock
 from ringraft.rounds import others_first
-from tests.api.fake_node import Asker, FakeNode, one_node
+from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 
 SELFPLAY = {"work_type": "selfplay"}
 
@@ -58,6 +60,15 @@ async def sse(answer: Any) -> dict[str, str]:
                 name, _, value = line.partition(": ")
                 fields[name] = value
     return fields
+
+
+async def test_status_shows_the_newest_events_when_there_is_more_than_a_page(node, asker):
+    await asker.post("/work/add_batch", {"items": [SELFPLAY | {"work_id": f"item-{n}"} for n in range(150)]})
+    await asker.post("/work/cancel", {"work_id": "item-0"})
+    _, page, _ = await asker.get("/events?newest=true&limit=2")
+    assert [event["data"]["work_id"] for event in page["items"]] == ["item-149", "item-0"]
+    async with Client([node.url], token=SECRET) as client:
+        assert (await look(client))["events"][-1] == page["items"][-1]
 
 
 async def test_server_sent_events_resume(node: FakeNode, asker: Asker) -> None:
