@@ -25,6 +25,7 @@ from ringraft.cli.local import LOCALHOST, LocalCluster, LocalNode, usable_cpus
 from ringraft.cli.output import counted, print_json, say, span
 from ringraft.cli.rundir import RunDirectory, private_directory
 from ringraft.client import Client, ClientError
+from ringraft.extras import missing_extra
 
 STATE_FILE = "dev.json"
 APPROVED = "approved-bundles"
@@ -156,7 +157,8 @@ async def _run(
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     say(f"starting {counted(voters, 'voter')} and {counted(workers, 'worker')}")
-    await cluster.start()
+    # `game add` looks for the state file as soon as a voter answers, which is before the workers are up.
+    await cluster.start(lambda: _write_state(path, cluster))
     supervisor = _Supervisor(cluster, None if no_restart else restart_after, lambda: _write_state(path, cluster))
     try:
         _write_state(path, cluster)
@@ -199,9 +201,16 @@ def _say_next(cluster: LocalCluster, leader_id: str) -> None:
     # Started from a checkout, the command is the script there.
     name = "bin/ringraft" if sys.argv[0].endswith("__main__.py") else "ringraft"
     say("next, in another terminal:")
-    say(f"  {name} work add selfplay board_type=hex8 num_players=2 num_games=100{addr}")
+    absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
+    if absent is None:
+        say(f"  {name} work add selfplay board_type=hex8 num_players=2 num_games=100{addr}")
+    else:
+        say(f"  {name} game init mygame")
+        say(f"  {name} game add mygame{addr}")
     say(f"  {name} status --watch{addr}")
     say(f"  {name} dev kill leader")
+    if absent is not None:
+        say(f"the built-in games need {absent}")
 
 
 class _Supervisor:

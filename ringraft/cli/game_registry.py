@@ -15,13 +15,15 @@ from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.output import ago, counted, print_json, say, tell
 from ringraft.cli.progress import transfer_bar
 from ringraft.cli.request import Rows, reads, show, writes
-from ringraft.client import ApiError, Client, Queue
+from ringraft.client import Client, Queue
 from ringraft.data.bundle import Bundle, BundleError, pack, read_member
 from ringraft.games import approval, manifest
 
 REGISTER_S: Final = 120.0
 """How long the leader may take to fetch and copy a large bundle."""
 PAGE: Final = 1000
+GAMES_SINCE: Final = 6
+"""The command version that brought registered games."""
 GAMES: Final = Rows(
     "items",
     {
@@ -84,13 +86,16 @@ async def _check_allowed(client: Client) -> None:
     role = (await client.get("/whoami"))["role"]
     if role not in ("admin", "developer"):
         told = f"adding a game needs the role developer or admin, and this credential has {role}"
-        raise CommandFailed(ExitCode.AUTH, f"{told}; an admin makes one with: ringraft token create --role developer")
-    try:
-        await client.get("/games", params={"limit": 1})
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        raise CommandFailed(ExitCode.ERROR, "this cluster's release has no games; upgrade its nodes first") from None
+        raise CommandFailed(ExitCode.AUTH, f"{told}; an admin makes one with: ringraft token create developer")
+    members = (await client.get("/raft/members"))["items"]
+    old = [
+        member["node_id"]
+        for member in members
+        if member["role"] == "voter" and member["data_id"] and member["command_version"] < GAMES_SINCE
+    ]
+    if old:
+        told = f"games can be added once every voter is upgraded; upgrade {', '.join(old)}, then add the game again"
+        raise CommandFailed(ExitCode.ERROR, told)
 
 
 @click.command("list")

@@ -8,7 +8,7 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -148,12 +148,16 @@ class LocalCluster:
     """Further ones, for every node."""
     nodes: dict[str, LocalNode] = field(default_factory=dict)
 
-    async def start(self) -> None:
-        """Start all; when one cannot, the rest is stopped again."""
+    async def start(self, planned: Callable[[], None] | None = None) -> None:
+        """Start all; when one cannot, the rest is stopped again. ``planned`` is called before any voter listens."""
         self.directory.mkdir(parents=True, exist_ok=True)
         for attempt in range(1, START_TRIES + 1):
             addresses = self._addresses(attempt)
             self.nodes = {node.node_id: node for node in (*self._voters(addresses), *self._workers(addresses))}
+            for name, address in addresses.items():
+                self.nodes[name].url = f"http://{address}"
+            if planned is not None:
+                planned()
             try:
                 await self._start_all(self.voter_nodes())
                 await self._start_all(self.worker_nodes())

@@ -13,12 +13,14 @@ from ringraft.cli.audit import audit
 from ringraft.cli.demo import Kill, Plan, Report, games_done
 from ringraft.cli.dev import read_running
 from ringraft.cli.exits import CommandFailed
+from ringraft.cli.game_registry import _check_allowed
 from ringraft.cli.local import free_ports, ports_if_free
 from ringraft.cli.main import _run, ringraft
 from ringraft.cli.node import voter
 from ringraft.cli.output import span
 from ringraft.cli.prober import longest_gap_s
 from ringraft.cli.rundir import KEEP, RunDirectory
+from ringraft.cli.token import token
 
 
 def test_gap_is_the_longest_that_touches_the_span() -> None:
@@ -129,3 +131,27 @@ def test_setting_given_twice_is_refused(monkeypatch: pytest.MonkeyPatch, capsys:
     monkeypatch.setattr("sys.argv", words)
     assert _run(ringraft, "ringraft") == 2
     assert "node.node_id is set twice" in capsys.readouterr().err
+
+
+class MixedCluster:
+    """The answers of a cluster in which n2 and the learner n4 are not upgraded, and n3 has never been started."""
+
+    def __init__(self, role):
+        rows = (("n1", "voter", "a", 6), ("n2", "voter", "b", 5), ("n3", "voter", None, 0), ("n4", "learner", "d", 5))
+        items = [dict(zip(("node_id", "role", "data_id", "command_version"), row, strict=True)) for row in rows]
+        self.answers = {"/whoami": {"role": role}, "/raft/members": {"items": items}}
+
+    async def get(self, path):
+        return self.answers[path]
+
+
+async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
+    with pytest.raises(CommandFailed, match="upgrade n2, then"):
+        await _check_allowed(MixedCluster("developer"))
+
+
+async def test_game_add_suggests_a_token_command_that_exists():
+    with pytest.raises(CommandFailed) as refused:
+        await _check_allowed(MixedCluster("submitter"))
+    words = str(refused.value).partition("ringraft token create ")[2].split()
+    assert token.commands["create"].make_context("create", words).params["role"] == "developer"

@@ -22,8 +22,10 @@ class Dev:
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
         settings = (*STEADY, "--set", "worker.lease_s=5", "--set", "worker.slots=2", "--restart-after", "1")
         self.process = self.begin("dev", "--port", str(free_ports(1)[0]), *settings)
+        [state] = eventually(lambda: list(directory.glob("ringraft-dev-*/dev.json")), END_S)
+        self.first_noted = json.loads(state.read_text())["nodes"]
         assert self.process.stdout.readline().startswith("http://")
-        self.nodes = json.loads(next(directory.glob("ringraft-dev-*/dev.json")).read_text())["nodes"]
+        self.nodes = json.loads(state.read_text())["nodes"]
         self.urls = [self.nodes[name]["url"] for name in ("n1", "n2", "n3")]
         self.environment["RINGRAFT_ADDR"] = ",".join(self.urls)
 
@@ -64,6 +66,11 @@ def dev(tmp_path_factory):
     finally:
         found.process.send_signal(signal.SIGTERM)
         found.process.communicate(timeout=END_S)
+
+
+def test_the_cluster_is_noted_for_game_add_before_its_nodes_run(dev):
+    assert dev.first_noted["n1"]["url"].startswith("http://127.0.0.1:")
+    assert not any(node["running"] for node in dev.first_noted.values())
 
 
 def test_a_loop_improves_the_model_while_the_leader_and_a_worker_are_killed(dev):
