@@ -163,6 +163,16 @@ def test_a_command_that_needs_an_extra_says_how_to_install_it(installed, words, 
     assert named == set(map(Requirement, requirements(extra)))
 
 
+@pytest.mark.parametrize("program", ["ringraft", "ringraft-voter", "ringraft-worker"])
+def test_each_program_takes_the_short_help_option(installed, program):
+    assert f"Usage: {program} " in installed.output(program, "-h")
+
+
+def test_planning_cmaes_names_the_extra(installed):
+    done = installed.run("python", "-c", "from ringraft.training import cmaes; cmaes.plan('search', {}, {})")
+    assert "RuntimeError: a worker that plans CMA-ES needs the extra ringraft[selfplay]" in done.stderr
+
+
 def test_the_installed_voter_and_worker_run_an_item(installed):
     executors = json.dumps({"greet": {"command": ["sh", "-c", "echo hello from the wheel"]}})
     with (

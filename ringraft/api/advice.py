@@ -12,7 +12,7 @@ from typing import Any, Final
 from ringraft.api import catalog
 from ringraft.api.bodies import WORK_TYPE_ALIASES
 from ringraft.schema import Checker, Fault, nearest
-from ringraft.state.games import offered_types, takes_any_game
+from ringraft.state.games import OPEN_SPIEL, offered_types, offers_of, takes_any_game
 from ringraft.state.tables import Tables
 from ringraft.training.game import BUNDLE, EXECUTOR
 from ringraft.training.resolve import NO_GAMES, NO_MODEL
@@ -44,9 +44,22 @@ def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: 
     if not checker.accepts(config):
         return checker.faults(config, "/config")[:WARNINGS_MAX]
     faults = catalog.faults_of(game, config, (work_type,), "/config")[:WARNINGS_MAX]
+    if not faults and (hint := missing_extra_hint(tables, work_type, name)):
+        faults = [Fault("/config/board_type", hint, "unsatisfiable")]
     if faults or waits or work_type == "selfplay":
         return faults
     return _of_material(tables, work_type, config, catalog.with_players(tables, dict(config))[1])
+
+
+def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
+    """Names the extra that a built-in game needs, if workers are registered and none of them plays it."""
+    offers = offers_of(tables)
+    names = offers.names.get(work_type, frozenset())
+    if not offers.work_types or names is None or name in names or OPEN_SPIEL + name in names:
+        return None
+    if name in tables.games or name not in catalog.built_in():
+        return None
+    return f"{name} is a built-in game, which needs a worker with the extra ringraft[selfplay]"
 
 
 def sentence(fault: Fault) -> str:

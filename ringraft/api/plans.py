@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ringraft.api import catalog
+from ringraft.api.advice import missing_extra_hint
 from ringraft.api.auth import Role
 from ringraft.api.bodies import REQUIREMENTS
 from ringraft.api.call import Call, Reply
@@ -120,7 +121,9 @@ class Plans:
             why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
             if why is not None:
                 waiting.setdefault(why, []).append(new.work_type)
-        return [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
+        return found if hint is None else [*found, hint]
 
     async def status(self, call: Call) -> Reply:
         """What the newest step that has ended says, with what has ended since."""

@@ -69,7 +69,7 @@ class _Lazy(click.Group):
         return command
 
 
-@click.command(cls=_Lazy, context_settings={"help_option_names": ["-h", "--help"]})
+@click.command(cls=_Lazy)
 @click.version_option(__version__, prog_name="ringraft")
 def ringraft() -> None:
     """A Raft-first orchestrator for game-playing AI work.
@@ -94,7 +94,7 @@ def run_command(command: click.Command, name: str) -> None:
 def _run(command: click.Command, name: str) -> int:
     asked = Asked()
     try:
-        result = command.main(prog_name=name, standalone_mode=False, obj=asked)
+        result = command.main(prog_name=name, standalone_mode=False, obj=asked, help_option_names=["-h", "--help"])
         return result if isinstance(result, int) else ExitCode.OK
     except click.exceptions.NoArgsIsHelpError as error:
         say(error.format_message())

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from ringraft.extras import missing_extra
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
 from ringraft.training.boards import PARAMS, PLAYERS
@@ -121,6 +122,9 @@ class Search:
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
     """Tell the optimiser what its candidates scored, and send out the next ones."""
+    if absent := missing_extra("selfplay", "numpy", "cmaes"):
+        # No ArgumentError: the next attempt may go to a worker that has the extra.
+        raise RuntimeError(f"a worker that plans CMA-ES needs {absent}")
     # The best model of a board is nothing to this, and no later step is to be told an old one.
     config = {name: value for name, value in config.items() if name != "promoted"}
     name = str(config.get("search", work_id))

@@ -154,6 +154,17 @@ async def test_an_add_that_looks_wrong_warns_and_strict_refuses_it(ask, work_typ
     assert batch["items"][0]["warnings"] == []
 
 
+async def test_a_built_in_game_that_no_worker_plays_names_the_extra(ask):
+    for game, is_named in (("hex5", True), ("go", True), ("hex8", False), ("othello", False)):
+        for path, body in (
+            ("/work/add", {"work_type": "selfplay", "board_type": game}),
+            ("/campaigns", {"work_type": "selfplay", "config": {"board_type": game}}),
+            ("/loop/start", {"board_type": game}),
+        ):
+            warnings = (await ask.post(path, body))[1]["warnings"]
+            assert any("ringraft[selfplay]" in warning for warning in warnings) == is_named, (path, warnings)
+
+
 async def test_a_claim_gets_the_games_that_it_names(ask):
     for game in ("a", "b"):
         await ask.post("/work/add", {"work_type": "selfplay", "board_type": game, "work_id": game})
