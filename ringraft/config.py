@@ -254,8 +254,12 @@ def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_G
         if key in setting_types():
             yield _Given(key, text, name, ENV_RANK, is_text=True)
         else:
-            known = [ENV_PREFIX + k.upper().replace(".", "__") for k in setting_types()]
-            values.faults.append(f"unknown setting {name} in the environment{nearest(name, known)}")
+            # Without the prefix, which would make every name resemble every other.
+            near = closest(name.removeprefix(ENV_PREFIX), [k.upper().replace(".", "__") for k in setting_types()])
+            hint = "; unset it, or use a name of your own without RINGRAFT_"
+            if near is not None:
+                hint = f" (did you mean {ENV_PREFIX}{near}?)"
+            values.faults.append(f"unknown setting {name} in the environment{hint}")
             _doubt_meant(key, values)
 
 

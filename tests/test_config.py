@@ -521,6 +521,7 @@ def test_the_variables_of_a_kubernetes_service_are_no_settings(service):
     ("name", "value", "said"),
     [
         ("RINGRAFT_PORT", "8771", "unknown setting RINGRAFT_PORT"),
+        ("RINGRAFT_VERSION", "1", "RINGRAFT_VERSION in the environment; unset it"),
         ("RINGRAFT_NODE_PORT", "8771", "did you mean RINGRAFT_NODE__PORT"),
         ("RINGRAFT_NODE__SERVICE_HOST", "10.0.0.11", "unknown setting RINGRAFT_NODE__SERVICE_HOST"),
         ("RINGRAFT_NODE__PORT", "tcp://10.0.0.11:8770", "node.port must be a number"),
