@@ -25,9 +25,9 @@ from ringraft.cli.output import counted, data_console, print_json, say, table
 from ringraft.client import ApiError, Client
 
 WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
-UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress"})
+UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress", "inprogress"})
 DONE = frozenset({"completed", "complete", "done", "succeeded", "success", "finished"})
-ENDED = DONE | {"failed", "error", "timeout", "timed_out", "cancelled", "canceled"}
+ENDED = DONE | {"failed", "error", "timeout", "timed_out", "timedout", "cancelled", "canceled"}
 NAMED_MAX = 100
 """Ended rows of one status that the text names; ``--json`` has all."""
 PRIORITY, PRIORITY_MAX = 50, 100

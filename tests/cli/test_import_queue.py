@@ -121,9 +121,10 @@ def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
 
 def test_any_letter_case_and_every_state_name_is_taken(tmp_path: Path) -> None:
     live = ["PENDING", "assigned", " Running ", "BLOCKED", "Claimed", "WorkStatus.PENDING", "in progress", b"pending"]
+    live += ["InProgress"]
     rows = [row(f"w{number}", status, depends_on=["done"], attempts=2) for number, status in enumerate(live)]
     found = read_queue(write(tmp_path / "q.db", *rows, row("done", "COMPLETED"), row("gone", "Canceled")))
-    assert [item["max_attempts"] for item in found.items] == [1, 2, 2, 1, 2, 1, 2, 1]
+    assert [item["max_attempts"] for item in found.items] == [1, 2, 2, 1, 2, 1, 2, 1, 2]
     assert (found.skipped, found.ended) == ({}, {"done": "completed", "gone": "canceled"})
 
 
