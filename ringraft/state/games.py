@@ -29,7 +29,8 @@ NO_GAME, NO_CODE = "game", "allow_code"
 """Why a worker is refused an item: it does not play the game, or it does not run bundles."""
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
 """The name of an OpenSpiel game with parameters, or with their hash, as a class key has it."""
-FIRST_RELEASE = "0.1.0"
+UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
+"""Releases whose workers may be registered without games; one of 0.2 registers again soon after the upgrade."""
 FIRST_RELEASE_OFFER: bytes = msgpack.packb(
     {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
 )
@@ -63,7 +64,7 @@ def offer_of(packed: bytes) -> Offer:
 
 def registered_offer(tables: Tables, node: NodeRecord) -> bytes:
     """The packed offer of a node. Only ringraft's own workers run plans or syncs, and newer ones always name games."""
-    if node.games or node.version != FIRST_RELEASE or tables.version < GAMES_SINCE:
+    if node.games or not node.version.startswith(UNNAMED_GAMES_RELEASES) or tables.version < GAMES_SINCE:
         return node.games
     return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 

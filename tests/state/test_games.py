@@ -250,9 +250,10 @@ def test_an_item_that_runs_as_openspiels_game_does_not_become_a_game_that_is_add
     assert "game" not in queue.item("a")
 
 
-def test_a_worker_of_the_release_gets_no_bundle_and_no_plan_that_it_would_fail():
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0.dev0"])
+def test_a_worker_of_the_release_gets_no_bundle_and_no_plan_that_it_would_fail(version):
     queue = Queue()
-    queue.done(ops.RegisterNode("old", 1, ("worker",), (*STAGES, "plan", "sync"), b"", (), "0.1.0"))
+    queue.done(ops.RegisterNode("old", 1, ("worker",), (*STAGES, "plan", "sync"), b"", (), version))
     queue.done(ops.RegisterNode("rest", 1, ("worker",), STAGES, b"", (), "0.1.0"))
     queue.done(nim())
     for game in ("nim", "square8", "hex8"):
