@@ -49,6 +49,9 @@ async def enter(call: Call, route: Route, path: str, body: Any, node_id: str) ->
 
     ``path`` and ``body`` are those for ``route``, which the call itself has only where it is not relayed.
     """
+    if not call.service.is_member and not call.principal.may((Role.ADMIN,)):
+        # A worker passes the request on with the developer's own token, and the voter that takes it enters it.
+        return
     body = {
         "action": f"{route.method} {path}"[:128],
         "detail": _told(body) if route.body is not None else "",
@@ -57,8 +60,10 @@ async def enter(call: Call, route: Route, path: str, body: Any, node_id: str) ->
     now_s = asyncio.get_running_loop().time()
     needs_log = route.writes and not route.is_local and not route.path.startswith("/election/")
     end_s = call.end_s if needs_log else min(call.end_s, now_s + LOCAL_S)
+    # This node writes the entry in the caller's name, so the leader must take it from a developer's call too.
+    writer = replace(call.principal, role=Role.ADMIN)
     # Without the call's key, which stands for what is asked for.
-    own = replace(call, key=None, headers={}, body=body, end_s=end_s, wait_s=0.0)
+    own = replace(call, principal=writer, key=None, headers={}, body=body, end_s=end_s, wait_s=0.0)
     try:
         _check(await _enter(own))
     except Problem as problem:
