@@ -30,7 +30,12 @@ class Shell:
         program = directory / "bin" / "ringraft"
         program.parent.mkdir()
         program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m ringraft "$@"\n')
-        program.chmod(0o755)
+        worker = program.with_name("ringraft-worker")
+        worker.write_text(
+            f'#!/bin/sh\nexec "{sys.executable}" -c "from ringraft.cli.worker import main; main()" "$@"\n'
+        )
+        for each in (program, worker):
+            each.chmod(0o755)
         path = f"{program.parent}:{os.environ['PATH']}"
         self.environment = clean_environment() | {"PATH": path, "PYTHONPATH": str(ROOT)}
         self.nodes: list[subprocess.Popen[str]] = []
@@ -79,7 +84,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is one of the commands")
 def test_by_hand_as_documented(shell: Shell) -> None:
-    _, make, start, look, renew = (commands(block) for block in code("docs/secure.md", "bash"))
+    _, make, start, join, look, renew = (commands(block) for block in code("docs/secure.md", "bash"))
     for line in make:
         shell.run(line)
     for name, address in (("n1", "10.0.0.1"), ("n2", "10.0.0.2"), ("n3", "10.0.0.3")):
@@ -89,6 +94,10 @@ def test_by_hand_as_documented(shell: Shell) -> None:
         assert node.stdout is not None
         assert json.loads(node.stdout.readline())["url"].startswith("https://127.0.0.")
     eventually(lambda: shell.status(look[0]) == 0, END_S)
+    for line in join[:-1]:
+        shell.run(line)
+    shell.leave_running(join[-1:])
+    eventually(lambda: "w1" in shell.type(look[0]).stdout, END_S)
     status, health = (shell.run(line) for line in look)
     assert "n3" in status
     assert json.loads(health)["node_id"] == "n1"
