@@ -22,6 +22,10 @@ class ArgumentError(Exception):
     """The item's ``config`` cannot be run anywhere: the item fails and is not tried again."""
 
 
+class WrongResult(ArgumentError):
+    """A program ended well but left the wrong files or result: the item fails and is not tried again."""
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """What an entry point returns. A plain dict stands for a result without artifacts."""
@@ -73,10 +77,10 @@ def raised(error: BaseException) -> Broken:
         return exited(exit_code(error), "" if isinstance(error.code, int | None) else str(error.code))
     # Unlike ``str(error)``, this survives an exception whose ``__str__`` is broken.
     message = str(traceback.TracebackException(type(error), error, None, lookup_lines=False))
+    if isinstance(error, NotStorable | WrongResult):
+        return _broken(message, False)
     if isinstance(error, ArgumentError):
         return _broken(f"bad arguments: {message}", False)
-    if isinstance(error, NotStorable):
-        return _broken(message, False)
     return _broken(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)
 
 

@@ -110,6 +110,8 @@ class String:
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if type(value) is not str:
             faults.append(Fault(pointer, f"must be {self.what}, not {kind(value)}"))
+        elif len(value) != self.min_chars == self.max_chars and self.pattern:
+            faults.append(Fault(pointer, f"{shown(value)} is not {self.what}"))
         elif len(value) > self.max_chars:
             faults.append(Fault(pointer, f"has {len(value)} characters, the most is {self.max_chars}"))
         elif len(value) < self.min_chars:

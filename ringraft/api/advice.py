@@ -22,6 +22,9 @@ BUILT_IN_TYPES: Final = frozenset({*STAGES, *WORK_TYPE_ALIASES, "sync", "plan"})
 LIKENESS: Final = 0.75
 """How much a work type must resemble a known one to be taken for a typing error."""
 WARNINGS_MAX: Final = 5
+BOARD_TYPE: Final = "/config/board_type"
+TYPE_OF_STAGE: Final = {"train": "training", "match": "evaluation", "tune": "cmaes"}
+"""The work types that people mean when they add a stage of game.yaml by its name."""
 PLAYERS_FIELD: Final = {"evaluation": "candidate", "tournament": "seats"}
 """What an item names in place of the newest models."""
 
@@ -32,11 +35,13 @@ def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: 
     if work_type not in BUILT_IN_TYPES:
         return _of_type(tables, work_type)
     name = config.get("board_type")
-    if work_type not in STAGES or type(name) is not str:
+    if work_type not in STAGES:
         return []
+    if type(name) is not str:
+        return _without_game(tables, work_type, config)
     game = catalog.find(tables, name, (work_type,))
     if game is None:
-        return [Fault("/config/board_type", catalog.why_unknown(tables, name), "unsatisfiable")]
+        return [Fault(BOARD_TYPE, catalog.why_unknown(tables, name), "unsatisfiable")]
     is_registered = game.source == BUNDLE
     if game.source == EXECUTOR or (not is_registered and takes_any_game(tables, work_type)):
         return []
@@ -67,11 +72,18 @@ def sentence(fault: Fault) -> str:
     return f"{fault.pointer} {fault.message}" if fault.code != "unsatisfiable" else fault.message
 
 
+def _without_game(tables: Tables, work_type: str, config: Mapping[str, Any]) -> list[Fault]:
+    """An item without a ``board_type`` fails, unless a worker has an executor of its own for the type."""
+    if work_type not in (offered_types(tables) or ()) or takes_any_game(tables, work_type):
+        return []
+    return [fault for fault in _checker(work_type, False).faults(config, "/config") if fault.pointer == BOARD_TYPE]
+
+
 def _of_type(tables: Tables, work_type: str) -> list[Fault]:
     offered = offered_types(tables)
     if offered is None or work_type in offered:
         return []
-    near = _nearest_type(work_type, offered)
+    near = TYPE_OF_STAGE.get(work_type) or _nearest_type(work_type, offered)
     told = f"no worker offers the work type {work_type!r}; did you mean {near!r}?"
     return [Fault("/work_type", told, "unsatisfiable")] if near else []
 

@@ -133,7 +133,7 @@ def faults_of(game: Known, config: Mapping[str, Any], work_types: Iterable[str],
         said = config.get(member)
         for agent in said if isinstance(said, list) else [said]:
             if isinstance(agent, str) and not _plays(game, agent):
-                hint = _hint(agent, game.agents, f"name a model by its SHA-256, or one of {', '.join(game.agents)}")
+                hint = _hint(agent, game.agents, f"name a whole SHA-256, or one of {', '.join(game.agents)}")
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is no agent of {game.name}; {hint}"))
     return faults
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -12,13 +13,14 @@ from ringraft.cli import completion, items
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import ExitCode
 from ringraft.cli.needs import needing
-from ringraft.cli.output import print_json, say
+from ringraft.cli.output import clip, print_json, say
 from ringraft.client import Client
 
 BATCH_MAX = 1000
 """Items in one add_batch, by the REST contract."""
 KEPT_STATUS = 202
 """An add that a node keeps for a majority that is away."""
+RESULT_CHARS_SHOWN = 1000
 SPAN = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -88,6 +90,8 @@ async def add(target: Target, count: int, wait: bool, local: bool, **said: Any) 
         say(f"added {len(work_ids)}, waiting")
         found = [await items.wait_final(client, work_id) for work_id in work_ids]
     items.print_items(found, as_json=target.as_json)
+    if len(found) == 1 and found[0].get("result") and not target.as_json:
+        say(f"result: {clip(json.dumps(found[0]['result'], ensure_ascii=False), RESULT_CHARS_SHOWN)}")
     return items.verdict(found)
 
 

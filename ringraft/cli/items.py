@@ -213,4 +213,7 @@ def pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
         try:
             yield name, json.loads(value)
         except ValueError:
+            if value.startswith(("{", "[")):
+                example = '{"a": 1}' if value.startswith("{") else '["a", "b"]'
+                say(f"warning: {name} is not JSON and is sent as text; for JSON, quote it as in '{name}={example}'")
             yield name, value

@@ -134,4 +134,5 @@ def _say_refusal(name: str, error: ClientError, asked: Asked) -> None:
         say(json.dumps(error.problem))
         return
     ending = " It may have been done: ask before you repeat it." if error.outcome == "unknown" else ""
-    say(f"{name}: {error}.{ending}")
+    stop = "" if str(error).endswith((".", "?")) else "."
+    say(f"{name}: {error}{stop}{ending}")

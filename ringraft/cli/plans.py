@@ -14,6 +14,7 @@ from ringraft.cli.exits import ExitCode
 from ringraft.cli.items import pairs
 from ringraft.cli.output import chatter_console, plain, print_json, say
 from ringraft.cli.request import Rows, reads, show
+from ringraft.cli.troubles import Troubles
 from ringraft.client import ApiError, Client, ClientError
 
 POLL_S = 1.0
@@ -59,11 +60,14 @@ def plan(name: str, doc: str, example: str, advance: Advance, *rows: Rows) -> cl
 
 
 async def _follow(client: Client, name: str, plan_id: str, advance: Advance) -> Report:
-    """The last report. A terminal gets a progress bar; a log gets a line whenever the plan moves on."""
+    """The last report. A terminal gets a progress bar; a log gets a line whenever the plan moves on.
+
+    Both get a warning when an item fails or cannot run, because the plan may go on retrying or waiting for long.
+    """
     console = chatter_console()
     columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, said = bar.add_task("", total=None), ""
+        task, said, troubles = bar.add_task("", total=None), "", Troubles(client, plan_id)
         while (report := await _status(client, name, plan_id))["state"] not in ENDED:
             if report["state"] == "running" and "items" in report:
                 done, total, doing = advance(report)
@@ -73,6 +77,8 @@ async def _follow(client: Client, name: str, plan_id: str, advance: Advance) -> 
                 bar.update(task, completed=done, total=total, description=plain(detail))
                 if doing != said and not console.is_terminal:
                     say(said := doing)
+            for warning in await troubles.new():
+                console.print(f"warning: {plain(warning)}")
             await asyncio.sleep(POLL_S)
     return report
 
@@ -99,6 +105,8 @@ LOOP_STEPS = {"train": "self-play", "judge": "training", "promote": "judging"}
 def _loop_advance(report: Report) -> tuple[int, int | None, str]:
     done, total = report.get("generation", 0), report.get("generations")
     doing = LOOP_STEPS.get(report.get("step", ""))
+    if doing == "training" and done + 1 < (total or 0):
+        doing = "training and more self-play"
     return done, total, f"generation {done + 1}: {doing}" if doing else "final match"
 
 

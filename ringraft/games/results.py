@@ -17,7 +17,7 @@ import msgpack
 from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
 from ringraft.payload import MEMBERS_MAX, NotStorable, storable
 from ringraft.schema import shown
-from ringraft.worker.task import PAYLOAD_BYTES_MAX, ArgumentError, artifact
+from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult, artifact
 
 GAMES_MAX: Final = 1_000_000_000
 """As many as the ratings take from one result."""
@@ -32,7 +32,7 @@ CONTRACT_KEYS: Final = frozenset({
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """One finished run of a stage's command. Each method raises ArgumentError when the run breaks the contract."""
+    """One finished run of a stage's command. Each method raises WrongResult when the run breaks the contract."""
 
     stage: str
     directory: Path
@@ -102,8 +102,8 @@ class Run:
             raise self._wrong(f"reported fitness = {shown(result['fitness'])}", expected)
         return result | {"fitness": float(result["fitness"])}
 
-    def _wrong(self, what: str, expected: str) -> ArgumentError:
-        return ArgumentError(f"{self.stage} {what}; expected {expected}")
+    def _wrong(self, what: str, expected: str) -> WrongResult:
+        return WrongResult(f"{self.stage} {what}; expected {expected}")
 
     def _required(self, keys: tuple[str, ...], expected: str) -> dict[str, Any]:
         result = self._result(expected)

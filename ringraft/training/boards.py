@@ -77,7 +77,7 @@ BOARD: Final = Field(
 )  # fmt: skip
 PLAYERS: Final = Field(Integer(2, openspiel.PLAYERS_MAX), "Must fit the game; its default when left out.", refers=True)
 PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Parameters of the game, in place of its defaults.", refers=True)
-CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$")
+CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `ringraft data put FILE` prints it")
 """A file, by the SHA-256 of its content."""
 AGENT: Final = String(80, 1, "^(random|mcts-[1-9][0-9]{0,5}|[0-9a-f]{64}(@[1-9][0-9]{0,5})?)$")
 """Who plays: ``random``, ``mcts-64`` (simulations with random games), or a model with its simulations."""

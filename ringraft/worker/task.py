@@ -18,6 +18,7 @@ from typing import Any, Final
 from ringraft.data.store import Store
 from ringraft.endings import ArgumentError as ArgumentError
 from ringraft.endings import Outcome as Outcome
+from ringraft.endings import WrongResult as WrongResult
 from ringraft.payload import storable_progress
 
 PAYLOAD_BYTES_MAX: Final = 65_536

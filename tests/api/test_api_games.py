@@ -80,6 +80,25 @@ async def test_only_a_developer_ships_code_and_a_submitter_cannot_name_a_bundle(
             assert (await submitter.post("/games/mine/remove", {}))[0] == 403
 
 
+@pytest.mark.parametrize("node_id", ["n2", "w2"])
+async def test_a_developer_ships_code_through_a_follower_or_a_worker_and_is_audited(cluster, tmp_path, node_id):
+    credentials = Credentials(SECRET, {"dev": Principal("developer:ci", Role.DEVELOPER)})
+    nodes = {**cluster.nodes, "w2": await cluster.add_node("w2", is_worker=True)}
+    nodes["w2"].cluster_addresses = [nodes["n2"].url]
+    for node in nodes.values():
+        node.service.credentials = credentials
+    body = await upload(nodes["n1"], tmp_path)
+    async with Asker(nodes[node_id], "dev") as developer, Asker(nodes["n1"]) as admin:
+        assert (await developer.post("/games", body))[0] == 200
+        assert (await developer.post("/games/mine/remove", {}))[0] == 200
+        assert (await developer.post("/admin/audit", {"action": "a note"}))[0] == 403
+        rows = (await admin.get("/admin/audit"))[1]["items"]
+    assert [(row["by"], row["action"]) for row in rows] == [
+        ("developer:ci", "POST /games/mine/remove"),
+        ("developer:ci", "POST /games"),
+    ]
+
+
 async def test_a_plan_is_told_its_game(cluster, ask, tmp_path):
     await ask.post("/games", await upload(cluster.nodes["n1"], tmp_path, players=3))
     _, started, _ = await ask.post("/loop/start", {"board_type": "mine", "simulations": 7})
@@ -101,6 +120,7 @@ async def test_a_plan_is_told_its_game(cluster, ask, tmp_path):
         ("loop", {"board_type": "mine", "epochs": 4}, "mine takes params instead"),
         ("loop", {"board_type": "mine", "params": {"simulation": 4}}, "did you mean 'simulations'"),
         ("loop", {"board_type": "go", "params": {"size": 9}}, "go has no parameter 'size'"),
+        ("loop", {"board_type": "mine", "model": "best.pt"}, "'best.pt' is not a file's whole SHA-256"),
         ("gauntlet", {"board_type": "mine", "candidate": "gredy"}, "did you mean 'greedy'"),
         ("tournament", {"board_type": "mine", "agents": ["greedy", "mcts-16"]}, "'mcts-16' is no agent of mine"),
         ("cmaes", {"board_type": "mine"}, "game mine has no tune stage"),
@@ -134,6 +154,8 @@ async def test_a_plan_whose_step_failed_says_why(ask):
     ("work_type", "config", "told"),
     [
         ("selfpaly", {"board_type": "hex8"}, "did you mean 'selfplay'"),
+        ("match", {"board_type": "hex8"}, "did you mean 'evaluation'"),
+        ("selfplay", {"game": "hex8"}, "board_type is missing"),
         ("selfplay", {"board_type": "otello"}, "did you mean 'othello'"),
         ("selfplay", {"board_type": "square8"}, "there is no game 'square8'"),
         ("selfplay", {"board_type": "kuhn_poker"}, "it has hidden information"),

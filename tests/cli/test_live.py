@@ -38,3 +38,13 @@ def test_the_cluster_takes_every_field_that_add_can_say(live: Command) -> None:
     assert item["requirements"]["gpu"]["count"] == 2
     assert live("work", "add", "t-never", "--gpu", "H100", "--strict")[0] == 1, "no registered node could run it"
     assert live("work", "cancel", work_id)[0] == 0
+
+
+def test_status_shows_the_newest_events_when_there_are_more_than_a_page(live: Command) -> None:
+    assert live("work", "add", "t-nobody", "--count", "150")[0] == 0
+    assert live("work", "add", "t-nobody", "--id", "the-last")[0] == 0
+    assert "work_id=the-last" in live("status")[1]
+
+
+def test_a_refusal_that_ends_with_a_question_gets_no_full_stop(live: Command) -> None:
+    assert live("loop", "start", "board_type=hex5", "generatons=2")[2].endswith("did you mean 'generations'?\n")

@@ -306,3 +306,10 @@ def test_what_workers_said_is_shown_as_text(node: FakeNode, run: Any) -> None:
 def test_a_log_keeps_its_colours_and_moves_no_cursor_of_a_terminal() -> None:
     text = "\x1b[31mred\x1b[0m 5%\r9%\n\x1b[2J\x1b]52;c;cm0gLXJm\x07"
     assert log_text(text) == "\x1b[31mred\x1b[0m 5%\r9%\n\\x1b[2J\\x1b]52;c;cm0gLXJm\\x07"
+
+
+def test_add_and_wait_shows_the_result_beside_the_table(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"wins": 3}))
+    code, out, err = run("add", "evaluation", "--wait")
+    assert (code, err.splitlines()[-1]) == (0, 'result: {"wins": 3}') and "wins" not in out

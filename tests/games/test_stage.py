@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from ringraft import endings
 from ringraft.games import stage
 from ringraft.games.child import LINE_BYTES_MAX, Lines, ProgramFailed
 from ringraft.games.results import winners_share
@@ -224,6 +225,7 @@ def test_a_wrong_result_fails_for_good_and_says_what_was_expected(task, work_typ
     with pytest.raises(ArgumentError, match="; expected ") as caught:
         stage.run(task(work_type, script, argument))
     assert words in str(caught.value)
+    assert endings.raised(caught.value) == endings.Broken(str(caught.value), retryable=False)
 
 
 @pytest.mark.parametrize(
