@@ -15,6 +15,7 @@ from ringraft.cli.exits import CommandFailed, ExitCode
 from ringraft.cli.output import ago, counted, print_json, say, tell
 from ringraft.cli.progress import transfer_bar
 from ringraft.cli.request import Rows, reads, show, writes
+from ringraft.cli.watch import watched
 from ringraft.client import Client, Queue
 from ringraft.data.bundle import Bundle, BundleError, pack, read_member
 from ringraft.games import approval, manifest
@@ -100,6 +101,7 @@ async def _check_allowed(client: Client) -> None:
 
 @click.command("list")
 @cluster_command
+@watched
 async def list_games(target: Target) -> int:
     """Show the registered games, then the built-in ones."""
     async with target.client() as client:
