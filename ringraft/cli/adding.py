@@ -12,6 +12,7 @@ import click
 from ringraft.cli import completion, items
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import ExitCode
+from ringraft.cli.missing import warn_of_missing_models
 from ringraft.cli.needs import needing
 from ringraft.cli.output import clip, print_json, say
 from ringraft.client import Client
@@ -84,6 +85,8 @@ async def add(target: Target, count: int, wait: bool, local: bool, **said: Any) 
         for answer in answers:
             for warning in answer.get("warnings") or ():
                 say(f"warning: {warning}")
+        if "board_type" in item["config"]:
+            await warn_of_missing_models(client, item["config"])
         if not wait:
             _print_added(target, answers)
             return ExitCode.OK

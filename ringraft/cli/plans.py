@@ -12,6 +12,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from ringraft.cli.connect import Target, cluster_command
 from ringraft.cli.exits import ExitCode
 from ringraft.cli.items import pairs
+from ringraft.cli.missing import warn_of_missing_models
 from ringraft.cli.output import chatter_console, plain, print_json, say
 from ringraft.cli.request import Rows, reads, show
 from ringraft.cli.troubles import Troubles
@@ -37,7 +38,9 @@ def plan(name: str, doc: str, example: str, advance: Advance, *rows: Rows) -> cl
 
     async def start(target: Target, config: tuple[str, ...], wait: bool) -> int:
         async with target.client() as client:
-            started = await client.post(f"/{name}/start", dict(pairs(config)), key=client.new_key())
+            body = dict(pairs(config))
+            started = await client.post(f"/{name}/start", body, key=client.new_key())
+            await warn_of_missing_models(client, body)
             for warning in started.get("warnings", ()):
                 say(f"warning: {warning}")
             if not wait:
@@ -48,7 +51,8 @@ def plan(name: str, doc: str, example: str, advance: Advance, *rows: Rows) -> cl
         show(report, *rows, as_json=target.as_json)
         if report["state"] == "done":
             return ExitCode.OK
-        say(f"{started['id']} {report['state']}: {report.get('why') or report['error']}")
+        why = report.get("why") or report["error"]
+        say(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
         return ExitCode.WORK_FAILED
 
     run = click.option("--wait", is_flag=True, help="Until it ends; exit 3 when it failed.")(cluster_command(start))

@@ -48,3 +48,15 @@ def test_status_shows_the_newest_events_when_there_are_more_than_a_page(live: Co
 
 def test_a_refusal_that_ends_with_a_question_gets_no_full_stop(live: Command) -> None:
     assert live("loop", "start", "board_type=hex5", "generatons=2")[2].endswith("did you mean 'generations'?\n")
+
+
+def test_a_model_that_was_never_uploaded_gets_a_warning(live: Command, tmp_path: Path) -> None:
+    (tmp_path / "model.pt").write_bytes(b"weights")
+    stored, missing = live("data", "put", str(tmp_path / "model.pt"))[1].strip(), "ab" * 32
+    players = (f"candidate={stored}", f"opponent={missing}@8")
+    for words in (
+        ("work", "add", "evaluation", *players, "--not-before", "+1d"),
+        ("tournament", "start", f'agents=["{stored}", "{missing}"]', 'requirements={"labels": {"on": "no node"}}'),
+    ):
+        code, _, said = live(*words, "board_type=hex5")
+        assert code == 0 and f"no running node has the model {missing};" in said and stored not in said

@@ -56,3 +56,9 @@ def test_json_whose_quotes_the_shell_has_removed_is_pointed_out(node, on):
     said = on(node.address, *START, "params={depth:2}", "agents=[a,b]", 'requirements={"cpus": 1}')[2]
     assert [line.split()[1] for line in said.splitlines()] == ["params", "agents"]
     assert node.asked[0][2]["params"] == "{depth:2}"
+
+
+def test_a_cancelled_plan_is_told_without_a_reason(node, on):
+    node.answers["GET", "/loop/status"] = (200, {"state": "cancelled", "error": None, "history": []})
+    code, _, said = on(node.address, *START, "--wait")
+    assert (code, said.splitlines()[-1]) == (3, "l cancelled")
