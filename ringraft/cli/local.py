@@ -28,6 +28,11 @@ LOG_TAIL_LINES = 2
 LOCALHOST = "127.0.0.1"
 
 
+def _interpreter() -> tuple[str, ...]:
+    """Python without the current directory on its path, unless ringraft is there: a game may have a ``queue.py``."""
+    return (sys.executable,) if Path(__file__).resolve().parents[2] == Path.cwd() else (sys.executable, "-P")
+
+
 class PortTaken(Exception):
     """A node could not listen where it was told."""
 
@@ -59,7 +64,7 @@ class LocalNode:
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                sys.executable,
+                *_interpreter(),
                 "-m",
                 *self.arguments,
                 "--end-with-parent",

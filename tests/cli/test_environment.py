@@ -103,3 +103,12 @@ def test_scripts_run_by_shell_by_python_and_by_themselves(runner: list[str]) -> 
     done = subprocess.run([*runner, script, "--help"], capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
     assert "--peers" in done.stdout
+
+
+@pytest.mark.parametrize("script", ["ringraft", "ringraft-voter", "ringraft-worker", "demo"])
+def test_scripts_import_nothing_from_the_current_directory(tmp_path: Path, script: str) -> None:
+    shutil.copy(ROOT / "bin" / script, tmp_path)
+    (tmp_path / "environment.sh").write_text(f'python="{sys.executable}"; export PYTHONPATH="{ROOT}"')
+    (tmp_path / "random.py").write_text("raise SystemExit('a file of the user was imported')")
+    done = subprocess.run(["sh", f"./{script}", "--help"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

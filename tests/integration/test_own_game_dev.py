@@ -19,6 +19,7 @@ END_S = 300
 class Dev:
     def __init__(self, directory):
         self.directory = directory
+        (directory / "queue.py").write_text("raise SystemExit('a node has imported a file of the user')")
         self.environment = clean_environment() | {"PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
         settings = (*STEADY, "--set", "worker.lease_s=5", "--set", "worker.slots=2", "--restart-after", "1")
         self.process = self.begin("dev", "--port", str(free_ports(1)[0]), *settings)
@@ -32,8 +33,8 @@ class Dev:
     def begin(self, *words, **environment):
         with (self.directory / f"{words[0]}.err").open("w") as errors:
             return subprocess.Popen(
-                [sys.executable, "-m", "ringraft", *words], env=self.environment | environment, cwd=self.directory,
-                text=True, stdout=subprocess.PIPE, stderr=errors,
+                [sys.executable, "-P", "-m", "ringraft", *words], env=self.environment | environment,
+                cwd=self.directory, text=True, stdout=subprocess.PIPE, stderr=errors,
             )  # fmt: skip
 
     def run(self, *words, code=0, **environment):
