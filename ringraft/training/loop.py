@@ -287,10 +287,11 @@ def _next_generation(loop: Loop, name: str, config: dict[str, Any], beside: list
 
 def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
     """Say how much better the last model is than the first."""
+    # A loop of one generation has only the first model's rating match here.
+    if done and not _count(done, 0)[0].games:
+        return _failed(loop, config, _no_match(done))
     done = _of_part(done, name, "final")
     tally, errors = _count(done, loop.final_games)
-    if done and not tally.games:
-        return _failed(loop, config, _no_match(done))
     report = _report(loop, config) | {"state": "done", "final": _final(loop, config, tally, errors) if done else None}
     if config.get("promoted") is None:
         return Step(report | {"promote": {"model": config["best"], "over": None}})

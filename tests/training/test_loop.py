@@ -243,3 +243,11 @@ def test_a_loop_says_how_many_files_were_too_many_to_train_on():
     assert "files_left_out" not in run_own(plain_programs)[1]
     _, report = run_own(plain_programs, num_games=600, generations=2)
     assert report["files_left_out"] == 2 * (300 - loop.WINDOW_MAX)
+
+
+def test_a_loop_of_one_generation_fails_when_its_only_match_does():
+    broken = Ended("FAILED", None, "no engine")
+    _, report = run_own(
+        lambda item: broken if item["work_type"] == "evaluation" else plain_programs(item), generations=1
+    )
+    assert report["state"] == "failed" and "no engine" in report["why"]
