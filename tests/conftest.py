@@ -78,6 +78,14 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """xdist sends a report as UTF-8, and ends the whole run if a captured log line holds a lone surrogate."""
+    report = yield
+    report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
+    return report
+
+
 @pytest.fixture(autouse=True, scope="module")
 def ended_nodes_are_freed() -> Iterator[None]:
     """A process of tests outlives thousands of nodes, and two things keep those.

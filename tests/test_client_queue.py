@@ -131,7 +131,7 @@ async def test_tasks_are_run_and_one_that_fails_harms_no_other(queue: Queue) -> 
     assert [(await queue.wait(one.work_id, wait_s=20)).result for one in added] == [0, 2, 4, 6, 8]
     error = (await queue.wait(broken.work_id, wait_s=20)).error
     assert error is not None
-    assert "asyncio_0" in error, "off the loop"
+    assert "ringraft-task_" in error, "off the loop"
     running.cancel()
     await asyncio.wait({running})
     with pytest.raises(ValueError, match="a task already"):

@@ -50,7 +50,11 @@ def begin_logging(level: str, directory: Path | None, node_id: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         handlers.append(
             RotatingFileHandler(
-                directory / f"{node_id}.log", maxBytes=FILE_BYTES_MAX, backupCount=FILES_KEPT, encoding="utf-8"
+                directory / f"{node_id}.log",
+                maxBytes=FILE_BYTES_MAX,
+                backupCount=FILES_KEPT,
+                encoding="utf-8",
+                errors="backslashreplace",
             )
         )
     for handler in handlers:

@@ -14,8 +14,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from ringraft.cli.local import free_ports
 from tests import forking
+from tests.node.processes import free_ports
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 DEADLINE_S = 60.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -26,8 +27,19 @@ STEADY = ("--set", "raft.heartbeat_ms=100", "--set", "raft.election_min_ms=1500"
 """A busy machine starts no election with these. Founding, and the election after a leader's process has ended, do not
 wait for the time-out."""
 
-# Below those that the system gives to whoever asks for any, in another order for each process that runs tests.
-_PORTS = iter(random.Random(os.getpid()).sample(range(10_000, 32_768), 32_768 - 10_000))
+
+def _own_ports() -> list[int]:
+    """This process's share of the ports below those that the system hands out, in an order of its own.
+
+    A node's SWIM port is 1000 above its own, so only every other thousand is used.
+    """
+    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    usable = [port for port in range(10_000, 31_000) if port // 1000 % 2 == 0]
+    share = usable[number :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
+    return random.Random(os.getpid()).sample(share, len(share))
+
+
+_PORTS = itertools.cycle(_own_ports())
 
 
 def with_timers(flags: Sequence[str]) -> list[str]:
@@ -37,7 +49,7 @@ def with_timers(flags: Sequence[str]) -> list[str]:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now; none is given twice."""
+    """Ports that nothing listens on now; no other process of this test run is given them."""
     found: list[int] = []
     while len(found) < count:
         with socket.socket() as trial, suppress(OSError):
