@@ -11,6 +11,7 @@ import difflib
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 Predicate = Callable[[object], bool]
@@ -483,15 +484,16 @@ class Object:
         return out
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Checker:
     """A schema made ready for use."""
 
     schema: Schema
-    accepts: Predicate = field(init=False, repr=False)
 
-    def __post_init__(self) -> None:
-        object.__setattr__(self, "accepts", self.schema.predicate())
+    @cached_property
+    def accepts(self) -> Predicate:
+        """Compiled at its first use: a node has about eighty checkers and uses few of them."""
+        return self.schema.predicate()
 
     def faults(self, value: object, pointer: str = "") -> list[Fault]:
         """Every fault of ``value``, at most ``FAULTS_MAX``; empty when it fits."""

@@ -86,21 +86,27 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     return report
 
 
+KEPT = pytest.StashKey[int]()
+"""How many objects survived the last full collection."""
+
+
 @pytest.fixture(autouse=True, scope="module")
-def ended_nodes_are_freed() -> Iterator[None]:
+def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
     """A process of tests outlives thousands of nodes, and two things keep those.
 
     aiohttp remembers the middlewares of its last 1024 applications. And a node that starts freezes all
     there is (``ringraft/node/memory.py``), the nodes of earlier tests too.
 
-    What is there before a file's tests is frozen meanwhile, or each collection would walk all tests.
+    What is there before a file's tests is frozen meanwhile, or each collection would walk all tests. Walking everything
+    takes most of a second, so that is done only when what is frozen has doubled.
     """
     gc.freeze()
-    before = gc.get_freeze_count()
+    kept = request.config.stash.setdefault(KEPT, gc.get_freeze_count())
     yield
     web_app._cached_build_middleware.cache_clear()
-    if gc.get_freeze_count() > before:
+    if gc.get_freeze_count() > 2 * kept:
         gc.unfreeze()
+        del request.config.stash[KEPT]
     gc.collect()
 
 

@@ -21,8 +21,8 @@ def _death(step: str, moment: str, at_s: float) -> Fault:
     return Fault("die_in_disk", at_s, 2.0, (0,), {"step": step, "count": 1, "moment": moment})
 
 
-# Without --long: just before each sync of a directory and each rename, when most has been written and is not yet safe.
-USUAL = [point for point in POINTS if point.endswith(("rename.before", "sync_directory.before", "segment.sync.before"))]
+# Without --long: just before each rename and the journal's sync, when most has been written and is not yet safe.
+USUAL = [point for point in POINTS if point.endswith(("rename.before", "segment.sync.before"))]
 
 
 @pytest.mark.parametrize("point", sampled(POINTS, usual=USUAL))

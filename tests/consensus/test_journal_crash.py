@@ -16,6 +16,7 @@ import pytest
 from ringraft.consensus.replog.journal import Journal
 from ringraft.consensus.replog.recovery import LogEntry, oldest_index
 from ringraft.consensus.replog.snapshot import SnapshotStore, SnapshotWriter
+from tests.breadth import sampled
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 
 JOURNAL, SNAPSHOTS = Path("/data/journal"), Path("/data/snapshots")
@@ -226,7 +227,7 @@ def test_at_a_power_cut_nothing_synced_is_lost(death: str) -> None:
         goes_on(journal, disk)
 
 
-@pytest.mark.parametrize("death", DEATHS)
+@pytest.mark.parametrize("death", sampled(DEATHS, usual=["torn"]))
 def test_killed_while_starting_again_it_starts_the_next_time(death: str) -> None:
     for first in range(2, OPERATIONS + 1, 5):
         life = lived(first, "torn")
@@ -311,7 +312,7 @@ def install_spread_over_time(disk: MemoryDisk, told: list[tuple[str, list[LogEnt
     journal.close()
 
 
-@pytest.mark.parametrize("death", DEATHS)
+@pytest.mark.parametrize("death", sampled(DEATHS, usual=["torn"]))
 @pytest.mark.parametrize("power", [False, True])
 def test_killed_between_a_durable_snapshot_and_the_log_that_follows_it(death: str, power: bool) -> None:
     clean = MemoryDisk()
