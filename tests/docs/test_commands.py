@@ -92,6 +92,7 @@ class Terminal:
             script.chmod(0o755)
         (self.directory / "installed" / "python").symlink_to(sys.executable)
         (self.directory / "my.yaml").write_text("raft: {election_min_ms: 400}\n")
+        (self.directory / "net.onnx").write_text("weights")
         (self.directory / "train.py").write_text("print('trained')\n")
 
     def type(self, line: str) -> str:
