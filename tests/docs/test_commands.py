@@ -23,6 +23,8 @@ ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
     "docs/secure.md": "tests/tls/test_secure_docs.py",
+    "bin/ringraft node empty-log --data-dir data/n3": "tests/rescue/test_emptying.py",
+    "bin/ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_emptying.py",
     "bin/demo": "tests/cli/test_real_cluster.py",
     "bin/ringraft game add examples/alphazero": "tests/integration/test_own_game_dev.py",
     "bin/ringraft loop start board_type=connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
@@ -91,7 +93,7 @@ class Terminal:
             script.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m {module} "$@"\n')
             script.chmod(0o755)
         (self.directory / "installed" / "python").symlink_to(sys.executable)
-        (self.directory / "my.yaml").write_text("raft: {election_min_ms: 400}\n")
+        (self.directory / "my.yaml").write_text("raft: {election_min_ms: 400, election_max_ms: 800}\n")
         (self.directory / "net.onnx").write_text("weights")
         (self.directory / "train.py").write_text("print('trained')\n")
 
