@@ -176,7 +176,7 @@ def refused_start(module: str, *arguments: str, environment: Mapping[str, str] |
     found = forking.run(module, *arguments, environment=clean_environment() | dict(environment or {}), timeout_s=END_S)
     assert found.returncode == 2, (found.returncode, found.stdout, found.stderr)
     assert not found.stdout
-    assert "Traceback" not in found.stderr
+    assert "Traceback" not in found.stderr, found.stderr
     return found.stderr
 
 
