@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from ringraft.cli.local import LocalCluster
+from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client, ClientError
 from ringraft.tls.authority import Authority, make_authority, write
 from ringraft.tls.channel import trusting

@@ -25,13 +25,13 @@ import aiohttp
 from aiohttp import web
 
 from bench.machine import commit, machine_line
-from ringraft.clock import SystemClock
+from ringraft.base.clock import SystemClock
 from ringraft.config import load_settings
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept
 from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
-from ringraft.node.gossiping import HttpGossip
+from ringraft.node.gossip import HttpGossip
 from ringraft.reach.book import Book
 from tests.gossip.network import Network
 

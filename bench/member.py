@@ -20,14 +20,14 @@ from typing import Any, cast
 import aiohttp
 from aiohttp import web
 
-from ringraft.clock import SystemClock
+from ringraft.base.clock import SystemClock
+from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
 from ringraft.consensus.base import Consensus
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.table import Report
 from ringraft.membership.wire import BadHeartbeat
-from ringraft.node.identity import Identity
-from ringraft.node.memberships import Surroundings, build_detection, build_membership
+from ringraft.node.membership import Surroundings, build_detection, build_membership
 from ringraft.node.process import leave
 from ringraft.reach.book import Book
 from ringraft.settings.choices import MembershipMode

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Any
 
 from bench.machine import machine_line
-from ringraft.cli import local
-from ringraft.cli.local import LOCALHOST, LocalNode, free_ports
+from ringraft.cli.demo import local_cluster
+from ringraft.cli.demo.local_cluster import LOCALHOST, LocalNode, free_ports
 from ringraft.client import Client, ClientError, Stream
 
 CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
@@ -277,7 +277,7 @@ def main() -> int:
     parser.add_argument("--items", type=int, default=1_000_000, help="how many are pending (1,000,000)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    local.READY_S = READY_S
+    local_cluster.READY_S = READY_S
     with tempfile.TemporaryDirectory(prefix="ringraft-million-", ignore_cleanup_errors=True) as folder:
         figures = asyncio.run(Bench(Path(folder), options.items).run())
     if options.json:

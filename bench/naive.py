@@ -17,7 +17,7 @@ from pathlib import Path
 import psutil
 from pysyncobj import SyncObj, SyncObjConf, replicated
 
-from ringraft.cli.local import free_ports
+from ringraft.cli.demo.local_cluster import free_ports
 
 CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
 

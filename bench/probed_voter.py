@@ -24,8 +24,8 @@ import psutil
 
 from ringraft.config import load_settings
 from ringraft.node.app import Node
-from ringraft.node.logs import begin_logging
 from ringraft.node.process import end_on_signals, say_ready
+from ringraft.telemetry.process_log import begin_logging
 
 PERIOD_S = 0.001
 STALL_MS = 50

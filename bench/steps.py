@@ -21,11 +21,11 @@ import msgpack
 
 from bench.lifecycle import CONFIG
 from bench.machine import machine_line
-from ringraft.api import strictjson
-from ringraft.api.auth import Principal, Role
-from ringraft.api.submission import Submission
-from ringraft.node.sealed import seal
-from ringraft.state.codec import decode_entry, encode_entry
+from ringraft.api.server import strictjson
+from ringraft.api.server.verbs import Submission
+from ringraft.archive.row import seal
+from ringraft.auth.principals import Principal, Role
+from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch, Limits
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from ringraft.api import openapi
 from ringraft.api.app import route_table
-from ringraft.api.submission import Submission
+from ringraft.api.server import openapi
+from ringraft.api.server.verbs import Submission
 from ringraft.cli.main import ringraft
 from ringraft.config import defaults_text, load_settings
 from ringraft.settings.aliases import ALIASES, SWITCHES

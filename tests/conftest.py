@@ -95,7 +95,7 @@ def ended_nodes_are_freed(request: pytest.FixtureRequest) -> Iterator[None]:
     """A process of tests outlives thousands of nodes, and two things keep those.
 
     aiohttp remembers the middlewares of its last 1024 applications. And a node that starts freezes all
-    there is (``ringraft/node/memory.py``), the nodes of earlier tests too.
+    there is (``ringraft/node/gc.py``), the nodes of earlier tests too.
 
     What is there before a file's tests is frozen meanwhile, or each collection would walk all tests. Walking everything
     takes most of a second, so that is done only when what is frozen has doubled.

@@ -30,7 +30,7 @@ from typing import IO
 ROOT = Path(__file__).parents[1]
 MODULES = ("ringraft", "ringraft.cli.voter", "ringraft.cli.worker", "bench.member")
 """What may be forked."""
-IMPORTED = ("ringraft.cli.main", "ringraft.cli.node", "ringraft.node.run")
+IMPORTED = ("ringraft.cli.main", "ringraft.cli.cluster.node", "ringraft.node.run")
 READ_LATE = ("RINGRAFT_", "RINGRIFT_", "P2P_", "XDG_", "HOME", "TMPDIR", "PYTEST_", "PYTHONDONTWRITEBYTECODE")
 """How the names of variables begin that may differ from the server's: no import depends on them."""
 ORDER_BYTES_MAX = 200_000

@@ -7,7 +7,7 @@ import itertools
 from dataclasses import dataclass
 from typing import Any
 
-from ringraft.trace import Facts, Kind, Span, Tracer
+from ringraft.telemetry.trace import Facts, Kind, Span, Tracer
 
 
 @dataclass(slots=True)

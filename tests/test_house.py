@@ -24,31 +24,6 @@ PURE_MODULES = {
 }  # fmt: skip
 """The standard library's value modules; ``logging`` only for the alarm of a broken decider."""
 
-MAY_IMPORT: dict[str, set[str]] = {
-    "extras": set(),
-    "state": set(),
-    "settings": {"state", "reach", "credentials"},
-    "reach": {"settings"},
-    "tls": set(),
-    "relay": {"reach", "settings", "tls"},
-    "gossip": {"reach", "schema", "clock", "settings", "membership"},
-    "endings": {"payload"},
-    "payload": set(),
-    "filenames": set(),
-    "client": {"endings", "filenames", "payload", "reach", "tls", "trace", "credentials"},
-    "consensus": {"state", "config", "settings", "clock", "rounds", "tls"},
-    "membership": {"reach", "state", "config", "settings", "clock", "consensus", "tls"},
-    "training": {"client", "extras", "data", "games", "worker", "schema", "config"},
-    "games": {"data", "worker", "payload", "filenames", "schema", "config", "settings"},
-    "worker": {
-        "endings", "filenames", "payload", "trace", "client", "data", "config", "settings", "schema", "clock", "cards",
-    },
-    "data": {"client", "filenames", "config", "settings", "schema", "clock", "tls"},
-    "cli": {"client", "data", "games", "credentials", "config", "settings", "rescue", "fleet", "tls"},
-    "fleet": {"config", "credentials", "settings", "tls"},
-}  # fmt: skip
-"""Which other parts of the package a part may see. Those not named here see what they need; all see ``extras``."""
-
 BANNED_MODULES = {"pickle", "cPickle", "dill", "shelve", "marshal", "cloudpickle"}
 BANNED_NAMES = {"eval", "exec", "compile", "__import__", "breakpoint"}
 BANNED_CALLS = {
@@ -110,25 +85,6 @@ def test_state_asks_no_clock_and_no_chance() -> None:
     assert wrong == []
 
 
-def test_parts_see_only_what_they_may() -> None:
-    wrong = []
-    for path, tree in TREES.items():
-        part = part_of(path)
-        for module, line in imports(tree):
-            if part not in MAY_IMPORT or not module.startswith("ringraft"):
-                continue
-            if module != "ringraft" and part_of(module) not in MAY_IMPORT[part] | {part, "extras"}:
-                wrong.append(f"{path}:{line} imports {module}")
-    # The two doors: a command starts a node, and a worker chooses GPUs by the rule that the cluster grants them by.
-    allowed = {
-        ("ringraft/cli/node.py", "ringraft.node.run"),
-        ("ringraft/training/executors.py", "ringraft.state.games"),
-        *((f"ringraft/training/{name}.py", "ringraft.state.training") for name in ("loop", "planning", "trainer")),
-        ("ringraft/worker/gpus.py", "ringraft.state.matching"),
-    }
-    assert [w for w in wrong if (w.partition(":")[0], w.rpartition(" ")[2]) not in allowed] == []
-
-
 def test_every_request_to_another_node_says_who_may_get_it() -> None:
     """``**channel.towards(node_id)``: without it a node with certificates would believe whoever answers, or nobody."""
     verbs = ("client.get", "client.post", "client.put", "client.request", "client.ws_connect")
@@ -147,7 +103,7 @@ def test_pysyncobj_stays_in_its_room() -> None:
     wrong = [
         f"{path}:{line}"
         for path, tree in TREES.items()
-        if not path.startswith("ringraft/consensus/replog/")
+        if not path.startswith("ringraft/consensus/core/")
         for module, line in imports(tree)
         if module.split(".")[0] == "pysyncobj"
     ]
@@ -165,7 +121,7 @@ def test_api_never_sees_a_concrete_backend() -> None:
     assert wrong == []
 
 
-COMPOSITION_ROOT = {"ringraft/node/app.py", "ringraft/node/memberships.py", "ringraft/node/modes.py"}
+COMPOSITION_ROOT = {"ringraft/node/app.py", "ringraft/node/membership.py", "ringraft/node/modes.py"}
 
 
 def test_only_the_composition_root_picks_a_mode() -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from ringraft.extras import requirements
+from ringraft.base.extras import requirements
 
 ROOT = Path(__file__).resolve().parent.parent
 RUN_S = 100
@@ -132,7 +132,7 @@ def test_only_the_modules_of_an_extra_need_it(installed):
     assert others == {
         "ringraft.fleet.login": "asyncssh",
         "ringraft.fleet.ssh": "asyncssh",
-        "ringraft.node.spans": "requests",
+        "ringraft.telemetry.otel": "requests",
     }
     assert set(failed.values()) <= {"asyncssh", "requests", "numpy", "pyspiel", "open_spiel", "cmaes", "torch"}
     assert "numpy" in failed.values()

@@ -27,7 +27,7 @@ from bench.week.page import html
 from bench.week.plan import DAY_S, HOUR_S, Week, draw
 from bench.week.summary import KINDS, Report
 from bench.week.world import World
-from ringraft.cli.output import chatter_console
+from ringraft.cli.support.output import chatter_console
 
 
 def play(week: Week, weights: dict[str, int]) -> Report:

@@ -11,15 +11,15 @@ import msgpack
 from bench.week.bound import Bound
 from bench.week.plan import DAY_S, Config, Job, Machine, Week
 from bench.week.scheduler import Grant
-from ringraft.clock import TurnableClock
+from ringraft.archive.results import Results
+from ringraft.base.clock import TurnableClock
 from ringraft.config import load_settings
 from ringraft.consensus.base import Consensus
-from ringraft.node.populator import Populator
-from ringraft.node.results import Results
+from ringraft.duties.populator import Populator
 from ringraft.state import commands as ops
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch, NewItem, Outcome
-from ringraft.state.opcodes import COMMAND_VERSION
 from ringraft.state.standing import CampaignOrder
 from ringraft.state.standing_commands import CreateCampaign
 from ringraft.training.ratings import Rating

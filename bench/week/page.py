@@ -9,7 +9,7 @@ from typing import Final
 from bench.week.plan import DAY_S, HOUR_S, Week
 from bench.week.summary import KINDS, Report
 from bench.week.world import Course
-from ringraft.cli.plot import Axes, page
+from ringraft.cli.support.plot import Axes, page
 
 TYPES: Final = ("selfplay", "training", "gauntlet", "tournament")
 SHOWN: Final = ("selfplay", "gauntlet", "tournament", "people")

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from chaos.disk.walk import open_log, payload, state_chunks
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk
-from ringraft.consensus.replog.journal import STAND_IN, Journal
-from ringraft.consensus.replog.snapshot import Snapshot
+from ringraft.consensus.snapshot.store import Snapshot
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
+from ringraft.consensus.storage.wal import STAND_IN, Journal
 
 Terms = dict[int, int]
 """index: term, of the entries of a log."""

@@ -9,7 +9,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from ringraft.consensus.replog.files import LocalDisk, LocalFile
+from ringraft.consensus.storage.disk import LocalDisk, LocalFile
 
 
 class _BufferedFile(LocalFile):

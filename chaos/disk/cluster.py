@@ -23,7 +23,7 @@ from chaos.disk.votes import Votes
 from chaos.live.processes import Nodes, NotReady, Nursery
 from chaos.live.volume import Volume
 from ringraft.client import Client, ClientError
-from ringraft.consensus.replog.segment import Unreadable
+from ringraft.consensus.storage.segment import Unreadable
 
 SETTINGS = {"raft.snapshot_entries": "60", "raft.segment_bytes": "65536"}
 """Small, so that snapshots, compaction and new segments are under way at most disasters."""

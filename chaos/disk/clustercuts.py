@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 
 from chaos.disk.cluster import Cluster
-from ringraft.consensus.replog.vote import VOTE_NAME, Vote, decode_vote
+from ringraft.consensus.storage.hard_state import VOTE_NAME, Vote, decode_vote
 
 EARLY_SHARE = 0.12
 EARLY_S_MAX = 0.8

@@ -25,10 +25,10 @@ from chaos.disk.trials import copied, seen
 from chaos.live.processes import NodeProcess, NotReady
 from chaos.nemesis.damage import wipe
 from ringraft.client import Client, ClientError
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.recovery import Recovered, recover
-from ringraft.consensus.replog.seat import SEAT_NAME
-from ringraft.consensus.replog.vote import MARK_NAME, VOTE_NAME
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.hard_state import MARK_NAME, VOTE_NAME
+from ringraft.consensus.storage.recovery import Recovered, recover
+from ringraft.consensus.storage.voter_status import SEAT_NAME
 
 HOW = ("flip", "flip", "cut", "cut", "older copy", "gone")
 OLDER_S = (1.2, 2.5)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from chaos.disk.walk import Walk, tell_to
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk, DiskFailed
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 
 STEPS = 1_000
 """More than a life lasts until it is ended."""

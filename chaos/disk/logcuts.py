@@ -11,9 +11,9 @@ from chaos.disk.account import Account, Lost
 from chaos.disk.life import EXIT_BROKEN, Life
 from chaos.disk.record import Figures
 from chaos.live.volume import Volume
-from ringraft.consensus.replog.files import DiskFailed
-from ringraft.consensus.replog.recovery import JournalDamaged
-from ringraft.consensus.replog.snapshot import SnapshotDamaged
+from ringraft.consensus.snapshot.store import SnapshotDamaged
+from ringraft.consensus.storage.disk import DiskFailed
+from ringraft.consensus.storage.recovery import JournalDamaged
 
 LIFE_S_MAX = 0.2
 CUTS_PER_VOLUME = 50

@@ -16,9 +16,9 @@ from chaos.disk.account import Account, Lost
 from chaos.disk.life import EXIT_BROKEN, EXIT_DISK_FAILED, Life
 from chaos.disk.record import Figures
 from chaos.live.tracer import attach, detach, tampered
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk, DiskFailed
-from ringraft.consensus.replog.recovery import JournalDamaged
-from ringraft.consensus.replog.snapshot import SnapshotDamaged
+from ringraft.consensus.snapshot.store import SnapshotDamaged
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
+from ringraft.consensus.storage.recovery import JournalDamaged
 
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate", "mkdir", "close")
 """Every system call of a log that changes its disk, or decides what is changed next."""

@@ -6,12 +6,12 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.recovery import JournalDamaged, oldest_index
-from ringraft.consensus.replog.seat import Seat, Standing, read_seat
-from ringraft.consensus.replog.snapshot import SnapshotDamaged, SnapshotStore
-from ringraft.consensus.replog.vote import Vote
+from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.hard_state import Vote
+from ringraft.consensus.storage.recovery import JournalDamaged, oldest_index
+from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
+from ringraft.consensus.storage.wal import Journal
 
 PARTS = ("log", "snapshot")
 

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ringraft.consensus.replog.vote import Vote
+from ringraft.consensus.storage.hard_state import Vote
 
 LEADERSHIP = re.compile(r"action=leadership node=(\S+) leader=(\S+) term=(\d+) role=leader")
 

@@ -19,10 +19,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk, DiskFailed
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.recovery import oldest_index
-from ringraft.consensus.replog.snapshot import Snapshot, SnapshotStore, SnapshotWriter
+from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore, SnapshotWriter
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
+from ringraft.consensus.storage.recovery import oldest_index
+from ringraft.consensus.storage.wal import Journal
 
 JOURNAL, SNAPSHOTS = "log", "snapshot"
 PAYLOAD_BYTES_MAX = 2500

@@ -12,12 +12,12 @@ from pathlib import Path
 from chaos.fuzz.mutator import Mutator
 from chaos.fuzz.target import Target
 from ringraft.config import ConfigError, load_settings
-from ringraft.consensus.replog.journal import Journal, JournalDamaged
-from ringraft.consensus.replog.snapshot import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.wal import Journal, JournalDamaged
 from ringraft.rescue.file import BackupDamaged, Head, Writer, check, state_chunks
-from ringraft.state.codec import decode_entry, encode_entry
 from ringraft.state.commands import Add, Begin, Configure
-from ringraft.state.forms import CodecError
+from ringraft.state.encoding.codec import decode_entry, encode_entry
+from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Limits, NewItem
 

@@ -8,17 +8,17 @@ from typing import Any
 
 from chaos.fuzz.mutator import JsonMutator, Mutator
 from chaos.fuzz.target import Target
-from ringraft.api import strictjson
 from ringraft.api.app import route_table
-from ringraft.api.auth import ADMIN
-from ringraft.api.problems import Problem, Where, document, of_faults
-from ringraft.api.submission import Submission
-from ringraft.consensus.replog import codec
+from ringraft.api.server import strictjson
+from ringraft.api.server.verbs import Submission
+from ringraft.auth.principals import ADMIN
+from ringraft.auth.problems import Problem, Where, document, of_faults
+from ringraft.base.schema import Checker
+from ringraft.consensus.core import messages
 from ringraft.gossip import wire as gossip
 from ringraft.membership import wire as membership
 from ringraft.relay import wire as relay
-from ringraft.schema import Checker
-from ringraft.state.codec import decode_entry, encode_entry
+from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch, Limits, Rejected
 
@@ -102,20 +102,22 @@ class Bodies:
 
 def _peer_messages() -> list[bytes]:
     entries = ((1, b"x" * 40), (1, b""))
-    said: list[codec.Message] = [
-        codec.RequestVote(3, 7, 2), codec.Vote(3), codec.TimeoutNow(3), codec.Append(3, 7, 2, 6, entries, 1),
-        codec.Appended(3, 7, True, 9, 0, 1), codec.Chunk(3, 9, 2, 2, 0, False, b"y" * 60),
-        codec.ChunkTaken(3, 9, 1, True), codec.AskIndex(3, 1), codec.ReadIndex(3, 1, 9), codec.PreVote(3, 7, 2),
-        codec.AskLogEnd(3), codec.LogEnd(3, 7, 2, 2, 4, ("n1", "n2")),
+    said: list[messages.Message] = [
+        messages.RequestVote(3, 7, 2), messages.Vote(3), messages.TimeoutNow(3),
+        messages.Append(3, 7, 2, 6, entries, 1),
+        messages.Appended(3, 7, True, 9, 0, 1), messages.Chunk(3, 9, 2, 2, 0, False, b"y" * 60),
+        messages.ChunkTaken(3, 9, 1, True), messages.AskIndex(3, 1), messages.ReadIndex(3, 1, 9),
+        messages.PreVote(3, 7, 2),
+        messages.AskLogEnd(3), messages.LogEnd(3, 7, 2, 2, 4, ("n1", "n2")),
     ]  # fmt: skip
-    frames = [codec.encode(one) for one in said]
-    return [*frames, codec.join(frames)]
+    frames = [messages.encode(one) for one in said]
+    return [*frames, messages.join(frames)]
 
 
 def _take_peer(data: bytes) -> bool:
     try:
-        codec.decode_all(data)
-    except codec.WireError:
+        messages.decode_all(data)
+    except messages.WireError:
         return False
     return True
 

@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import ringraft
-from ringraft.state.opcodes import COMMAND_VERSION
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
 
 FORGETS = f"""
 _every_later = later_fields
@@ -21,10 +21,10 @@ def forgotten_fields(kind: type[Any]) -> set[str]:
 """
 KNOWN = "OPS = {tag: op for tag, op in OPS.items() if SINCE.get(op, 0) <= COMMAND_VERSION}"
 EDITS = (
-    ("state/opcodes.py", f"COMMAND_VERSION = {COMMAND_VERSION}", f"COMMAND_VERSION = {COMMAND_VERSION - 1}"),
-    ("state/opcodes.py", "TAGS = {", f"{KNOWN}\nTAGS = {{"),
-    ("state/forms.py", "in _fields(kind)]", "in _fields(kind) if name not in forgotten_fields(kind)]"),
-    ("state/forms.py", "import later_fields", "import forgotten_fields, later_fields"),
+    ("state/encoding/opcodes.py", f"COMMAND_VERSION = {COMMAND_VERSION}", f"COMMAND_VERSION = {COMMAND_VERSION - 1}"),
+    ("state/encoding/opcodes.py", "TAGS = {", f"{KNOWN}\nTAGS = {{"),
+    ("state/encoding/fields.py", "in _fields(kind)]", "in _fields(kind) if name not in forgotten_fields(kind)]"),
+    ("state/encoding/fields.py", "import later_fields", "import forgotten_fields, later_fields"),
     ("__init__.py", f'"{ringraft.__version__}"', f'"{ringraft.__version__}+before"'),
 )  # fmt: skip
 

@@ -79,7 +79,7 @@ def _start(order: dict[str, Any]) -> int:
     sys.argv = [f"ringraft-{order['kind']}", *order["start"], "--end-with-parent", str(parent)]
     if order["held"]:
         os.kill(os.getpid(), signal.SIGSTOP)
-    commands = importlib.import_module("ringraft.cli.node")
+    commands = importlib.import_module("ringraft.cli.cluster.node")
     importlib.import_module("ringraft.cli.main").run_command(getattr(commands, order["kind"]), sys.argv[0])
     raise AssertionError("run_command exits")
 

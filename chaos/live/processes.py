@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any
 
 from chaos.live.cores import Patience
-from ringraft.cli.local import LOCALHOST, free_ports
+from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 from ringraft.config import inherited_environment
 
 READY_S = 30.0

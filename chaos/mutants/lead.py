@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from chaos.mutants.mutant import Edit, Mutant
 
-ELECTION = "ringraft.consensus.election"
-
 LEAD = (
     Mutant(
         "lease_without_majority",
@@ -13,18 +11,18 @@ LEAD = (
         "one holder of an epoch",
         (
             Edit(
-                f"{ELECTION}.contender:Contender.granted",
+                "ringraft.consensus.modes.candidate:Contender.granted",
                 "elif sum(voter in view.voters for voter in grants.granted) >= quorum_size(view.voters):",
                 "else:",
             ),
-            Edit(f"{ELECTION}.contender:Grants.since_ms", "quorum = quorum_size(voters)", "quorum = 1"),
+            Edit("ringraft.consensus.modes.candidate:Grants.since_ms", "quorum = quorum_size(voters)", "quorum = 1"),
         ),
     ),
     Mutant(
         "epoch_not_durable",
         "a voter answers for its grant without writing it down",
         "one holder of an epoch, over restarts too",
-        (Edit("ringraft.consensus.bully:Bully._flush", "if keep is not None:", "if False and keep:"),),
+        (Edit("ringraft.consensus.modes.bully:Bully._flush", "if keep is not None:", "if False and keep:"),),
     ),
     Mutant(
         "epoch_not_checked",
@@ -33,7 +31,8 @@ LEAD = (
         (
             Edit("ringraft.state.machine:StateMachine.apply", "if entry.epoch < tables.epoch:", "if False:"),
             # The holder itself would not make any.
-            Edit(f"{ELECTION}.contender:Contender._hold", "if view.begun > self._grants.epoch:", "if False:"),
+            Edit("ringraft.consensus.modes.candidate:Contender._hold",
+                 "if view.begun > self._grants.epoch:", "if False:"),
         ),
     ),
     Mutant(
@@ -42,7 +41,7 @@ LEAD = (
         "a read sees what was acknowledged before it",
         (
             Edit(
-                "ringraft.consensus.led:LedLog.read_barrier",
+                "ringraft.consensus.modes.switch:LedLog.read_barrier",
                 "refusal = self._refusal()\n",
                 "refusal = self._refusal()\n"
                 "    if getattr(self._mandate, 'lease', None) is not None:\n"
@@ -56,7 +55,7 @@ LEAD = (
         "no grant by expiry before the holder's own end",
         (
             Edit(
-                f"{ELECTION}.voter:Voter.standing",
+                "ringraft.consensus.modes.lease_voter:Voter.standing",
                 "if now_ms >= self._until_ms:",
                 "if now_ms >= self._until_ms - self._lease_ms * 3 // 4:",
             ),
@@ -66,13 +65,13 @@ LEAD = (
         "grant_forgotten_at_restart",
         "a voter that restarts has granted nobody, and begins with the first epoch again",
         "a restarted voter honours its grant",
-        (Edit("ringraft.consensus.bully:Bully.__init__", "kept=kept,", "kept=Kept(),"),),
+        (Edit("ringraft.consensus.modes.bully:Bully.__init__", "kept=kept,", "kept=Kept(),"),),
     ),
     Mutant(
         "lease_never_ends",
         "the holder does not look at its own clock",
         "a holder that is cut off leads no more",
-        (Edit(f"{ELECTION}.contender:Contender.epoch", "and now_ms < self._end_ms", ""),
-         Edit(f"{ELECTION}.contender:Contender._hold", "if now_ms >= self._end_ms:", "if now_ms < 0:")),
+        (Edit("ringraft.consensus.modes.candidate:Contender.epoch", "and now_ms < self._end_ms", ""),
+         Edit("ringraft.consensus.modes.candidate:Contender._hold", "if now_ms >= self._end_ms:", "if now_ms < 0:")),
     ),
 )  # fmt: skip

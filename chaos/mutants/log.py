@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from chaos.mutants.mutant import Edit, Mutant
 
-REPLOG = "ringraft.consensus.replog"
-
 LOG = (
     Mutant(
         "votes_counted_twice",
         "a vote that arrives twice counts twice",
         "one leader per term",
-        (Edit(f"{REPLOG}.filter:Votes.is_new", "if voter in self.voters:", "if voter in ():"),),
+        (Edit("ringraft.consensus.core.safety:Votes.is_new", "if voter in self.voters:", "if voter in ():"),),
     ),
     Mutant(
         "two_votes_a_term",
@@ -19,12 +17,12 @@ LOG = (
         "one vote per node and term",
         (
             Edit(
-                f"{REPLOG}.journal:Journal.setCurrentTerm",
+                "ringraft.consensus.storage.wal:Journal.setCurrentTerm",
                 "assert term > self._vote.term or",
                 "assert True or",
             ),
             Edit(
-                f"{REPLOG}.syncobj:RaftLog._take_of_election",
+                "ringraft.consensus.core.log:RaftLog._take_of_election",
                 "if is_asked_to or not self.has_live_leader():\n",
                 "if is_asked_to or not self.has_live_leader():\n                self._SyncObj__votedForNodeId = None\n",
             ),
@@ -35,9 +33,17 @@ LOG = (
         "entries that arrive again cut the log behind them, committed ones too",
         "what is committed stays",
         (
-            Edit(f"{REPLOG}.filter:place", "if log[index - first][2] != term:", "if index <= last:"),
-            Edit(f"{REPLOG}.filter:place", "            if index <= commit_index:", "            if index < 0:"),
-            Edit(f"{REPLOG}.journal:Journal.deleteEntriesFrom", "assert index >= self._commit_index,", "assert True,"),
+            Edit("ringraft.consensus.core.safety:place", "if log[index - first][2] != term:", "if index <= last:"),
+            Edit(
+                "ringraft.consensus.core.safety:place",
+                "            if index <= commit_index:",
+                "            if index < 0:",
+            ),
+            Edit(
+                "ringraft.consensus.storage.wal:Journal.deleteEntriesFrom",
+                "assert index >= self._commit_index,",
+                "assert True,",
+            ),
         ),
     ),
     Mutant(
@@ -46,7 +52,7 @@ LOG = (
         "the same entry at the same index everywhere",
         (
             Edit(
-                f"{REPLOG}.filter:place",
+                "ringraft.consensus.core.safety:place",
                 "            return Placement(index, _records(entries, offset, prev), matched)",
                 "            return Placement(None, (), matched)",
             ),
@@ -58,7 +64,7 @@ LOG = (
         "the same entry at the same index everywhere",
         (
             Edit(
-                f"{REPLOG}.intake:Intake.take",
+                "ringraft.consensus.core.follower:Intake.take",
                 "min(message.commit_index, placement.matched)",
                 "min(message.commit_index, log.last_index())",
             ),
@@ -94,7 +100,7 @@ LOG = (
         "what is committed stays (the figure 8 of the Raft paper)",
         (
             Edit(
-                f"{REPLOG}.syncobj:RaftLog._SyncObj__getEntries",
+                "ringraft.consensus.core.log:RaftLog._SyncObj__getEntries",
                 "return self._journal[position : position + 1]",
                 "return [(command, index, self.term()) for command, index, _ in "
                 "self._journal[position : position + 1]]",
@@ -107,7 +113,7 @@ LOG = (
         "acknowledged means kept, whatever dies",
         (
             Edit(
-                f"{REPLOG}.intake:Intake.take",
+                "ringraft.consensus.core.follower:Intake.take",
                 "log.promise(leader_id, answer)",
                 "self._host.send(leader_id, encode(answer))",
             ),
@@ -119,7 +125,7 @@ LOG = (
         "acknowledged means kept, whatever dies",
         (
             Edit(
-                f"{REPLOG}.intake:Intake.take",
+                "ringraft.consensus.core.follower:Intake.take",
                 "durable = min(placement.matched, log.durable_index())",
                 "durable = placement.matched",
             ),
@@ -131,7 +137,7 @@ LOG = (
         "acknowledged means kept, whatever dies",
         (
             Edit(
-                f"{REPLOG}.syncobj:RaftLog._held_by_majority",
+                "ringraft.consensus.core.log:RaftLog._held_by_majority",
                 "self._followers.reached(self.durable_index(),",
                 "self._followers.reached(self.last_index(),",
             ),
@@ -143,7 +149,7 @@ LOG = (
         "one vote per node and term, over power cuts too",
         (
             Edit(
-                f"{REPLOG}.syncobj:RaftLog.promise",
+                "ringraft.consensus.core.log:RaftLog.promise",
                 "self._promises.make(peer_id, message)",
                 "self._host.send(peer_id, encode(message)) if isinstance(message, Vote | RequestVote) "
                 "else self._promises.make(peer_id, message)",
@@ -156,7 +162,7 @@ LOG = (
         "terms never fall over restarts",
         (
             Edit(
-                f"{REPLOG}.journal:Journal._write_out",
+                "ringraft.consensus.storage.wal:Journal._write_out",
                 "if vote != self._vote_kept:",
                 "if vote != self._vote_kept and not self._vote_kept.term:",
             ),
@@ -166,13 +172,19 @@ LOG = (
         "sync_that_syncs_nothing",
         "the journal writes and says that it synced",
         "acknowledged means kept, whatever dies",
-        (Edit(f"{REPLOG}.journal:Journal.sync", "self._tape.sync()", "self._tape.flush()"),),
+        (Edit("ringraft.consensus.storage.wal:Journal.sync", "self._tape.sync()", "self._tape.flush()"),),
     ),
     Mutant(
         "sync_covers_what_came_during_it",
         "a sync counts for entries that were written while it ran",
         "acknowledged means kept, whatever dies",
-        (Edit(f"{REPLOG}.journal:Journal.sync", "self._synced = written\n", "self._synced = self._written\n"),),
+        (
+            Edit(
+                "ringraft.consensus.storage.wal:Journal.sync",
+                "self._synced = written\n",
+                "self._synced = self._written\n",
+            ),
+        ),
     ),
     Mutant(
         "half_is_a_majority",
@@ -180,7 +192,7 @@ LOG = (
         "a majority of the configured voters, and nothing lowers it",
         (
             Edit(
-                f"{REPLOG}.followers:Followers.reached",
+                "ringraft.consensus.core.leader:Followers.reached",
                 "agreed(values, self._quorum)",
                 "agreed(values, self._quorum - 1)",
             ),
@@ -192,7 +204,7 @@ LOG = (
         "replies of a stale term are dropped",
         (
             Edit(
-                f"{REPLOG}.syncobj:RaftLog._take_answer",
+                "ringraft.consensus.core.log:RaftLog._take_answer",
                 "if answer.term < self.term() or not self.is_leader()",
                 "if not self.is_leader()",
             ),
@@ -216,7 +228,7 @@ LOG = (
         "a leader that was replaced answers no read",
         (
             Edit(
-                "ringraft.consensus.reads:Reads._begin",
+                "ringraft.consensus.read_index:Reads._begin",
                 "if log.confirmed_round() >= self._question.number:",
                 "if log.is_leader():",
             ),
@@ -226,7 +238,7 @@ LOG = (
         "snapshot_named_before_its_sync",
         "a snapshot gets its name while its bytes are on their way to the disk",
         "log and snapshot agree at every instant of a crash",
-        (Edit(f"{REPLOG}.snapshot:SnapshotWriter.commit", "self._file.sync()", "pass"),),
+        (Edit("ringraft.consensus.snapshot.store:SnapshotWriter.commit", "self._file.sync()", "pass"),),
     ),
     Mutant(
         "log_dropped_before_the_snapshot",
@@ -234,10 +246,10 @@ LOG = (
         "log and snapshot agree at every instant of a crash",
         (
             Edit(
-                f"{REPLOG}.install:Images.make",
+                "ringraft.consensus.snapshot.coordinator:Images.make",
                 "snapshot = await in_thread(writer.commit)\n",
                 "self._log.forget_before(base.index)\n    self._log.forget_before(base.index)\n"
-                "    self._log._journal._note(__import__('ringraft.consensus.replog.journal', "
+                "    self._log._journal._note(__import__('ringraft.consensus.storage.wal', "
                 "fromlist=['Drop']).Drop(base.index - 1))\n"
                 "    snapshot = await in_thread(writer.commit)\n",
             ),
@@ -247,7 +259,7 @@ LOG = (
         "snapshot_ahead_of_its_log",
         "a snapshot is kept before this node's own log is durable as far",
         "log and snapshot agree at every instant of a crash",
-        (Edit(f"{REPLOG}.install:Images.make", "await self._log_kept()", "pass"),),
+        (Edit("ringraft.consensus.snapshot.coordinator:Images.make", "await self._log_kept()", "pass"),),
     ),
     Mutant(
         "applied_twice_after_install",
@@ -255,7 +267,7 @@ LOG = (
         "each entry is applied once",
         (
             Edit(
-                f"{REPLOG}.syncobj:RaftLog.stand_at",
+                "ringraft.consensus.core.log:RaftLog.stand_at",
                 "self._SyncObj__raftLastApplied = base.index",
                 "self._SyncObj__raftLastApplied = base.index - 1",
             ),
@@ -265,22 +277,32 @@ LOG = (
         "damaged_tail_votes",
         "a voter whose journal has lost its end votes as if it had never held those entries",
         "one damaged disk loses no acknowledged write",
-        (Edit(f"{REPLOG}.journal:Journal._repair", "filter(None, (stored, lost))", "()"),),
+        (Edit("ringraft.consensus.storage.wal:Journal._repair", "filter(None, (stored, lost))", "()"),),
     ),
     Mutant(
         "vote_floor_not_stored",
         "a voter whose journal has lost its end forgets that at its next start",
         "one damaged disk loses no acknowledged write",
         (
-            Edit(f"{REPLOG}.journal:Journal._repair", "write_floor(disk, directory, self._floor)", "pass"),
-            Edit(f"{REPLOG}.journal:Journal.sync", "if is_floor_removal_due:", "if is_floor_removal_due is None:"),
+            Edit("ringraft.consensus.storage.wal:Journal._repair", "write_floor(disk, directory, self._floor)", "pass"),
+            Edit(
+                "ringraft.consensus.storage.wal:Journal.sync",
+                "if is_floor_removal_due:",
+                "if is_floor_removal_due is None:",
+            ),
         ),
     ),
     Mutant(
         "high_water_not_read",
         "a start ignores how far the journal was synced, so a cut at the end of a record goes unnoticed",
         "one damaged disk loses no acknowledged write",
-        (Edit(f"{REPLOG}.floor:lost_tail", "if HIGH_WATER_NAME in found.names:", "if HIGH_WATER_NAME in ():"),),
+        (
+            Edit(
+                "ringraft.consensus.storage.vote_floor:lost_tail",
+                "if HIGH_WATER_NAME in found.names:",
+                "if HIGH_WATER_NAME in ():",
+            ),
+        ),
     ),
     Mutant(
         "wiped_directory_votes",
@@ -288,14 +310,14 @@ LOG = (
         "who lost what it promised has no vote until it is admitted again",
         (
             Edit(
-                "ringraft.consensus.roll:Roll.may_vote", "return self.seat.standing == Standing.MEMBER", "return True"
+                "ringraft.consensus.voters:Roll.may_vote", "return self.seat.standing == Standing.MEMBER", "return True"
             ),
             Edit(
-                "ringraft.consensus.roll:Roll._is_counted",
+                "ringraft.consensus.voters:Roll._is_counted",
                 "said is None or said.standing != Standing.MEMBER or self.is_foreign(peer_id)",
                 "said is None",
             ),
-            Edit("ringraft.consensus.roll:Roll._is_counted", 'record.data_id in ("", said.data_id)', "True"),
+            Edit("ringraft.consensus.voters:Roll._is_counted", 'record.data_id in ("", said.data_id)', "True"),
         ),
     ),
 )

@@ -55,7 +55,7 @@ QUEUE = (
         "state is a function of the log",
         (
             Edit(
-                "ringraft.node.replica:Replica.apply",
+                "ringraft.replica.replica:Replica.apply",
                 "applied = machine.apply(index, entry)",
                 "applied = machine.apply(index, type(entry)(max(entry.log_ms, self._clock.monotonic_ms()), "
                 "entry.wall_ms, entry.epoch, entry.commands))",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from chaos.mutants.log import REPLOG
 from chaos.mutants.mutant import Edit, Mutant
 
 VOTERS = (
@@ -12,7 +11,7 @@ VOTERS = (
         "what is committed is held by a majority of the voters as they are",
         (
             Edit(
-                f"{REPLOG}.followers:Followers.follow",
+                "ringraft.consensus.core.leader:Followers.follow",
                 "quorum_size(self._electorate.voters())",
                 "min(quorum_size(self._electorate.voters()), self._quorum) if leads "
                 "else quorum_size(self._electorate.voters())",
@@ -25,15 +24,17 @@ VOTERS = (
         "those who stay can elect without the one that has left",
         (
             Edit(
-                f"{REPLOG}.journal:Journal.keep_commit_index", "self._is_mark_due = self._is_mark_kept = True", "pass"
+                "ringraft.consensus.storage.wal:Journal.keep_commit_index",
+                "self._is_mark_due = self._is_mark_kept = True",
+                "pass",
             ),
-            Edit(f"{REPLOG}.journal:Journal.keep_change", "self._is_change_due = True", "pass"),
+            Edit("ringraft.consensus.storage.wal:Journal.keep_change", "self._is_change_due = True", "pass"),
         ),
     ),
     Mutant(
         "silent_leader_never_deserted",
         "a leader counts as live until its port refuses",
         "a majority goes on while a minority is away",
-        (Edit(f"{REPLOG}.election:Election._live_until_s", "self.heard_s + self._live_s", "math.inf"),),
+        (Edit("ringraft.consensus.core.prevote:Election._live_until_s", "self.heard_s + self._live_s", "math.inf"),),
     ),
 )

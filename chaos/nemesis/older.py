@@ -17,7 +17,7 @@ from chaos.disk.clusterdamage import Target, copies, targets
 from chaos.live.environment import Ability
 from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
 from chaos.nemesis.damage import empty_if_refused
-from ringraft.consensus.replog.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import JournalDamaged
 
 KINDS = ("segment", "newest segment", "snapshot")
 How = Literal["older", "gone"]

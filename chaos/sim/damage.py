@@ -6,9 +6,9 @@ import random
 from pathlib import Path
 
 from chaos.sim.disk import SECTOR, Inode, SimDisk
-from ringraft.consensus.replog.floor import HIGH_WATER_NAME, decode_high_water
-from ringraft.consensus.replog.segment import RECORD_BYTES, decode_header, scan, segment_sequence
-from ringraft.consensus.replog.vote import MARK_NAME, decode_mark
+from ringraft.consensus.storage.hard_state import MARK_NAME, decode_mark
+from ringraft.consensus.storage.segment import RECORD_BYTES, decode_header, scan, segment_sequence
+from ringraft.consensus.storage.vote_floor import HIGH_WATER_NAME, decode_high_water
 
 
 def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | None:

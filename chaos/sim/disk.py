@@ -19,7 +19,7 @@ from typing import Protocol
 
 from chaos.sim.died import Died
 from chaos.sim.loop import NodeLoop
-from ringraft.failpoints import step_of
+from ringraft.base.failpoints import step_of
 
 SECTOR = 512
 TORN = 0.15
@@ -211,7 +211,7 @@ class DiskHandle:
         self._loop = loop
         self._die = die
         self.deadly: tuple[str, int, str] | None = None
-        """(step of ``ringraft.failpoints`` or "" for any, how many of them are left, before|torn|after): its death."""
+        """(step of ``failpoints`` or "" for any, how many of them are left, before|torn|after): its death."""
         self.has_refused = False
         """This process was told of a full disk, or of a sync that failed."""
         self._renamed: dict[Path, Path] = {}

@@ -13,11 +13,11 @@ from typing import Any
 from chaos.checkers.history import Ending
 from chaos.sim.loop import NodeLoop
 from chaos.sim.net import Calls
-from ringraft.api.auth import ANYBODY
-from ringraft.api.lease import Locks
-from ringraft.api.submission import Submission, Verb
+from ringraft.api.server.verbs import Submission, Verb
+from ringraft.api.work.locks import Locks
+from ringraft.auth.principals import ANYBODY
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.node.replica import Replica, WaitersFull
+from ringraft.replica.replica import Replica, WaitersFull
 from ringraft.state.model import Command, Done, Limits, Rejected
 
 LIMITS = Limits(lease_min_ms=100)

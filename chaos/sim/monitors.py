@@ -15,12 +15,12 @@ from chaos.checkers.history import Violation
 from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.ledger import Ledger
 from chaos.sim.voterbook import VoterBook
-from ringraft.consensus.election.messages import Granted, Victory
-from ringraft.consensus.election.voter import Ground
-from ringraft.consensus.election.wire import decode as decode_election
-from ringraft.consensus.replog.codec import Message, RequestVote, Vote
-from ringraft.consensus.replog.grant import GRANT, GRANT_NAME
-from ringraft.consensus.replog.vote import VOTE_NAME, decode_vote
+from ringraft.consensus.core.messages import Message, RequestVote, Vote
+from ringraft.consensus.modes.lease_voter import Ground
+from ringraft.consensus.modes.messages import Granted, Victory
+from ringraft.consensus.modes.wire import decode as decode_election
+from ringraft.consensus.storage.hard_state import VOTE_NAME, decode_vote
+from ringraft.consensus.storage.lease_grant import GRANT, GRANT_NAME
 from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Epoch

@@ -21,8 +21,8 @@ from zlib import crc32
 from aiohttp import web
 
 from chaos.sim.loop import EventQueue, NodeLoop
-from ringraft.consensus.replog.codec import Append, Message, RequestVote, Say, Vote, decode_all, encode
-from ringraft.consensus.replog.transport import LinkListener
+from ringraft.consensus.core.messages import Append, Message, RequestVote, Say, Vote, decode_all, encode
+from ringraft.consensus.transport.peers import LinkListener
 
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25

@@ -21,27 +21,27 @@ from chaos.sim.monitors import Monitors
 from chaos.sim.net import SimLinks
 from chaos.sim.plan import DRIFT_MAX, Plan
 from ringraft.consensus import host
-from ringraft.consensus.bully import Bully
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.election.messages import Ask
-from ringraft.consensus.election.voter import Answer, LogView
+from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.host import Host
-from ringraft.consensus.led import LedLog
-from ringraft.consensus.mandate import Mandate
+from ringraft.consensus.modes.bully import Bully
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.lease_voter import Answer, LogView
+from ringraft.consensus.modes.messages import Ask
+from ringraft.consensus.modes.policy import Mandate
+from ringraft.consensus.modes.switch import LedLog
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog import journal
-from ringraft.consensus.replog.files import DiskFailed
-from ringraft.consensus.replog.recovery import JournalDamaged
-from ringraft.consensus.replog.snapshot import SnapshotDamaged
-from ringraft.consensus.roll import Self
+from ringraft.consensus.snapshot.store import SnapshotDamaged
+from ringraft.consensus.storage import wal
+from ringraft.consensus.storage.disk import DiskFailed
+from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.voters import Self
+from ringraft.duties.leader import Duties
 from ringraft.membership.base import Member, MemberChange, MemberState
-from ringraft.node.duties import Duties
-from ringraft.node.events import EventRing
 from ringraft.node.modes import modes
-from ringraft.node.replica import Rebuilding, Replica
-from ringraft.state.codec import decode_entry
+from ringraft.replica.events import EventRing
+from ringraft.replica.replica import Rebuilding, Replica
+from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Limits
 
@@ -56,7 +56,7 @@ ENTRIES_READ_MAX = 4096
 """So many log entries are remembered as they were read."""
 
 
-setattr(journal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
+setattr(wal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
 # What cannot change is read once for all nodes, and for those that start again.
 setattr(host, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
 

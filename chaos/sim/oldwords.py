@@ -12,7 +12,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from ringraft.consensus.base import ProposalError, Role
-from ringraft.consensus.replog.codec import Appended
+from ringraft.consensus.core.messages import Appended
 from ringraft.state.commands import Tick
 from ringraft.state.model import Command, Entry, Epoch
 

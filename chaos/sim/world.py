@@ -27,8 +27,8 @@ from chaos.sim.replacing import Replacements
 from chaos.sim.stalls import Stalls
 from chaos.sim.voterbook import VoterBook
 from ringraft.consensus.base import Role
-from ringraft.consensus.bully import Bully
-from ringraft.consensus.replog.files import DiskFailed
+from ringraft.consensus.modes.bully import Bully
+from ringraft.consensus.storage.disk import DiskFailed
 from ringraft.state.commands import LiftQuarantine
 from ringraft.state.model import Command
 

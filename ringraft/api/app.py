@@ -6,57 +6,42 @@ import asyncio
 
 from aiohttp import web
 
-from ringraft.api import (
-    admin,
-    archivefill,
-    auditing,
-    backup,
-    campaigns,
-    config,
-    control,
+from ringraft.api.admin import archive_sync, backup, config, reset, tokens
+from ringraft.api.admin import node as admin
+from ringraft.api.admin.archive_sync import FILL_DEADLINE_S, FILL_S, ArchiveFill
+from ringraft.api.cluster import (
     dashboard,
-    data,
-    draining,
+    drain,
     election,
-    elo,
     events,
-    games,
     gossip,
     health,
-    lease,
-    local,
     members,
     metrics,
-    models,
     nodes,
-    openapi,
-    pins,
-    plans,
-    priorities,
     raft,
     relay,
-    resetting,
-    restraint,
-    schedules,
-    shares,
     swim,
-    sync,
-    tokens,
-    work,
 )
-from ringraft.api.archivefill import FILL_DEADLINE_S, FILL_S, ArchiveFill
-from ringraft.api.auth import Credentials, Role
-from ringraft.api.call import Call, Reply
-from ringraft.api.elosync import ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.gate import Gate, WebHandler, stamp
-from ringraft.api.route import JSON_TYPE, Answer, Route
-from ringraft.api.served import ServedNode
-from ringraft.api.service import Service
-from ringraft.api.shapes import MAP
-from ringraft.api.submission import Submission
-from ringraft.api.upstream import Upstream
-from ringraft.node.loops import Loops
-from ringraft.node.replica import Replica
+from ringraft.api.files import pins, sync
+from ringraft.api.files import routes as data
+from ringraft.api.server import audit, openapi
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.context import ServedNode
+from ringraft.api.server.middleware import Gate, WebHandler, stamp
+from ringraft.api.server.responses import MAP
+from ringraft.api.server.route import JSON_TYPE, Answer, Route
+from ringraft.api.server.service import Service
+from ringraft.api.server.verbs import Submission
+from ringraft.api.training import elo, games, models, plans, priorities
+from ringraft.api.training.elo_sync import ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
+from ringraft.api.work import campaigns, control, locks, offline, schedules, shares
+from ringraft.api.work import limits as restraint
+from ringraft.api.work import routes as work
+from ringraft.api.work.websocket_proxy import Upstream
+from ringraft.auth.principals import Credentials, Role
+from ringraft.base.loops import Loops
+from ringraft.replica.replica import Replica
 from ringraft.state.model import Limits
 
 HEAD_PATHS = frozenset({"/health", "/livez", "/readyz"})
@@ -71,7 +56,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
     table = [
         *health.routes(),
         *work.routes(submission),
-        *archivefill.routes(),
+        *archive_sync.routes(),
         *control.routes(),
         *campaigns.routes(submission),
         *models.routes(),
@@ -80,12 +65,12 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *priorities.routes(),
         *restraint.routes(),
         *shares.routes(),
-        *local.routes(),
+        *offline.routes(),
         *events.routes(),
         *raft.routes(),
         *members.routes(),
         *election.routes(),
-        *lease.routes(submission.limits),
+        *locks.routes(submission.limits),
         *nodes.routes(),
         *gossip.routes(),
         *plans.routes(),
@@ -93,10 +78,10 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *swim.routes(),
         *admin.routes(),
         *config.routes(),
-        *draining.routes(),
+        *drain.routes(),
         *tokens.routes(),
-        *auditing.routes(),
-        *resetting.routes(),
+        *audit.routes(),
+        *reset.routes(),
         *backup.routes(),
         *data.routes(),
         *sync.routes(),
@@ -126,7 +111,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     service.upstream = Upstream(service)
     service.elo = EloSync(service)
     if node.local_adds is not None:
-        service.local = local.LocalSide(service, node.local_adds)
+        service.local = offline.LocalSide(service, node.local_adds)
     gate = Gate(service)
 
     @web.middleware

@@ -9,49 +9,49 @@ from importlib import import_module
 import click
 
 from ringraft import __version__
-from ringraft.cli.exits import CommandFailed, ExitCode, exit_code
-from ringraft.cli.form import Asked
-from ringraft.cli.output import say
+from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
+from ringraft.cli.support.form import Asked
+from ringraft.cli.support.output import say
 from ringraft.client import ApiError, ClientError
 from ringraft.config import ConfigError
 
 LAZY = {
-    "node": "ringraft.cli.node:node",
-    "dev": "ringraft.cli.dev:dev",
-    "demo": "ringraft.cli.demo:demo",
-    "status": "ringraft.cli.status:status",
-    "doctor": "ringraft.cli.doctor:doctor",
-    "debug": "ringraft.cli.debug:debug",
-    "work": "ringraft.cli.work:work",
-    "campaign": "ringraft.cli.campaign:campaign",
-    "schedule": "ringraft.cli.schedule:schedule",
-    "priorities": "ringraft.cli.priorities:priorities",
-    "data": "ringraft.cli.data:data",
-    "lock": "ringraft.cli.lock:lock",
-    "events": "ringraft.cli.events:events",
-    "election": "ringraft.cli.election:election",
-    "raft": "ringraft.cli.raft:raft",
-    "gossip": "ringraft.cli.gossip:gossip",
-    "swim": "ringraft.cli.gossip:swim",
-    "relay": "ringraft.cli.relay:relay",
-    "game": "ringraft.cli.game:game",
-    "gauntlet": "ringraft.cli.plans:gauntlet",
-    "tournament": "ringraft.cli.plans:tournament",
-    "cmaes": "ringraft.cli.plans:cmaes",
-    "loop": "ringraft.cli.plans:loop",
-    "elo": "ringraft.cli.elo:elo",
-    "model": "ringraft.cli.model:model",
-    "audit": "ringraft.cli.trail:audit",
-    "token": "ringraft.cli.token:token",
-    "tls": "ringraft.cli.tls:tls",
-    "backup": "ringraft.cli.backup:backup",
-    "recover": "ringraft.cli.recover:recover",
-    "config": "ringraft.cli.show_config:config",
-    "context": "ringraft.cli.context:context",
-    "completion": "ringraft.cli.completion:completion",
-    "fleet": "ringraft.cli.fleet:fleet",
-    "api": "ringraft.cli.api:api",
-    "import": "ringraft.cli.import_queue:import_queue",
+    "node": "ringraft.cli.cluster.node:node",
+    "dev": "ringraft.cli.demo.dev:dev",
+    "demo": "ringraft.cli.demo.selfplay:demo",
+    "status": "ringraft.cli.cluster.status:status",
+    "doctor": "ringraft.cli.doctor.command:doctor",
+    "debug": "ringraft.cli.doctor.bundle:debug",
+    "work": "ringraft.cli.work.commands:work",
+    "campaign": "ringraft.cli.work.campaign:campaign",
+    "schedule": "ringraft.cli.work.schedule:schedule",
+    "priorities": "ringraft.cli.training.priorities:priorities",
+    "data": "ringraft.cli.files.data:data",
+    "lock": "ringraft.cli.work.lock:lock",
+    "events": "ringraft.cli.cluster.events:events",
+    "election": "ringraft.cli.cluster.election:election",
+    "raft": "ringraft.cli.cluster.raft:raft",
+    "gossip": "ringraft.cli.cluster.gossip:gossip",
+    "swim": "ringraft.cli.cluster.gossip:swim",
+    "relay": "ringraft.cli.cluster.relay:relay",
+    "game": "ringraft.cli.training.game:game",
+    "gauntlet": "ringraft.cli.training.plans:gauntlet",
+    "tournament": "ringraft.cli.training.plans:tournament",
+    "cmaes": "ringraft.cli.training.plans:cmaes",
+    "loop": "ringraft.cli.training.plans:loop",
+    "elo": "ringraft.cli.training.elo:elo",
+    "model": "ringraft.cli.training.models:model",
+    "audit": "ringraft.cli.admin.audit:audit",
+    "token": "ringraft.cli.admin.token:token",
+    "tls": "ringraft.cli.admin.tls:tls",
+    "backup": "ringraft.cli.admin.backup:backup",
+    "recover": "ringraft.cli.admin.recover:recover",
+    "config": "ringraft.cli.admin.config:config",
+    "context": "ringraft.cli.admin.context:context",
+    "completion": "ringraft.cli.support.completion:completion",
+    "fleet": "ringraft.cli.fleet.commands:fleet",
+    "api": "ringraft.cli.admin.api:api",
+    "import": "ringraft.cli.work.import_queue:import_queue",
 }
 """Commands by name; a command's module is imported when it is called, so that ``--help`` is quick."""
 

@@ -1,7 +1,7 @@
 """The command ``ringraft-voter``, which is also ``python -m ringraft.cli.voter``."""
 
+from ringraft.cli.cluster.node import voter
 from ringraft.cli.main import run_command
-from ringraft.cli.node import voter
 
 
 def main() -> None:

@@ -1,7 +1,7 @@
 """The command ``ringraft-worker``, which is also ``python -m ringraft.cli.worker``."""
 
+from ringraft.cli.cluster.node import worker
 from ringraft.cli.main import run_command
-from ringraft.cli.node import worker
 
 
 def main() -> None:

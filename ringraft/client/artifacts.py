@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, TransferError
 from ringraft.client.transfer import SHA256, Progress, get_file, hash_file
-from ringraft.filenames import OVERFLOW_NAME, safe_name
 
 PAGE_MAX: Final = 1000
 MISSING_SHOWN: Final = 5

@@ -19,13 +19,13 @@ from urllib.parse import urlencode, urlsplit
 import aiohttp
 from yarl import URL
 
+from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.errors import ApiError, ClientError, Unreachable
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
-from ringraft.credentials import CredentialError, parse_value
 from ringraft.reach.backoff import pause_s
 from ringraft.reach.book import Book, bare
+from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.tls.channel import trusting
-from ringraft.trace import passed_on, traced_request
 
 TIMEOUT_S: Final = 10.0
 """How long a call is tried when the caller does not say."""

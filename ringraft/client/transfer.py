@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from urllib.parse import urlencode
 
+from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client.cluster import Answer, Client
 from ringraft.client.errors import ApiError, ClientError, TransferError
-from ringraft.filenames import HEADER, FileName, name_header
 
 Progress = Callable[[int, int], None]
 """Called with the bytes done and the total."""

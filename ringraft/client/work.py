@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final
 
+from ringraft.base.endings import ERROR_CHARS_MAX, Broken, completion, exit_code, raised
+from ringraft.base.payload import NotStorable, largest_field, storable_progress
 from ringraft.client.cluster import Client
 from ringraft.client.errors import ApiError, ClientError
 from ringraft.client.records import WorkItem
-from ringraft.endings import ERROR_CHARS_MAX, Broken, completion, exit_code, raised
-from ringraft.payload import NotStorable, largest_field, storable_progress
 
 logger = logging.getLogger(__name__)
 

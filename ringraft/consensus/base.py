@@ -142,7 +142,7 @@ class Rebuilding(Protocol):
 
 
 class Replicated(Protocol):
-    """What the consensus drives: the state machine with whatever listens to it (``node.replica``)."""
+    """What the consensus drives: the state machine with whatever listens to it (``replica.replica``)."""
 
     @property
     def log_ms(self) -> int:

@@ -6,14 +6,14 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.consensus.base import Replicated
+from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.meter import Meter
 from ringraft.consensus.proposals import Made, Proposal, Proposals
-from ringraft.consensus.replog.syncobj import CHANGE, ENTRY, RaftLog
-from ringraft.state.codec import encode_entry
 from ringraft.state.commands import VOTER_CHANGES, Begin
 from ringraft.state.decide.voter import try_again
+from ringraft.state.encoding.codec import encode_entry
 from ringraft.state.model import Command, Entry, Epoch, Rejected
 
 logger = logging.getLogger(__name__)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from ringraft.consensus.base import Replicated
+from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.meter import Meter
 from ringraft.consensus.proposals import Proposals
-from ringraft.consensus.replog.install import Images
-from ringraft.consensus.replog.syncobj import CHANGE, ENTRY, RaftLog
-from ringraft.consensus.replog.transport import Links
-from ringraft.consensus.roll import Roll
-from ringraft.state.codec import decode_entry
+from ringraft.consensus.snapshot.coordinator import Images
+from ringraft.consensus.transport.peers import Links
+from ringraft.consensus.voters import Roll
 from ringraft.state.commands import RemoveVoter
+from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.model import Outcome
 
 

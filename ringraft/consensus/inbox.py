@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringraft.consensus.enrolment import Enrolment
-from ringraft.consensus.handover import Handover
-from ringraft.consensus.reads import Reads
-from ringraft.consensus.refusals import Refusals
-from ringraft.consensus.replog.codec import (
+from ringraft.consensus.core.log import RaftLog
+from ringraft.consensus.core.messages import (
     Append,
     Appended,
     AskIndex,
@@ -22,10 +19,13 @@ from ringraft.consensus.replog.codec import (
     ReadIndex,
     Say,
 )
-from ringraft.consensus.replog.install import Images
-from ringraft.consensus.replog.syncobj import RaftLog
+from ringraft.consensus.leader_probe import Refusals
+from ringraft.consensus.read_index import Reads
+from ringraft.consensus.snapshot.coordinator import Images
+from ringraft.consensus.status import View
 from ringraft.consensus.tail_recovery import TailRecovery
-from ringraft.consensus.view import View
+from ringraft.consensus.transfer import Handover
+from ringraft.consensus.voter_changes import Enrolment
 
 
 class Inbox:

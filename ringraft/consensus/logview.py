@@ -6,8 +6,8 @@ import asyncio
 from typing import Final
 
 from ringraft.consensus.base import Logged
-from ringraft.consensus.replog.syncobj import CHANGE, ENTRY, RaftLog
-from ringraft.state.codec import decode_entry
+from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
+from ringraft.state.encoding.codec import decode_entry
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Entries that one look decodes, together; the first one always."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Protocol
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 
 
 class Timings(Protocol):

@@ -9,17 +9,17 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.consensus.base import Replicated
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.files import Disk
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.library import Electorate, LogHost, Timing
-from ringraft.consensus.replog.recovery import oldest_index
-from ringraft.consensus.replog.seat import Seat, Standing, read_seat, write_seat
-from ringraft.consensus.replog.snapshot import Snapshot, SnapshotStore
-from ringraft.consensus.replog.syncobj import RaftLog
-from ringraft.consensus.roll import Roll, Self
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.log import RaftLog
+from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost, Timing
+from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore
+from ringraft.consensus.storage.disk import Disk
+from ringraft.consensus.storage.recovery import oldest_index
+from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat, write_seat
+from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.voters import Roll, Self
 
 logger = logging.getLogger(__name__)
 

@@ -15,35 +15,35 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.consensus.base import Leadership, Logged, Made, NotLeader, Replicated, Status, Unavailable
-from ringraft.consensus.enrolment import Enrolment
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.entries import EntryMaker
-from ringraft.consensus.footing import Footing
-from ringraft.consensus.handover import Handover
 from ringraft.consensus.host import Host
-from ringraft.consensus.imaging import Imaging
 from ringraft.consensus.inbox import Inbox
+from ringraft.consensus.leader_probe import Refusals
 from ringraft.consensus.leadership import LeadershipFeed
 from ringraft.consensus.logview import read_log
-from ringraft.consensus.mandate import ByTerm, Leading
 from ringraft.consensus.meter import Meter
+from ringraft.consensus.modes.log_access import Footing
+from ringraft.consensus.modes.policy import ByTerm, Leading
 from ringraft.consensus.opening import LOG_DIRECTORY, open_log, open_roll
-from ringraft.consensus.pace import Pace
 from ringraft.consensus.proposals import Proposals
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.reads import Reads
-from ringraft.consensus.refusals import Refusals
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk
-from ringraft.consensus.replog.install import Images
-from ringraft.consensus.replog.outgoing import Addresses
-from ringraft.consensus.replog.syncer import Syncer
-from ringraft.consensus.replog.syncobj import RaftLog
-from ringraft.consensus.replog.transport import Links, PeerLinks, RevealsSecret
-from ringraft.consensus.roll import Roll, Self
+from ringraft.consensus.read_index import Reads
+from ringraft.consensus.snapshot.coordinator import Images
+from ringraft.consensus.snapshot_policy import Imaging
+from ringraft.consensus.status import View
+from ringraft.consensus.step_timer import Pace
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
+from ringraft.consensus.storage.syncer import Syncer
 from ringraft.consensus.tail_recovery import TailRecovery
-from ringraft.consensus.view import View
-from ringraft.state.agreement import fitted
+from ringraft.consensus.transfer import Handover
+from ringraft.consensus.transport.outgoing import Addresses
+from ringraft.consensus.transport.peers import Links, PeerLinks, RevealsSecret
+from ringraft.consensus.voter_changes import Enrolment
+from ringraft.consensus.voters import Roll, Self
+from ringraft.state.encoding.versions import fitted
 from ringraft.state.model import Command, Epoch, Outcome, Rejected
 from ringraft.tls.channel import CLEAR, Channel
 

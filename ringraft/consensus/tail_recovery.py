@@ -5,7 +5,8 @@ asks the others (the approach of Protocol-Aware Recovery, Alagappan et al., FAST
 
 The rule
 --------
-The start sets a *vote floor* (``replog/floor.py``): a log position at or after everything that this voter may have
+The start sets a *vote floor* (``consensus/storage/vote_floor.py``):
+a log position at or after everything that this voter may have
 acknowledged. While it has a floor, the voter does not stand for election and gives no vote or pre-vote to a candidate
 whose log ends below it. It follows a leader and acknowledges entries as usual. The floor survives restarts.
 
@@ -51,13 +52,13 @@ import logging
 import math
 from collections.abc import Callable
 
-from ringraft.consensus.replog.codec import AskLogEnd, LogEnd, PreVote, encode
-from ringraft.consensus.replog.floor import Position
-from ringraft.consensus.replog.seat import Standing
-from ringraft.consensus.replog.syncobj import RaftLog
-from ringraft.consensus.roll import Roll
-from ringraft.state.codec import decode_entry
+from ringraft.consensus.core.log import RaftLog
+from ringraft.consensus.core.messages import AskLogEnd, LogEnd, PreVote, encode
+from ringraft.consensus.storage.vote_floor import Position
+from ringraft.consensus.storage.voter_status import Standing
+from ringraft.consensus.voters import Roll
 from ringraft.state.commands import AdmitVoter
+from ringraft.state.encoding.codec import decode_entry
 
 logger = logging.getLogger(__name__)
 

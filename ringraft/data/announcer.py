@@ -14,11 +14,11 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from ringraft.client import ClientError
-from ringraft.data.courier import COPY, Courier, NotCarried
 from ringraft.data.download import Place
 from ringraft.data.files import Files
 from ringraft.data.inventory import Inventory, differences
 from ringraft.data.store import StoreError
+from ringraft.data.transfer import COPY, Courier, NotCarried
 
 log = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ from typing import Final
 
 import aiohttp
 
+from ringraft.base.filenames import FileName
 from ringraft.data.files import Files
 from ringraft.data.store import CHUNK_BYTES
-from ringraft.filenames import FileName
 
 PIECE_BYTES: Final = 4 * CHUNK_BYTES
 """Sent at once: small enough to arrive within the deadline of a body on a slow link."""

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
+from ringraft.base.filenames import FileName
 from ringraft.data.store import NoRoom, Store, Stored, StoreError
-from ringraft.filenames import FileName
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ringraft.filenames import FileName
+from ringraft.base.filenames import FileName
 
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 CHUNK_BYTES: Final = 1 << 20

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from ringraft import schema
+from ringraft.base import schema
 from ringraft.client import ClientError
 
 WORK_TYPE: Final = "sync"

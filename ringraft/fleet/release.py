@@ -17,7 +17,7 @@ import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.extras import missing_extra
+from ringraft.base.extras import missing_extra
 
 BUILD_S = 300.0
 DOWNLOAD_S = 1800.0

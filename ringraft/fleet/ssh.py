@@ -117,8 +117,13 @@ async def _log_in(
 
 def program() -> bytes:
     """What runs on a host: ``ringraft.fleet.onhost`` as a zip that any Python runs. The same bytes each time."""
-    parts = {"__main__.py": MAIN, "ringraft/__init__.py": "", "ringraft/fleet/__init__.py": ""}
-    parts["ringraft/credentials.py"] = package_files("ringraft").joinpath("credentials.py").read_text("utf-8")
+    parts = {
+        "__main__.py": MAIN,
+        "ringraft/__init__.py": "",
+        "ringraft/base/__init__.py": "",
+        "ringraft/fleet/__init__.py": "",
+    }
+    parts["ringraft/base/credentials.py"] = package_files("ringraft.base").joinpath("credentials.py").read_text("utf-8")
     for path in sorted(package_files("ringraft.fleet.onhost").iterdir(), key=lambda path: path.name):
         if path.name.endswith(".py"):
             parts[f"ringraft/fleet/onhost/{path.name}"] = path.read_text("utf-8")

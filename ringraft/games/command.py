@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from ringraft.schema import shown
+from ringraft.base.schema import shown
 
 PLACEHOLDER: Final = re.compile(r"\{([A-Za-z_][\w.-]*)\}")
 _BRACES: Final = re.compile(r"\{\{|\}\}|" + PLACEHOLDER.pattern + r"|\{")

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft import schema
+from ringraft.base import schema
+from ringraft.base.schema import nearest, shown
 from ringraft.games import command as commands
 from ringraft.games import document
 from ringraft.games.document import Plain, Value, is_null
-from ringraft.schema import nearest, shown
 
 FILE_NAME: Final = "game.yaml"
 BYTES_MAX: Final = 65_536

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgpack
 
+from ringraft.base.payload import MEMBERS_MAX, NotStorable, storable
+from ringraft.base.schema import shown
 from ringraft.games.child import LINE_BYTES_MAX, Output, parse_json
-from ringraft.payload import MEMBERS_MAX, NotStorable, storable
-from ringraft.schema import shown
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, WrongResult, artifact
 
 GAMES_MAX: Final = 1_000_000_000

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft import schema
-from ringraft.filenames import OVERFLOW_NAME, FileName
+from ringraft.base import schema
+from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.games import child, command, manifest
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage

@@ -8,12 +8,12 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, Protocol
 
-from ringraft.clock import Clock
+from ringraft.base.address import split_address
+from ringraft.base.clock import Clock
 from ringraft.gossip.core import Gossip, Send
 from ringraft.gossip.wire import BadGossip, Message, Model, dump, models_in, parse
 from ringraft.membership.base import Member, MemberState
 from ringraft.reach.book import Book
-from ringraft.settings.address import split_address
 
 log = logging.getLogger(__name__)
 

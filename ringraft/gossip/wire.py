@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from ringraft.schema import (
+from ringraft.base.schema import (
     ID,
     INTEGER_MAX,
     NODE_ID,

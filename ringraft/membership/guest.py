@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from dataclasses import replace
 from typing import Any
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.membership.base import Member, MemberChange, MemberState
+from ringraft.membership.detector import BySilence, Judge, Seen
 from ringraft.membership.heartbeat import Leader, Transport, Unreachable
-from ringraft.membership.judge import BySilence, Judge, Seen
 from ringraft.membership.once import Once
 from ringraft.membership.table import Holder, Report, Timers
 from ringraft.membership.watchers import Watchers

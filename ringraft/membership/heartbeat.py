@@ -15,9 +15,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import asdict, replace
 from typing import Any, NamedTuple, Protocol
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.membership.base import Member, MemberChange
-from ringraft.membership.judge import Judge
+from ringraft.membership.detector import Judge
 from ringraft.membership.once import Once
 from ringraft.membership.table import MemberTable, Refusal, Report, Timers
 from ringraft.membership.watchers import Watchers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ringraft.membership.base import MemberState
-from ringraft.membership.judge import Seen
+from ringraft.membership.detector import Seen
 from ringraft.membership.sightings import Sightings
 from ringraft.membership.table import Report
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from ringraft.membership.base import MemberState
-from ringraft.membership.judge import Seen
+from ringraft.membership.detector import Seen
 from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Report
 
 SEPARATOR = "~"

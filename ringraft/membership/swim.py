@@ -24,12 +24,12 @@ from typing import Any, NamedTuple
 
 import kinship
 
-from ringraft.clock import Clock
+from ringraft.base.address import split_address
+from ringraft.base.clock import Clock
 from ringraft.membership.base import MemberState
 from ringraft.membership.once import Once
 from ringraft.membership.sightings import NotOurs, Sightings, member_name, metadata, read_member
 from ringraft.membership.table import Report
-from ringraft.settings.address import split_address
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ringraft.membership.base import Member, MemberChange, MemberState
-from ringraft.membership.judge import BySilence, Judge, Seen
+from ringraft.membership.detector import BySilence, Judge, Seen
 
 MEMBERS_MAX = 4096
 """Nodes known at once; further ones are refused until silent ones are forgotten."""

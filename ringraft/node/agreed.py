@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
+from ringraft.base.datadir import StartRefused
 from ringraft.membership.swim import SwimRefused
 from ringraft.node.detection import Detection
-from ringraft.node.identity import StartRefused
 from ringraft.node.voter import Voter
 from ringraft.settings.choices import MembershipMode
 from ringraft.settings.tree import Settings

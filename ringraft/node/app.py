@@ -14,57 +14,57 @@ from aiohttp import web
 
 from ringraft import __version__
 from ringraft.api.app import SERVICE, begin_loops, build_app
-from ringraft.api.served import LeaderLease
+from ringraft.api.server.context import LeaderLease
+from ringraft.archive.results import Results
+from ringraft.archive.store import Archive
+from ringraft.base.address import split_address
+from ringraft.base.clock import SystemClock
+from ringraft.base.datadir import DataDirectory, Identity, StartRefused, propose_cluster_id
+from ringraft.base.loops import Loops
 from ringraft.client import Client
-from ringraft.clock import SystemClock
-from ringraft.consensus.led import LedLog
-from ringraft.consensus.roll import Self
+from ringraft.consensus.modes.switch import LedLog
+from ringraft.consensus.voters import Self
 from ringraft.data.announcer import Announcer
-from ringraft.data.courier import Courier
 from ringraft.data.files import Files
 from ringraft.data.store import Store
+from ringraft.data.transfer import Courier
+from ringraft.duties.file_replication import Keeper
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
 from ringraft.membership.table import Report
-from ringraft.metrics import Metrics, Snapshot
 from ringraft.node.agreed import AgreedMode
-from ringraft.node.archive import Archive
-from ringraft.node.carrying import build_announcer, open_client
 from ringraft.node.certificate import follow_files, open_channel
 from ringraft.node.detection import Detection
-from ringraft.node.front import Front
-from ringraft.node.gossiping import PeersFile, build_gossip, doors, open_book
-from ringraft.node.history import HISTORY_FILE, History
-from ringraft.node.history import SAMPLE_S as FIGURES_S
-from ringraft.node.identity import DataDirectory, Identity, StartRefused, propose_cluster_id
+from ringraft.node.file_transfer import build_announcer, open_client
+from ringraft.node.gc import LOOK_S, Memory
+from ringraft.node.gossip import PeersFile, build_gossip, doors, open_book
 from ringraft.node.joining import ask_cluster
-from ringraft.node.keeper import Keeper
 from ringraft.node.listener import address_of, bind, check_exposure
 from ringraft.node.load import SAMPLE_S, Load
-from ringraft.node.localadds import LocalAdds
-from ringraft.node.loops import Loops
-from ringraft.node.memberships import Surroundings, build_detection, build_membership
-from ringraft.node.memory import LOOK_S, Memory
+from ringraft.node.membership import Surroundings, build_detection, build_membership
 from ringraft.node.modes import lease_of
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
 from ringraft.node.rates import Rates
-from ringraft.node.relaying import build_outgoing, cluster_addresses, listening_at, way_to
-from ringraft.node.replica import Replica
-from ringraft.node.results import Results
-from ringraft.node.selfview import machine_report, metrics_snapshot, status_fields
+from ringraft.node.relay import build_outgoing, cluster_addresses, listening_at, way_to
+from ringraft.node.server import Front
+from ringraft.node.status import machine_report, metrics_snapshot, status_fields
 from ringraft.node.suspicions import count_suspicions
 from ringraft.node.voter import Voter
 from ringraft.reach.book import Book
 from ringraft.relay.outgoing import Outgoing
 from ringraft.relay.way import Way
-from ringraft.settings.address import split_address
+from ringraft.replica.offline_adds import LocalAdds
+from ringraft.replica.replica import Replica
 from ringraft.settings.tree import Settings
+from ringraft.telemetry.history import HISTORY_FILE, History
+from ringraft.telemetry.history import SAMPLE_S as FIGURES_S
+from ringraft.telemetry.metrics import Metrics, Snapshot
 from ringraft.tls.channel import CLEAR, Channel
 from ringraft.training.executors import built_in_executors
-from ringraft.worker.cargo import Cargo
 from ringraft.worker.executors import ExecutorError
 from ringraft.worker.runtime import Worker
+from ringraft.worker.staging import Cargo
 
 log = logging.getLogger(__name__)
 

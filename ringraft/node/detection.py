@@ -6,12 +6,12 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.membership.base import MemberState
+from ringraft.membership.detector import BySilence, Judge
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership
 from ringraft.membership.hybrid import ByBoth
-from ringraft.membership.judge import BySilence, Judge
 from ringraft.membership.sightings import BySwim
 from ringraft.membership.swim import Swim
 from ringraft.settings.choices import MembershipMode

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ringraft.base.datadir import StartRefused
 from ringraft.client import Client, ClientError
-from ringraft.node.identity import StartRefused
 from ringraft.settings.tree import Settings
 from ringraft.tls.channel import Channel
 

@@ -8,8 +8,8 @@ import stat
 
 from aiohttp import http_parser
 
-from ringraft.node.identity import StartRefused
-from ringraft.settings.address import ANY_HOSTS, is_loopback
+from ringraft.base.address import ANY_HOSTS, is_loopback
+from ringraft.base.datadir import StartRefused
 from ringraft.settings.tree import Settings
 
 BACKLOG = 1024

@@ -11,7 +11,7 @@ from typing import Any
 
 import psutil
 
-from ringraft.cards import with_memory
+from ringraft.base.gpu_models import with_memory
 from ringraft.worker import container
 from ringraft.worker.gpu_detection import detect
 from ringraft.worker.nvml import Gpu

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ringraft.consensus.bully import Bully
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.hybrid import Hybrid
-from ringraft.consensus.led import LedLog
-from ringraft.consensus.mandate import ByTerm, Found
-from ringraft.node.leaderlease import VoterLease
+from ringraft.consensus.modes.bully import Bully
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.hybrid import Hybrid
+from ringraft.consensus.modes.policy import ByTerm, Found
+from ringraft.consensus.modes.switch import LedLog
+from ringraft.node.leader_lease import VoterLease
 from ringraft.settings.tree import Settings
 
 

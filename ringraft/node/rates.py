@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from operator import attrgetter
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.state.model import Applied
 
 WINDOW_S = 60

@@ -6,13 +6,13 @@ import asyncio
 import logging
 import sys
 
-from ringraft import trace
-from ringraft.extras import install_hint
+from ringraft.base.datadir import StartRefused
+from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
-from ringraft.node.identity import StartRefused
-from ringraft.node.logs import begin_logging
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, leave, say_ready
 from ringraft.settings.tree import Settings
+from ringraft.telemetry import trace
+from ringraft.telemetry.process_log import begin_logging
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +55,7 @@ def begin_tracing(settings: Settings) -> None:
     if not settings.tracing.export:
         return
     try:
-        from ringraft.node.spans import Collector
+        from ringraft.telemetry.otel import Collector
     except ModuleNotFoundError as fault:
         raise StartRefused(f"tracing.export needs {install_hint('otel')} ({fault})") from None
     try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringraft.membership.base import Membership, MemberState
-from ringraft.metrics import Metrics
+from ringraft.telemetry.metrics import Metrics
 
 
 async def count_suspicions(membership: Membership, metrics: Metrics) -> None:

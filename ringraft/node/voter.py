@@ -8,47 +8,47 @@ import random
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from ringraft.clock import Clock
+from ringraft.archive.backlog import Backlog
+from ringraft.archive.results import Results, ResultTable
+from ringraft.archive.row import seal, unseal
+from ringraft.archive.store import Archive, ArchiveDamaged
+from ringraft.base.clock import Clock
+from ringraft.base.datadir import StartRefused
+from ringraft.base.failpoints import Failpoint, FailpointDisk
+from ringraft.base.loops import Loops
 from ringraft.config import failpoint
 from ringraft.consensus.base import ProposalError, Role
-from ringraft.consensus.led import LedLog
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.modes.switch import LedLog
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk, DiskFailed
-from ringraft.consensus.replog.recovery import JournalDamaged
-from ringraft.consensus.replog.snapshot import SnapshotDamaged
-from ringraft.consensus.roll import ProgramTooOld, Self
-from ringraft.failpoints import Failpoint, FailpointDisk
+from ringraft.consensus.snapshot.store import SnapshotDamaged
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
+from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.voters import ProgramTooOld, Self
+from ringraft.duties.autoscaler import DEADLINE_S as SCALING_S
+from ringraft.duties.autoscaler import Scaler
+from ringraft.duties.drain import Rest
+from ringraft.duties.file_replication import DEADLINE_S, Keeper
+from ringraft.duties.leader import Duties
+from ringraft.duties.populator import Populator
+from ringraft.duties.scheduler import LOOK_S, Timetable
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import HeartbeatMembership
-from ringraft.node.archive import Archive, ArchiveDamaged
-from ringraft.node.backlog import Backlog
-from ringraft.node.drain import Rest
-from ringraft.node.duties import Duties
-from ringraft.node.elections import Elections
-from ringraft.node.events import EventRing
-from ringraft.node.identity import StartRefused
 from ringraft.node.joining import differing_mode
-from ringraft.node.keeper import DEADLINE_S, Keeper
-from ringraft.node.localadds import LocalAdds
-from ringraft.node.loops import Loops
 from ringraft.node.modes import modes, times_of
-from ringraft.node.populator import Populator
-from ringraft.node.replica import Replica
-from ringraft.node.results import Results, ResultTable
-from ringraft.node.scaling import DEADLINE_S as SCALING_S
-from ringraft.node.scaling import Scaler
-from ringraft.node.sealed import seal, unseal
-from ringraft.node.timetable import LOOK_S, Timetable
 from ringraft.reach.book import Book
+from ringraft.replica.elections import Elections
+from ringraft.replica.events import EventRing
+from ringraft.replica.offline_adds import LocalAdds
+from ringraft.replica.replica import Replica
 from ringraft.settings.tree import DataSettings, ScalingSettings, Settings
 from ringraft.state.commands import Op, SetMembership
-from ringraft.state.forms import CodecError
-from ringraft.state.games import anchor_of
+from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied
 from ringraft.state.records import VoterTable
+from ringraft.state.scheduling.games import anchor_of
 from ringraft.tls.channel import Channel
 
 log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Final
 
-from ringraft.settings.address import split_address
+from ringraft.base.address import split_address
 
 TAILNETS: Final = (ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("fd7a:115c:a1e0::/48"))
 """The ranges Tailscale gives out: within one network they go through walls that other addresses do not."""

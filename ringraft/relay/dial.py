@@ -11,8 +11,8 @@ import ipaddress
 import socket
 from collections.abc import Iterable, Sequence
 
+from ringraft.base.address import split_address
 from ringraft.reach.addresses import TAILNETS, ip_of
-from ringraft.settings.address import split_address
 
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 

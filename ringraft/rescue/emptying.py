@@ -13,13 +13,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.datadir import DataDirectory
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.grant import read_grant
-from ringraft.consensus.replog.journal import JournalDamaged
-from ringraft.consensus.replog.seat import SEAT_NAME, Seat, Standing, read_seat, write_seat
-from ringraft.consensus.replog.snapshot import SnapshotDamaged
-from ringraft.node.identity import DataDirectory
+from ringraft.consensus.snapshot.store import SnapshotDamaged
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.lease_grant import read_grant
+from ringraft.consensus.storage.voter_status import SEAT_NAME, Seat, Standing, read_seat, write_seat
+from ringraft.consensus.storage.wal import JournalDamaged
 from ringraft.rescue.founding import RescueRefused
 from ringraft.rescue.recover import Stopped
 

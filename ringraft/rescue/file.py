@@ -17,7 +17,7 @@ from zlib import crc32
 
 import msgpack
 
-from ringraft.node.sealed import Sealed
+from ringraft.archive.row import Sealed
 
 FORMAT_VERSION = 1
 MAGIC = b"ringback"

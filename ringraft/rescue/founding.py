@@ -18,12 +18,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from ringraft.base.datadir import StartRefused
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK, DiskFailed
-from ringraft.consensus.replog.journal import STAND_IN, Journal, JournalDamaged
-from ringraft.consensus.replog.seat import Seat, Standing, write_seat
-from ringraft.consensus.replog.snapshot import SnapshotDamaged, SnapshotStore
-from ringraft.node.identity import StartRefused
+from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.disk import LOCAL_DISK, DiskFailed
+from ringraft.consensus.storage.voter_status import Seat, Standing, write_seat
+from ringraft.consensus.storage.wal import STAND_IN, Journal, JournalDamaged
 from ringraft.state.commands import Refound
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch

@@ -16,21 +16,21 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
+from ringraft.base.datadir import IDENTITY_FILE, DataDirectory, Identity
+from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.recovery import JournalDamaged, oldest_index
-from ringraft.consensus.replog.recovery import recover as read_journal
-from ringraft.consensus.replog.seat import read_seat
-from ringraft.consensus.replog.snapshot import SnapshotStore
-from ringraft.consensus.replog.syncobj import CHANGE, ENTRY
-from ringraft.node.identity import IDENTITY_FILE, DataDirectory, Identity
+from ringraft.consensus.snapshot.store import SnapshotStore
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.recovery import JournalDamaged, oldest_index
+from ringraft.consensus.storage.recovery import recover as read_journal
+from ringraft.consensus.storage.voter_status import read_seat
 from ringraft.rescue.founding import RescueRefused, lay, refound
-from ringraft.state.codec import decode_entry
 from ringraft.state.commands import refounded
-from ringraft.state.forms import CodecError
+from ringraft.state.encoding.codec import decode_entry
+from ringraft.state.encoding.fields import CodecError
+from ringraft.state.encoding.opcodes import COMMAND_VERSION, TAGS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Entry
-from ringraft.state.opcodes import COMMAND_VERSION, TAGS
 from ringraft.state.records import VoterRecord
 
 KEPT_SUFFIX: Final = ".before-recover-"

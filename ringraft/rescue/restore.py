@@ -9,14 +9,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.node.archive import fill
-from ringraft.node.identity import LOCK_FILE, DataDirectory, Identity
+from ringraft.archive.store import fill
+from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
+from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.node.voter import ARCHIVE_FILE
 from ringraft.rescue.file import Whole, archived_rows, check, state_chunks
 from ringraft.rescue.founding import RescueRefused, lay, refound
 from ringraft.state.commands import refounded
-from ringraft.state.forms import CodecError
+from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
 from ringraft.state.records import VoterRecord
 

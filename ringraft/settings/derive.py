@@ -8,8 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ringraft.credentials import CredentialError, read_credentials
-from ringraft.settings.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
+from ringraft.base.address import ANY_HOSTS, PORT_MAX, is_loopback, split_address
+from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.settings.choices import NodeRole
 from ringraft.settings.convert import NODE_ID_CHARS_MAX
 from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token

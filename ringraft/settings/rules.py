@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.base.address import is_loopback, split_address
 from ringraft.reach.addresses import why_unreachable
-from ringraft.settings.address import is_loopback, split_address
 from ringraft.settings.choices import ConsensusMode, MembershipMode
 from ringraft.settings.tree import Settings
 

@@ -12,7 +12,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any
 
-from ringraft.settings.address import PORT_MAX
+from ringraft.base.address import PORT_MAX
 from ringraft.settings.choices import ConsensusMode, GroupUse, LogLevel, MembershipMode, NodeRole, Profile, RelayMode
 from ringraft.settings.limits import LIMIT_OF, to_limit
 from ringraft.settings.secret import Secret

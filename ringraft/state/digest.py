@@ -13,7 +13,7 @@ from hashlib import sha256
 from itertools import islice
 from typing import Any, TypeVar
 
-from ringraft.state.codec import Record, pack_item, pack_record, pack_spec
+from ringraft.state.encoding.codec import Record, pack_item, pack_record, pack_spec
 from ringraft.state.records import Item
 
 T = TypeVar("T")

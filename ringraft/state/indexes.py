@@ -12,11 +12,10 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any
 
+from ringraft.state.containers.lazy_heap import LazyHeap
+from ringraft.state.containers.ordered_index import Order
 from ringraft.state.items import Items
-from ringraft.state.lazyheap import LazyHeap
-from ringraft.state.load import Load, need_of
 from ringraft.state.model import LEASED, WorkState
-from ringraft.state.order import Order
 from ringraft.state.records import (
     ClassKey,
     Item,
@@ -28,6 +27,7 @@ from ringraft.state.records import (
     ShapeKey,
     class_of_shape,
 )
+from ringraft.state.scheduling.load import Load, need_of
 from ringraft.state.standing import CampaignRecord
 
 READY = "Ready"

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.state.campaigns import class_of
 from ringraft.state.decide.audit import AUDIT_MAX
 from ringraft.state.decide.config import CONFIGS_MAX
 from ringraft.state.decide.control import PAUSED_TYPES_MAX, WEIGHT_MAX, WEIGHTS_MAX
@@ -15,13 +14,14 @@ from ringraft.state.decide.credential import TOKENS_MAX
 from ringraft.state.decide.drain import DRAINED_MAX
 from ringraft.state.decide.file import LINEAGES_MAX, MODELS_KEPT, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
-from ringraft.state.decide.nodelimit import NODE_LIMITS_MAX
+from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
 from ringraft.state.indexes import Indexes, standing
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import FINAL, LEASED, TOKENS_PER_ENTRY, WorkState
-from ringraft.state.policy import SHARES_SINCE, WEIGHT_DEFAULT
 from ringraft.state.records import ClassKey, Item, class_of_shape
+from ringraft.state.scheduling.campaigns import class_of
+from ringraft.state.scheduling.policy import SHARES_SINCE, WEIGHT_DEFAULT
 from ringraft.state.tables import KEPT, Tables
 
 

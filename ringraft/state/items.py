@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from ringraft.state.order import Order
+from ringraft.state.containers.ordered_index import Order
+from ringraft.state.containers.sharded_dict import Spread
 from ringraft.state.records import Item
-from ringraft.state.spread import Spread
 
 
 class Items(Mapping[str, Item]):

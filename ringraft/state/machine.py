@@ -14,13 +14,14 @@ from typing import Any
 from weakref import WeakSet
 
 from ringraft.state import commands as ops
-from ringraft.state import image, reasons, view
-from ringraft.state.agreement import agreed_version
-from ringraft.state.codec import Record, pack_item, pack_spec
-from ringraft.state.decide import campaign, claim, finish, lock, muster, node, preempt, repeat, time
-from ringraft.state.deciders import DECIDERS, KEYED, Decider
+from ringraft.state import view
+from ringraft.state.containers.lazy_heap import LazyHeap
+from ringraft.state.decide import campaign, claim, finish, gang, idempotency, lock, node, preempt, time
+from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
 from ringraft.state.digest import Digest
-from ringraft.state.lazyheap import LazyHeap
+from ringraft.state.encoding import snapshot as image
+from ringraft.state.encoding.codec import Record, pack_item, pack_spec
+from ringraft.state.encoding.versions import agreed_version
 from ringraft.state.model import (
     EVENTS_PER_ENTRY,
     Applied,
@@ -34,7 +35,6 @@ from ringraft.state.model import (
     Outcome,
     Rejected,
 )
-from ringraft.state.policy import SHARES_SINCE, account_of
 from ringraft.state.record import BASELINE
 from ringraft.state.records import (
     ClassRecord,
@@ -44,6 +44,8 @@ from ringraft.state.records import (
     NodeRecord,
     SubmitterRecord,
 )
+from ringraft.state.scheduling import explain
+from ringraft.state.scheduling.policy import SHARES_SINCE, account_of
 from ringraft.state.tables import At, Decision, News, Tables
 
 log = logging.getLogger(__name__)
@@ -101,7 +103,7 @@ class StateMachine:
             return self._decide_and_install(DECIDERS[type(op)], op, at)
         known = self._tables.keys.get((key.principal, key.key))
         if known is not None and time.lives(self._tables, known, at.log_ms):
-            return repeat.again(self._tables, known, key, at)
+            return idempotency.again(self._tables, known, key, at)
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
 
     def _decide_and_install(self, decider: Decider, op: Any, at: At, key: Key | None = None) -> Outcome:
@@ -113,7 +115,7 @@ class StateMachine:
             if len(self._tables.keys) >= limit and (key.principal, key.key) not in self._tables.keys:
                 told = f"keys_max of {limit} idempotency keys is reached: wait, or send without a key"
                 return Rejected("queue_full", told)
-            decision.keys = {(key.principal, key.key): repeat.kept(decision, key)}
+            decision.keys = {(key.principal, key.key): idempotency.kept(decision, key)}
         self._install(decision, at)
         return decision.outcome
 
@@ -151,7 +153,7 @@ class StateMachine:
         left = self._fire(indexes.log_timers, at.log_ms, time.item_due, at, left)
         for work_id, gathering in list(tables.gatherings.items()):
             if gathering.until_log_ms <= at.log_ms:
-                decision = self._contained(muster.over, work_id, at)
+                decision = self._contained(gang.over, work_id, at)
                 if isinstance(decision, Decision):
                     self._install(decision, at)
         left = self._fire(indexes.wall_timers, at.wall_ms, time.item_due_by_wall, at, left)
@@ -258,7 +260,7 @@ class StateMachine:
                 self._install(followed, at)
 
     def _end_what_is_in_vain(self) -> None:
-        for work_id in muster.in_vain(self._tables):
+        for work_id in gang.in_vain(self._tables):
             self._put("gathering", self._tables.gatherings, work_id, None)
         for node_id in preempt.in_vain(self._tables):
             self._put("place", self._tables.places, node_id, None)
@@ -467,11 +469,11 @@ class StateMachine:
         return view.work_status(self._tables)
 
     def why(
-        self, work_id: str, per_s: float | None = None, unwell: reasons.Unwell = reasons.NOBODY
+        self, work_id: str, per_s: float | None = None, unwell: explain.Unwell = explain.NOBODY
     ) -> dict[str, Any] | None:
         """Why an item is where it is, or None; ``reasons.why`` has the rest."""
         found = self._tables.item(work_id)
-        return None if found is None else reasons.why(self._tables, found, per_s, unwell)
+        return None if found is None else explain.why(self._tables, found, per_s, unwell)
 
 
 class Restoring:

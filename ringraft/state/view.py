@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ringraft.state.gang import member_on
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, HistoryEntry, WorkState
 from ringraft.state.records import Item
+from ringraft.state.scheduling.gang import member_on
 from ringraft.state.tables import Tables
 
 PAGE_LOOKS_MAX = 10_000

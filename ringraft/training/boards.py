@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import (
+from ringraft.base.schema import (
     ID,
     INTEGER_MAX,
     Anything,

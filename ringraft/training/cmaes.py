@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.extras import missing_extra
+from ringraft.base.extras import missing_extra
+from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
 from ringraft.training.boards import PARAMS, PLAYERS
 from ringraft.training.game import Game
 from ringraft.training.planning import CARRIED, Ended, Step, plan_item

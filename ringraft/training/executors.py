@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.extras import missing_extra
+from ringraft.base.extras import missing_extra
+from ringraft.base.schema import Checker
 from ringraft.games import approval
 from ringraft.games.stage import setup_of
-from ringraft.schema import Checker
-from ringraft.state.games import OPEN_SPIEL
+from ringraft.state.scheduling.games import OPEN_SPIEL
 from ringraft.training import openspiel, resolve
 from ringraft.training.boards import BOARDS
 from ringraft.training.cmaes import BUILT_IN_GAME

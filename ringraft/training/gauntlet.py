@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
+from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, JUDGEMENT, PARAMS, PLAYERS, SIMULATIONS
 from ringraft.training.game import Game
 from ringraft.training.planning import TALLY, Ended, Step, check_step, plan_item

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from ringraft.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
+from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, Object
 from ringraft.state.training import game_files, games_played, trained_model
 from ringraft.training.boards import BOARD, CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.training.game import GAME_KEYS, Game

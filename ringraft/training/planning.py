@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from ringraft.base.atomic_file import write_durably
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
 from ringraft.training.verdict import Tally
-from ringraft.worker.durable import write_durably
 from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
 WORK_TYPE: Final = "plan"

@@ -19,12 +19,12 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from ringraft.base.atomic_file import write_durably
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training.agents import load_game, return_scale, search_by_network, search_by_rollouts
 from ringraft.training.boards import Board, board_of
 from ringraft.training.network import Network, load_for
 from ringraft.training.seeds import derived_seed
-from ringraft.worker.durable import write_durably
 from ringraft.worker.task import Outcome, Task, artifact
 
 GAMES: Final = DEFAULT_GAMES["selfplay"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from ringraft.schema import Array, Field, Number, Object
+from ringraft.base.schema import Array, Field, Number, Object
 from ringraft.training import boards, cmaes, openspiel
 from ringraft.training.boards import ANY_AGENT, BOARD, PARAMS, PLAYERS
 

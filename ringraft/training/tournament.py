@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
+from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Object
 from ringraft.training.boards import AGENT, ANY_AGENT, PARAMS, PLAYERS, SIMULATIONS, SIMULATIONS_MAX
 from ringraft.training.game import Game
 from ringraft.training.pairing import (

@@ -17,6 +17,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
+from ringraft.base.atomic_file import write_durably
 from ringraft.state.training import judgement
 from ringraft.training.agents import load_game, return_scale
 from ringraft.training.boards import Board, board_of
@@ -37,7 +38,6 @@ from ringraft.training.network import (
 )
 from ringraft.training.planning import plan_item
 from ringraft.training.seeds import derived_seed
-from ringraft.worker.durable import write_durably
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task, artifact
 
 EPOCHS: Final = 10

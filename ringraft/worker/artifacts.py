@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.filenames import OVERFLOW_NAME, safe_name
 from ringraft.data.store import NoSuchFile, StoreError, open_plain
-from ringraft.filenames import OVERFLOW_NAME, safe_name
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 FILES_MAX: Final = 100_000

@@ -21,14 +21,14 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from ringraft.data.bundle import ENVIRONMENT_MARKERS, unpack
-from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
-from ringraft.worker.cargo import Cargo
+from ringraft.data.transfer import NotCarried
 from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.process import ItemProcess, Places, boot_id, read_json
 from ringraft.worker.scratch import remove_tree
+from ringraft.worker.staging import Cargo
 from ringraft.worker.workdir import Prepared, list_tree, survey
 
 logger = logging.getLogger(__name__)

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import ringraft
-from ringraft.endings import ArgumentError, completion, exit_code, raised
-from ringraft.payload import NotStorable, check_size
-from ringraft.worker.durable import write_durably
+from ringraft.base.atomic_file import write_durably
+from ringraft.base.endings import ArgumentError, completion, exit_code, raised
+from ringraft.base.payload import NotStorable, check_size
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, RESULT_FILE, enter
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
 from ringraft.worker.workdir import populate

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft import schema
+from ringraft.base import schema
 from ringraft.data import sync
 from ringraft.worker.environment import find_program
 from ringraft.worker.reports import Cluster

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, Final
 
-from ringraft import cards
+from ringraft.base import gpu_models
 from ringraft.config import inherited_environment
 from ringraft.worker import nvml
 from ringraft.worker.nvml import Device, Gpu
@@ -147,7 +147,7 @@ def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Devi
         "the GPUs differ, so CUDA's fastest-first numbering of CUDA_VISIBLE_DEVICES is estimated: "
         "use UUIDs, or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
     )
-    speeds = {name: known.speed for name in names if (known := cards.card(name)) is not None}
+    speeds = {name: known.speed for name in names if (known := gpu_models.card(name)) is not None}
 
     def speed(device: Device) -> float:
         if device.card is None:
@@ -175,7 +175,9 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
     """Keep the detected GPUs that the declared ones stand for, and note what differs."""
     detected, left, kept, unmatched = found.gpus, dict(found.gpus), {}, []
     for declared in named:
-        meant = [name for name, gpu in left.items() if cards.is_named(declared.name, gpu.name, _offered_gb(gpu) or 0)]
+        meant = [
+            name for name, gpu in left.items() if gpu_models.is_named(declared.name, gpu.name, _offered_gb(gpu) or 0)
+        ]
         if not meant:
             unmatched.append(declared)
         for name in meant if all_gpus else meant[:1]:
@@ -198,8 +200,8 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
 
 def _offered_gb(gpu: Gpu) -> float | None:
     if gpu.vram_gb is None:
-        return cards.memory_gb(gpu.name)
-    return gpu.vram_gb if gpu.uuid is None else cards.sold_gb(gpu.name, gpu.vram_gb)
+        return gpu_models.memory_gb(gpu.name)
+    return gpu.vram_gb if gpu.uuid is None else gpu_models.sold_gb(gpu.name, gpu.vram_gb)
 
 
 def _listed(gpus: Iterable[Gpu]) -> str:

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 import psutil
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.worker import container
 from ringraft.worker.gpu_detection import Detection, detect
 from ringraft.worker.nvml import Gpu

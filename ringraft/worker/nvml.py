@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.extras import install_hint
+from ringraft.base.extras import install_hint
 
 DRIVER_FILE: Final = Path("/proc/driver/nvidia/version")
 """There when the kernel has NVIDIA's driver, except under WSL and in some sandboxes."""

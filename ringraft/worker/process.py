@@ -25,13 +25,13 @@ from typing import Any, Final
 import msgpack
 import psutil
 
+from ringraft.base.endings import ERROR_CHARS_MAX, Broken, exited
+from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
 from ringraft.data.store import NoSuchFile, open_plain
-from ringraft.endings import ERROR_CHARS_MAX, Broken, exited
-from ringraft.payload import NotStorable, check_size, storable, storable_progress
-from ringraft.trace import passed_on, traced_request
+from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.worker import launch
 from ringraft.worker.artifacts import Sources
-from ringraft.worker.cargo import named_files
+from ringraft.worker.cgroups import Group, Groups
 from ringraft.worker.environment import (
     REPLACEABLE,
     inherited,
@@ -44,10 +44,10 @@ from ringraft.worker.environment import (
 )
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
-from ringraft.worker.groups import Group, Groups
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
+from ringraft.worker.staging import named_files
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
 from ringraft.worker.workdir import Prepared

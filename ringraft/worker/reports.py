@@ -11,10 +11,10 @@ from concurrent.futures import Executor
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol, TypeVar
 
+from ringraft.base.clock import Clock
 from ringraft.client import ApiError, ClientError
 from ringraft.client.work import ERROR_CHARS_SURE, UNFIT
-from ringraft.clock import Clock
-from ringraft.trace import serving, traced_request
+from ringraft.telemetry.trace import serving, traced_request
 from ringraft.worker.spool import Report, Spool, Spooled
 
 logger = logging.getLogger(__name__)

@@ -9,14 +9,13 @@ from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
-from ringraft import trace
+from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.client import ApiError, ClientError
 from ringraft.data.bundle import BundleError
-from ringraft.data.courier import NotCarried
 from ringraft.data.store import StoreError
-from ringraft.endings import ERROR_CHARS_MAX
+from ringraft.data.transfer import NotCarried
+from ringraft.telemetry import trace
 from ringraft.worker.bundles import Bundles, SetupFailed
-from ringraft.worker.cargo import LEARNED_FROM, Cargo, failure_of, named_files
 from ringraft.worker.executors import Executor, Resolved
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.handover import Handover
@@ -24,6 +23,7 @@ from ringraft.worker.logs import ItemLog, Logs
 from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, Places, attempt_of, note_finished
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
 from ringraft.worker.scratch import remove_tree
+from ringraft.worker.staging import LEARNED_FROM, Cargo, failure_of, named_files
 from ringraft.worker.task import ArgumentError
 
 logger = logging.getLogger(__name__)

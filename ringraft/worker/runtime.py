@@ -18,18 +18,17 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 import ringraft
+from ringraft.base.clock import Clock, SystemClock
 from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
-from ringraft.clock import Clock, SystemClock
-from ringraft.data.courier import NotCarried
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
+from ringraft.data.transfer import NotCarried
 from ringraft.worker import resources
 from ringraft.worker.bundles import Bundles
-from ringraft.worker.cargo import Cargo, failure_of
+from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, divide
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.gpus import Gpus
-from ringraft.worker.groups import GroupConfig, Groups, NoGroups, divide
 from ringraft.worker.handover import PAUSE_S, Handover
 from ringraft.worker.health import Health, HealthConfig
 from ringraft.worker.logs import Logs
@@ -40,6 +39,7 @@ from ringraft.worker.run import Run
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.speeds import Speeds
 from ringraft.worker.spool import REPORTS_MAX, Spool
+from ringraft.worker.staging import Cargo, failure_of
 from ringraft.worker.user import NoSuchUser, User
 
 logger = logging.getLogger(__name__)

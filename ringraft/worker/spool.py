@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.worker.durable import sync_directory, write_durably
+from ringraft.base.atomic_file import sync_directory, write_durably
 
 logger = logging.getLogger(__name__)
 

@@ -15,11 +15,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.endings import ArgumentError as ArgumentError
+from ringraft.base.endings import Outcome as Outcome
+from ringraft.base.endings import WrongResult as WrongResult
+from ringraft.base.payload import storable_progress
 from ringraft.data.store import Store
-from ringraft.endings import ArgumentError as ArgumentError
-from ringraft.endings import Outcome as Outcome
-from ringraft.endings import WrongResult as WrongResult
-from ringraft.payload import storable_progress
 
 PAYLOAD_BYTES_MAX: Final = 65_536
 """Progress and result hold at most this; larger data is an artifact."""

@@ -21,38 +21,38 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ringraft.api.app import SERVICE, build_app
-from ringraft.api.auth import Credentials
-from ringraft.api.service import Service
-from ringraft.clock import TurnableClock
+from ringraft.api.server.service import Service
+from ringraft.archive.results import Results, ResultTable
+from ringraft.archive.row import unseal
+from ringraft.archive.store import Archive
+from ringraft.auth.principals import Credentials
+from ringraft.base.clock import TurnableClock
+from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
 from ringraft.consensus.base import Indeterminate, Logged, Made, NotLeader, Role, Status, Unavailable, VoterStatus
-from ringraft.data.courier import Courier
 from ringraft.data.download import Place
 from ringraft.data.files import Files
 from ringraft.data.store import Store
+from ringraft.data.transfer import Courier
+from ringraft.duties.file_replication import Keeper
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.membership.base import Member, MemberState
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.wire import parse_heartbeat
-from ringraft.metrics import Metrics, Snapshot
-from ringraft.node.archive import Archive
-from ringraft.node.events import EventRing
-from ringraft.node.history import History
-from ringraft.node.identity import Identity
-from ringraft.node.keeper import Keeper
-from ringraft.node.localadds import LocalAdds
-from ringraft.node.replica import Replica
-from ringraft.node.results import Results, ResultTable
-from ringraft.node.sealed import unseal
 from ringraft.reach.book import Book
 from ringraft.relay.way import Way
+from ringraft.replica.events import EventRing
+from ringraft.replica.offline_adds import LocalAdds
+from ringraft.replica.replica import Replica
 from ringraft.state.commands import Begin, Configure, FormVoters
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Outcome
-from ringraft.state.opcodes import COMMAND_VERSION
 from ringraft.state.records import VoterRecord
 from ringraft.state.view import rfc3339
+from ringraft.telemetry.history import History
+from ringraft.telemetry.metrics import Metrics, Snapshot
 from ringraft.tls.channel import CLEAR, Channel
 
 SECRET = "correct-horse-battery-staple-0123456789"

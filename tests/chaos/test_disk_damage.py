@@ -16,9 +16,9 @@ from chaos.disk.clusterdamage import HOW, copies, strike_one, targets
 from chaos.disk.trials import Seen, copied, seen
 from chaos.live.volume import missing
 from chaos.nemesis.older import OlderFile, replaced
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.seat import Seat, Standing
-from ringraft.consensus.replog.vote import Vote
+from ringraft.consensus.storage.hard_state import Vote
+from ringraft.consensus.storage.voter_status import Seat, Standing
+from ringraft.consensus.storage.wal import Journal
 
 needs_volumes = pytest.mark.skipif(missing() is not None, reason=f"{missing()}")
 

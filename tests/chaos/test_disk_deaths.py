@@ -12,7 +12,7 @@ from chaos.disk.careless import BufferedDisk, DeafDisk
 from chaos.disk.logdeaths import die_everywhere
 from chaos.disk.record import Figures
 from chaos.live import tracer, volume
-from ringraft.consensus.replog.files import LOCAL_DISK, Disk
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
 
 needs_strace = pytest.mark.skipif(tracer.missing() is not None, reason=f"{tracer.missing()}")
 needs_volumes = pytest.mark.skipif(volume.missing() is not None, reason=f"{volume.missing()}")

@@ -12,7 +12,7 @@ import pytest
 from chaos.disk.load import Ledger
 from chaos.disk.votes import Votes
 from chaos.live.volume import missing
-from ringraft.consensus.replog.vote import Vote
+from ringraft.consensus.storage.hard_state import Vote
 
 needs_volumes = pytest.mark.skipif(missing() is not None, reason=f"{missing()}")
 

@@ -10,7 +10,9 @@ from chaos.checkers.history import Ending, History, Op
 from chaos.checkers.logs import Felt
 
 AT = "2026-01-01T00:00:00.000Z"
-FULL = f"{AT} ERROR ringraft.node.backlog archive write failed action=archive_failed fault=database is full\n".encode()
+FULL = (
+    f"{AT} ERROR ringraft.archive.backlog archive write failed action=archive_failed fault=database is full\n".encode()
+)
 
 
 def rules(violations: list[Any]) -> list[str]:

@@ -12,7 +12,7 @@ from chaos.sim.door import Answer, Door, Request
 from chaos.sim.loop import NodeLoop
 from chaos.sim.net import Calls
 from ringraft.consensus.base import NotLeader
-from ringraft.node.replica import Replica
+from ringraft.replica.replica import Replica
 from ringraft.state.model import Command, Done, Outcome, Rejected
 
 End = Callable[[str, Answer | None], None]

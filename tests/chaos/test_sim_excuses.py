@@ -12,11 +12,11 @@ from chaos.sim.batch import quiet
 from chaos.sim.node import Process
 from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import Result, World
-from ringraft.consensus.enrolment import CatchUp
-from ringraft.consensus.replog.codec import Append
-from ringraft.consensus.replog.files import DiskFailed
-from ringraft.consensus.replog.filter import SafetyViolation
-from ringraft.consensus.replog.intake import Intake
+from ringraft.consensus.core.follower import Intake
+from ringraft.consensus.core.messages import Append
+from ringraft.consensus.core.safety import SafetyViolation
+from ringraft.consensus.storage.disk import DiskFailed
+from ringraft.consensus.voter_changes import CatchUp
 
 FULL_DISK = Fault("full_disk", 2.0, 0.5, nodes=(0,))
 LATE_S = 7.1

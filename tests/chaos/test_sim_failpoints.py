@@ -10,10 +10,10 @@ import pytest
 from chaos.sim.batch import quiet
 from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import World
-from ringraft import failpoints
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.journal import Journal
-from ringraft.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
+from ringraft.base import failpoints
+from ringraft.base.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.wal import Journal
 from tests.breadth import sampled
 
 

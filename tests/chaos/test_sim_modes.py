@@ -16,10 +16,10 @@ from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
 from chaos.sim.plan import MODES, Fault, Plan, draw
 from chaos.sim.voterbook import VoterBook
 from chaos.sim.world import World
-from ringraft.consensus.election.messages import Granted, Victory
-from ringraft.consensus.election.voter import Ground
-from ringraft.consensus.election.wire import encode
-from ringraft.consensus.replog.grant import GRANT, GRANT_NAME
+from ringraft.consensus.modes.lease_voter import Ground
+from ringraft.consensus.modes.messages import Granted, Victory
+from ringraft.consensus.modes.wire import encode
+from ringraft.consensus.storage.lease_grant import GRANT, GRANT_NAME
 from tests.breadth import sampled
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from chaos.sim.monitors import Broken, Monitors
 from chaos.sim.voterbook import VoterBook
-from ringraft.consensus.replog.codec import Vote
+from ringraft.consensus.core.messages import Vote
 
 TERM = 24
 

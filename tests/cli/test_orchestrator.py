@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ringraft.cli.node import node
+from ringraft.cli.cluster.node import node
 from tests.node.processes import free_ports
 
 SCRIPT = Path(__file__).parents[2] / "bin" / "p2p_orchestrator.py"

@@ -9,18 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.cli.audit import audit
-from ringraft.cli.demo import Kill, Plan, Report, games_done
-from ringraft.cli.dev import read_running
-from ringraft.cli.exits import CommandFailed
-from ringraft.cli.game_registry import _check_allowed
-from ringraft.cli.local import free_ports, ports_if_free
+from ringraft.cli.admin.token import token
+from ringraft.cli.cluster.node import voter
+from ringraft.cli.demo.dev import read_running
+from ringraft.cli.demo.local_cluster import free_ports, ports_if_free
+from ringraft.cli.demo.prober import longest_gap_s
+from ringraft.cli.demo.rundir import KEEP, RunDirectory
+from ringraft.cli.demo.selfplay import Kill, Plan, Report, games_done
+from ringraft.cli.demo.verify import audit
 from ringraft.cli.main import _run, ringraft
-from ringraft.cli.node import voter
-from ringraft.cli.output import span
-from ringraft.cli.prober import longest_gap_s
-from ringraft.cli.rundir import KEEP, RunDirectory
-from ringraft.cli.token import token
+from ringraft.cli.support.exits import CommandFailed
+from ringraft.cli.support.output import span
+from ringraft.cli.training.game_registry import _check_allowed
 
 
 def test_gap_is_the_longest_that_touches_the_span() -> None:
@@ -50,7 +50,7 @@ def test_spans_are_said_as_people_do(seconds: float | None, said: str | None) ->
 
 @pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
 def test_demo_asks_for_exactly_the_games(games: int, sizes: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringraft.cli.demo.usable_cpus", lambda: 2)
+    monkeypatch.setattr("ringraft.cli.demo.selfplay.usable_cpus", lambda: 2)
     work = Plan(3, 2, games, True).work()
     assert [one["config"]["num_games"] for one in work] == sizes
     assert len({one["config"]["seed"] for one in work}) == len(work)

@@ -9,13 +9,13 @@ from importlib import import_module
 import click
 from prometheus_client.parser import text_string_to_metric_families
 
-from ringraft.api import openapi
 from ringraft.api.app import route_table
-from ringraft.api.problems import KINDS
-from ringraft.api.submission import Submission
-from ringraft.cli import node
-from ringraft.cli.exits import ExitCode
+from ringraft.api.server import openapi
+from ringraft.api.server.verbs import Submission
+from ringraft.auth.problems import KINDS
+from ringraft.cli.cluster import node
 from ringraft.cli.main import ringraft
+from ringraft.cli.support.exits import ExitCode
 from ringraft.config import load_settings
 from ringraft.settings.aliases import ALIASES, SWITCHES
 from ringraft.settings.convert import setting_types

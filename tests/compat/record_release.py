@@ -19,12 +19,12 @@ from pathlib import Path
 
 from public_names import metric_names, public_names
 
-from ringraft.clock import SystemClock
-from ringraft.node.localadds import LocalAdd, LocalAdds
+from ringraft.base.clock import SystemClock
+from ringraft.replica.offline_adds import LocalAdd, LocalAdds
 from ringraft.rescue.file import state_chunks
 from ringraft.rescue.recover import Stopped
-from ringraft.state.codec import KINDS
-from ringraft.state.image import Frozen
+from ringraft.state.encoding.codec import KINDS
+from ringraft.state.encoding.snapshot import Frozen
 from ringraft.state.machine import StateMachine
 from tests.integration.cluster import Cluster, eventually
 

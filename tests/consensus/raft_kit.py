@@ -15,18 +15,18 @@ import msgpack
 from aiohttp import web
 
 from ringraft.consensus.base import NotLeader, Unavailable
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.led import LedLog
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.messages import Message, decode_all
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.switch import LedLog
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Message, decode_all
-from ringraft.consensus.replog.transport import LinkListener
-from ringraft.consensus.roll import Self
+from ringraft.consensus.transport.peers import LinkListener
+from ringraft.consensus.voters import Self
 from ringraft.node.modes import modes
 from ringraft.state.commands import Cancel
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Outcome
-from ringraft.state.opcodes import COMMAND_VERSION
 from ringraft.state.records import VoterTable
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 

@@ -9,10 +9,10 @@ from typing import cast
 
 import pytest
 
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, Chunk, ChunkTaken, Introduce, Message
-from ringraft.consensus.replog.sending import PATIENCE_S, Sending
-from ringraft.consensus.replog.snapshot import Snapshot
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.messages import Append, Chunk, ChunkTaken, Introduce, Message
+from ringraft.consensus.snapshot.send import PATIENCE_S, Sending
+from ringraft.consensus.snapshot.store import Snapshot
 from ringraft.state.commands import AddLearner
 from tests.consensus.raft_kit import cluster, run
 from tests.consensus.test_voters import add, admitted, change, virtual

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, Appended, ChunkTaken, RequestVote, Vote
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.messages import Append, Appended, ChunkTaken, RequestVote, Vote
 from ringraft.state.model import Done
 from tests.breadth import by_tier, examples
 from tests.consensus.raft_kit import Cluster, cluster, note, run

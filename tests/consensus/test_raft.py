@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, Role, Unavailable
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, Appended, Message, RequestVote, Vote
-from ringraft.consensus.replog.followers import APPEND_BYTES_MAX, APPEND_BYTES_ON_WAY_MAX
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.leader import APPEND_BYTES_MAX, APPEND_BYTES_ON_WAY_MAX
+from ringraft.consensus.core.messages import Append, Appended, Message, RequestVote, Vote
 from ringraft.state.commands import Begin
 from ringraft.state.model import Done, Rejected
 from tests.consensus.raft_kit import cluster, note, run

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from ringraft.consensus.base import Role, Unavailable
-from ringraft.consensus.replog.codec import PreVote, PreVoted, RequestVote, TimeoutNow, Vote
+from ringraft.consensus.core.messages import PreVote, PreVoted, RequestVote, TimeoutNow, Vote
 from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, LoopClock, cluster, note, run
 from tests.consensus.test_raft import virtual

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ringraft.consensus.base import NotLeader, Role, Unavailable
-from ringraft.consensus.replog.codec import Append, Appended, AskIndex, Message, ReadIndex
+from ringraft.consensus.core.messages import Append, Appended, AskIndex, Message, ReadIndex
 from tests.consensus.raft_kit import cluster
 from tests.consensus.test_raft import virtual
 

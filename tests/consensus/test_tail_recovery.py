@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.base import Role
+from ringraft.consensus.core.messages import Append, AskLogEnd, LogEnd, RequestVote, Vote
 from ringraft.consensus.opening import LOG_DIRECTORY
-from ringraft.consensus.replog.codec import Append, AskLogEnd, LogEnd, RequestVote, Vote
-from ringraft.consensus.replog.floor import END_OF_TERM, FLOOR_NAME, HIGH_WATER_NAME
-from ringraft.consensus.replog.journal import Journal, JournalDamaged
-from ringraft.consensus.replog.segment import SEGMENT_HEADER, decode_header, scan
-from ringraft.consensus.replog.vote import MARK_NAME
+from ringraft.consensus.storage.hard_state import MARK_NAME
+from ringraft.consensus.storage.segment import SEGMENT_HEADER, decode_header, scan
+from ringraft.consensus.storage.vote_floor import END_OF_TERM, FLOOR_NAME, HIGH_WATER_NAME
+from ringraft.consensus.storage.wal import Journal, JournalDamaged
 from ringraft.state.commands import AddLearner
 from ringraft.state.model import Done
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk

@@ -11,16 +11,16 @@ from typing import Any
 import pytest
 
 from ringraft.consensus.base import ProposalError, Role
-from ringraft.consensus.enrolment import CatchUp
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.config_changes import Changes
+from ringraft.consensus.core.messages import Append, Chunk, ChunkTaken, Introduce, Message, Vote
 from ringraft.consensus.opening import VoterRemoved
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.changes import Changes
-from ringraft.consensus.replog.codec import Append, Chunk, ChunkTaken, Introduce, Message, Vote
-from ringraft.consensus.replog.recovery import JournalDamaged
-from ringraft.consensus.replog.sending import PATIENCE_S
+from ringraft.consensus.snapshot.send import PATIENCE_S
+from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.voter_changes import CatchUp
 from ringraft.state.commands import AddLearner, RemoveVoter
+from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
 from ringraft.state.model import Command, Done, Outcome, Rejected
-from ringraft.state.opcodes import COMMAND_VERSION, SINCE
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run

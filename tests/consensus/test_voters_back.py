@@ -7,10 +7,10 @@ from functools import partial
 
 import pytest
 
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.messages import Append, PreVote, PreVoted, RequestVote, Vote, encode
 from ringraft.consensus.opening import LOG_DIRECTORY
-from ringraft.consensus.raft_config import RaftConfig
-from ringraft.consensus.replog.codec import Append, PreVote, PreVoted, RequestVote, Vote, encode
-from ringraft.consensus.replog.vote import MARK_NAME
+from ringraft.consensus.storage.hard_state import MARK_NAME
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command, Done, Rejected
 from ringraft.state.records import VoterRecord

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.api.auth import Credentials, Principal, Role
+from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.membership.base import Member, MemberState
 from tests.api.fake_node import SECRET, Asker, one_node
 from tests.dashboard.browser import browser, needs_chromium

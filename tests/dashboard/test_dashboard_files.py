@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.api.auth import Credentials, Principal, Role
+from ringraft.auth.principals import Credentials, Principal, Role
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 
 WEB = Path(__file__).resolve().parents[2] / "ringraft" / "web"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ringraft.api.auth import Credentials, Principal
+from ringraft.auth.principals import Credentials, Principal
+from ringraft.cli.cluster.node import voter
 from ringraft.cli.main import run_command
-from ringraft.cli.node import voter
 
 
 def fail(self: Credentials, authorization: str | None) -> Principal | None:

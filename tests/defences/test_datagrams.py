@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.api.auth import Principal, Role
-from ringraft.api.hop import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Principal, Role
 from tests.defences.fort import SECRET, Fort
 from tests.integration.cluster import call, eventually
 from tests.membership.conformance.test_conformance import sniffed

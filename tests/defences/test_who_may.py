@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from ringraft.api.app import route_table
-from ringraft.api.auth import INCLUDES, Role
-from ringraft.api.route import Route
-from ringraft.api.submission import Submission
+from ringraft.api.server.route import Route
+from ringraft.api.server.verbs import Submission
+from ringraft.auth.principals import INCLUDES, Role
 from ringraft.state.model import Limits
 from tests.defences.fort import HEALTH_S, SECRET, Fort, bearer
 from tests.integration.cluster import Answer, eventually, fresh

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ringraft import credentials
+from ringraft.base import credentials
 from ringraft.fleet import onhost
 from ringraft.fleet.onhost import verbs
 from ringraft.fleet.onhost.here import born

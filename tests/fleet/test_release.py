@@ -37,7 +37,7 @@ def test_a_release_is_named_by_its_content(tmp_path: Path) -> None:
     make_locks(tmp_path)
     (tmp_path / "other").mkdir()
     one = make_wheel(tmp_path, "7.0.0")
-    other = make_wheel(tmp_path / "other", "7.0.0", {"ringraft/clock.py": "\nCHANGED = True\n"})
+    other = make_wheel(tmp_path / "other", "7.0.0", {"ringraft/base/clock.py": "\nCHANGED = True\n"})
     first, again, changed = [release_of(tmp_path, wheel, n) for n, wheel in (("a", one), ("b", one), ("c", other))]
     assert first.release_id == again.release_id != changed.release_id
     assert first.release_id.startswith("7.0.0-")

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.fleet import fleet
-from ringraft.cli.fleet_report import RESULTS, SURVEY, fitted, survey_row
+from ringraft.cli.fleet.commands import fleet
+from ringraft.cli.fleet.report import RESULTS, SURVEY, fitted, survey_row
 from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.survey import advice, differences, newest_release

@@ -13,7 +13,7 @@ import pytest
 from chaos.fuzz import files, network
 from chaos.fuzz.mutator import JsonMutator
 from chaos.fuzz.target import Broken, Target, attack
-from ringraft.api.route import JSON_TYPE
+from ringraft.api.server.route import JSON_TYPE
 from tests.breadth import by_tier
 from tests.integration.cluster import Cluster
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.api import bodies
+from ringraft.api.server import bodies
 from ringraft.games import command, manifest
 from ringraft.games.manifest import ManifestError, parse
 from tests.breadth import examples

@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from ringraft import endings
+from ringraft.base import endings
 from ringraft.games import stage
 from ringraft.games.child import LINE_BYTES_MAX, Lines, ProgramFailed
 from ringraft.games.results import winners_share

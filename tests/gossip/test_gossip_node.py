@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from ringraft.api.auth import Credentials, Principal, Role
-from ringraft.api.hop import HOP_HEADER, HopSigner
-from ringraft.clock import TurnableClock
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.base.clock import TurnableClock
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
-from ringraft.node.gossiping import PEERS_FILE, PeersFile, doors
+from ringraft.node.gossip import PEERS_FILE, PeersFile, doors
 from ringraft.reach.book import Book
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 

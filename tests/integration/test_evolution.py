@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.demo import leader
-from ringraft.cli.local import LocalCluster
+from ringraft.cli.demo.local_cluster import LocalCluster
+from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
 from ringraft.training import cmaes
 from ringraft.training.planning import Ended, plan_item

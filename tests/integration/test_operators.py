@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.nodechecks import disk_findings
+from ringraft.cli.doctor.node_checks import disk_findings
 from tests import forking
 from tests.integration.cluster import ROOT, Cluster, clean_environment, eventually, fresh
 

@@ -17,7 +17,7 @@ TRACE, CALLER = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 
 async def test_one_trace_leads_from_who_asked_to_the_program_and_its_result(tmp_path: Path) -> None:
     """Over a follower, the leader and a worker; what is not sent yet when they stop is sent then."""
-    collecting = pytest.importorskip("tests.node.collector")
+    collecting = pytest.importorskip("tests.telemetry.collector")
     async with collecting.Collector() as collector:
         flags = ("--set", f"tracing.endpoint={collector.url}")
         cluster = Cluster(tmp_path, *flags, voters=2)

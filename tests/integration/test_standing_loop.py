@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from ringraft.cli.demo import leader
-from ringraft.cli.local import LocalCluster
+from ringraft.cli.demo.local_cluster import LocalCluster
+from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
 from tests.integration.waiting import until
 

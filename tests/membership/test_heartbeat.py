@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ringraft.clock import SystemClock, TurnableClock
+from ringraft.base.clock import SystemClock, TurnableClock
 from ringraft.membership.base import MemberState
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered, Unreachable

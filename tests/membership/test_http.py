@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.clock import SystemClock
+from ringraft.base.clock import SystemClock
 from ringraft.membership import http
 from ringraft.membership.heartbeat import Unreachable
 from ringraft.reach.book import Book

@@ -3,8 +3,8 @@
 import pytest
 
 from ringraft.membership.base import MemberState
+from ringraft.membership.detector import Seen
 from ringraft.membership.hybrid import ByBoth
-from ringraft.membership.judge import Seen
 from ringraft.membership.sightings import BySwim, NotOurs, Sightings, member_name, metadata, read_member
 from ringraft.membership.swim import SwimTimers, swim_key
 from ringraft.membership.table import FORGET_S, MemberTable, Report, Timers

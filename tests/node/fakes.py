@@ -7,11 +7,12 @@ import json
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
-from ringraft.api.rfc3339 import wall_ms
-from ringraft.clock import TurnableClock
+from ringraft.api.server.rfc3339 import wall_ms
+from ringraft.archive.row import Sealed
+from ringraft.base.clock import TurnableClock
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, ProposalError, Replicated, Role, Status
-from ringraft.node.sealed import Sealed
 from ringraft.state.commands import Add, Claim, Complete, Configure, NodeStatus, RegisterNode, Tick
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.model import (
     EVENTS_PER_ENTRY,
     Applied,
@@ -25,7 +26,6 @@ from ringraft.state.model import (
     Outcome,
     Rejected,
 )
-from ringraft.state.opcodes import COMMAND_VERSION
 from ringraft.state.records import NodeRecord, VoterTable
 
 

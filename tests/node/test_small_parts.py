@@ -7,16 +7,16 @@ import sys
 
 import pytest
 
-from ringraft.clock import TurnableClock
+from ringraft.base.clock import TurnableClock
+from ringraft.base.datadir import StartRefused
 from ringraft.consensus.base import Role, Status
-from ringraft.metrics import Metrics, Snapshot
-from ringraft.node.identity import StartRefused
 from ringraft.node.listener import address_of, bind
 from ringraft.node.load import Load
-from ringraft.node.logs import FORMAT, OneLine
 from ringraft.node.process import connections_allowed
 from ringraft.node.rates import WINDOW_S, Rates
 from ringraft.state.model import Applied, Done, Epoch, Event, Rejected
+from ringraft.telemetry.metrics import Metrics, Snapshot
+from ringraft.telemetry.process_log import FORMAT, OneLine
 
 
 def applied(*types, outcomes=()):

@@ -13,8 +13,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.api.auth import ADMIN, Credentials, Principal, Role
-from ringraft.api.hop import HOP_HEADER
+from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.principals import ADMIN, Credentials, Principal, Role
 from ringraft.membership.base import Member, MemberState
 from ringraft.reach.book import Book
 from ringraft.relay.answering import Answering

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.datadir import DataDirectory, Identity
+from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.seat import Seat, Standing, write_seat
-from ringraft.consensus.replog.syncobj import CHANGE, ENTRY
-from ringraft.node.identity import DataDirectory, Identity
-from ringraft.state.codec import encode_entry
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.voter_status import Seat, Standing, write_seat
+from ringraft.consensus.storage.wal import Journal
 from ringraft.state.commands import Add, Begin, FormVoters
+from ringraft.state.encoding.codec import encode_entry
 from ringraft.state.model import Command, Entry, Epoch, NewItem
 from ringraft.state.records import VoterRecord
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.datadir import DataDirectory, Identity
 from ringraft.consensus.opening import LOG_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.seat import Seat, Standing, read_seat
-from ringraft.node.identity import DataDirectory, Identity
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
+from ringraft.consensus.storage.wal import Journal
 from ringraft.rescue.emptying import empty_log, find_damage
 from ringraft.rescue.founding import RescueRefused
 from tests.rescue.deaths import dying_after

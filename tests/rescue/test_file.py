@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.node.sealed import Sealed
+from ringraft.archive.row import Sealed
 from ringraft.rescue.file import BackupDamaged, Head, Writer, archived_rows, check, state_chunks
 
 HEAD = Head(1, "0.1.0", "c-1", "n1", 45, 1200, 1_700_000_000_000, 1_700_000_000_500, 0, 3, "ab" * 32, 2, True)

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.datadir import DataDirectory, StartRefused
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.replog.files import LOCAL_DISK
-from ringraft.consensus.replog.seat import Seat, Standing, read_seat
-from ringraft.consensus.replog.snapshot import SnapshotStore
-from ringraft.node.identity import DataDirectory, StartRefused
+from ringraft.consensus.snapshot.store import SnapshotStore
+from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
 from ringraft.rescue.founding import RescueRefused
 from ringraft.rescue.recover import Found, Stopped
 from ringraft.state.commands import founding_id

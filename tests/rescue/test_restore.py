@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.replog.journal import Journal
-from ringraft.consensus.replog.snapshot import SnapshotStore
+from ringraft.consensus.snapshot.store import SnapshotStore
+from ringraft.consensus.storage.wal import Journal
 from ringraft.rescue.file import FORMAT_VERSION, BackupDamaged, Head, Writer
 from ringraft.rescue.founding import INDEX_MAX, RescueRefused, refound
 from ringraft.rescue.restore import Restored, restore

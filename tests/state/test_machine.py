@@ -9,11 +9,12 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
-from ringraft.state import invariants, machine, reasons
+from ringraft.state import invariants, machine
 from ringraft.state.decide import time
-from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Rejected
+from ringraft.state.scheduling import explain
+from ringraft.state.scheduling.gpu_names import fold_gpu_name
 from tests.state.newest import newest
 
 WALL_MS = 1_700_000_000_000
@@ -202,7 +203,7 @@ def test_an_item_has_the_shape_of_the_contract() -> None:
 def test_an_item_far_behind_is_told_so_without_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
     one = newest()
     apply(one, ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "1"), items(4))
-    monkeypatch.setattr(reasons, "POSITION_LOOKS_MAX", 2)
+    monkeypatch.setattr(explain, "POSITION_LOOKS_MAX", 2)
     for name, position, told in (
         ("w1-0", 0, ("Ready", "it is next: the first worker that fits and asks for work gets it")),
         ("w1-2", 2, ("LowerPriority", "2 items of its class go first")),

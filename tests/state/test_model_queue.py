@@ -38,8 +38,8 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.reasons import pending_by_reason
 from ringraft.state.records import VoterRecord
+from ringraft.state.scheduling.explain import pending_by_reason
 from ringraft.state.standing import CampaignOrder
 from tests.breadth import examples
 from tests.state.naive import Item, NaiveQueue

@@ -11,7 +11,7 @@ from ringraft.state import commands as ops
 from ringraft.state import standing_commands as standing
 from ringraft.state.decide import config as config_rules
 from ringraft.state.model import Limits
-from tests.state.test_campaigns import create, order, played, restored
+from tests.state.scheduling.test_campaigns import create, order, played, restored
 from tests.state.test_model_properties import Queue, code, new_item
 
 FIRST, SECOND, THIRD = (bytes([number]) * 32 for number in (1, 2, 3))

@@ -9,9 +9,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import digest, image, invariants
-from ringraft.state.codec import decode_entry, encode_entry
-from ringraft.state.image import SLICE_BYTES
+from ringraft.state import digest, invariants
+from ringraft.state.encoding import snapshot
+from ringraft.state.encoding.codec import decode_entry, encode_entry
+from ringraft.state.encoding.snapshot import SLICE_BYTES
 from ringraft.state.machine import Restoring, StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Key, NewItem
 from tests.breadth import examples
@@ -118,7 +119,7 @@ def test_an_image_stays_as_it_began_while_entries_are_applied_between_its_slices
     for index, entry in enumerate(sent[:cut], 1):
         machine.apply(index, entry)
     taken, at_once = machine.digest(), b"".join(machine.snapshot())
-    with patch.object(image, "SLICE_BYTES", 60), patch.object(image, "PAGE_ITEMS", 1):
+    with patch.object(snapshot, "SLICE_BYTES", 60), patch.object(snapshot, "PAGE_ITEMS", 1):
         chunks = machine.snapshot()
         made = b""
         for index, entry in enumerate(sent[cut:], cut + 1):
@@ -146,7 +147,7 @@ def test_what_retires_while_an_image_is_written_is_in_it() -> None:
     apply(ops.Configure(SHORT), *(ops.Add(NewItem("selfplay", b"\x80", work_id=name)) for name in names))
     apply(*(ops.Cancel(work_id=name) for name in names[::2]))
     taken = machine.digest()
-    with patch.object(image, "SLICE_BYTES", 60), patch.object(image, "PAGE_ITEMS", 1):
+    with patch.object(snapshot, "SLICE_BYTES", 60), patch.object(snapshot, "PAGE_ITEMS", 1):
         chunks = machine.snapshot()
         made = b"".join(next(chunks) for _ in range(5))
         for _ in range(3):
@@ -164,7 +165,7 @@ def test_reading_an_image_goes_in_small_steps() -> None:
         1, Entry(0, 0, Epoch(1, 1), tuple(Command(ops.Add(NewItem("selfplay", b"\x80"))) for _ in range(900)))
     )
     restoring = Restoring(strict=True)
-    assert sum(1 for chunk in machine.snapshot() for _ in restoring.take(chunk)) >= 900 * 2 // image.STEP_VALUES
+    assert sum(1 for chunk in machine.snapshot() for _ in restoring.take(chunk)) >= 900 * 2 // snapshot.STEP_VALUES
     assert restoring.end().digest() == machine.digest()
 
 
@@ -176,7 +177,7 @@ def test_keys_of_large_batches_are_read_a_few_at_a_step() -> None:
         machine.apply(number + 1, Entry(0, 0, Epoch(1, 1), (command,)))
     restoring = Restoring(strict=True)
     steps = sum(1 for chunk in machine.snapshot() for _ in restoring.take(chunk))
-    assert steps >= 4 * 2000 // image.STEP_VALUES + 2
+    assert steps >= 4 * 2000 // snapshot.STEP_VALUES + 2
     assert restoring.end().digest() == machine.digest()
 
 

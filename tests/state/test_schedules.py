@@ -12,7 +12,7 @@ from ringraft.state import commands as ops
 from ringraft.state import standing_commands as standing
 from ringraft.state.model import Done
 from ringraft.state.standing import ScheduleOrder, ScheduleRecord
-from tests.state.test_campaigns import restored
+from tests.state.scheduling.test_campaigns import restored
 from tests.state.test_model_properties import PROFILE, Queue, code, new_item
 
 WALL_MS = 1_800_000_000_000

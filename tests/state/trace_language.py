@@ -19,7 +19,7 @@ import msgpack
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state.codec import decode_entry, encode_entry
+from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.model import (
     TOKENS_PER_ENTRY,
     Command,

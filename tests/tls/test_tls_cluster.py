@@ -18,8 +18,8 @@ import pytest
 from cryptography import x509
 
 from ringraft.client import Client
-from ringraft.consensus.replog.greeting import OWN
-from ringraft.consensus.replog.transport import PATH
+from ringraft.consensus.transport.handshake import OWN
+from ringraft.consensus.transport.peers import PATH
 from ringraft.tls.channel import TlsChannel, trusting
 from ringraft.tls.contexts import Contexts, Files
 from tests.integration.cluster import Cluster, eventually, fresh

@@ -11,8 +11,8 @@ from typing import Any
 import msgpack
 import pytest
 
+from ringraft.base.schema import Checker
 from ringraft.data.store import Store
-from ringraft.schema import Checker
 from ringraft.training import cmaes, planning
 from ringraft.training.planning import CARRIED, Ended, plan_item
 from ringraft.worker.task import SURROUNDINGS_FILE, FileMissing, Task

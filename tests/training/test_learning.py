@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from ringraft.base.schema import Checker
 from ringraft.data.store import Store
-from ringraft.schema import Checker
 from ringraft.training.boards import ARGUMENTS, BOARDS, EVALUATION, TRAINING
 from ringraft.worker.task import FileMissing, Outcome, Task
 

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.schema import Checker
+from ringraft.base.schema import Checker
 from ringraft.training import loop
 from ringraft.training.boards import ARGUMENTS, EVALUATION, TRAINING
 from ringraft.training.planning import Ended, plan_item

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.schema import Checker
+from ringraft.base.schema import Checker
 from ringraft.training import gauntlet, tournament
 from ringraft.training.boards import EVALUATION, MATCH
 from ringraft.training.game import BASELINES

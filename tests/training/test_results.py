@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.node.archive import Archive
-from ringraft.node.results import Results, ResultTable, digest_of
-from ringraft.node.sealed import Sealed
+from ringraft.archive.results import Results, ResultTable, digest_of
+from ringraft.archive.row import Sealed
+from ringraft.archive.store import Archive
 from ringraft.training.boards import class_key
 from ringraft.training.ladder import Ladder
 from ringraft.training.results import GameResult, identity, model_of, result_of

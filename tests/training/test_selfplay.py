@@ -10,7 +10,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from ringraft.schema import Checker
+from ringraft.base.schema import Checker
 from ringraft.training.boards import ARGUMENTS, BOARDS, board
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, ArgumentError, Outcome, Task
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.clock import Clock
+from ringraft.base.clock import Clock
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.training.executors import built_in_executors
-from ringraft.worker.cargo import Cargo, Carrier
 from ringraft.worker.executors import Executors
 from ringraft.worker.runtime import Worker
+from ringraft.worker.staging import Cargo, Carrier
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start
 

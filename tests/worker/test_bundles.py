@@ -13,9 +13,9 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.worker import handover, workdir
 from ringraft.worker.bundles import SETUP_FAILED
-from ringraft.worker.cargo import Cargo
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.runtime import Worker
+from ringraft.worker.staging import Cargo
 from tests.worker.kit import HERE, Config, alive, until
 
 

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from ringraft.clock import TurnableClock
+from ringraft.base.clock import TurnableClock
 from ringraft.node.load import Load
 from ringraft.worker import container, resources
+from ringraft.worker.cgroups import CONTROLLERS, Groups
 from ringraft.worker.gpu_detection import Detection
-from ringraft.worker.groups import CONTROLLERS, Groups
 from ringraft.worker.health import Health
 from ringraft.worker.resources import GIB
 from tests.worker.kit import Config

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from ringraft.clock import TurnableClock
-from ringraft.data.courier import NotCarried
+from ringraft.base.clock import TurnableClock
 from ringraft.data.store import Store
+from ringraft.data.transfer import NotCarried
 from ringraft.worker.executors import Executor
 from ringraft.worker.process import prepare
 from tests.worker.cluster import FakeCluster
@@ -166,7 +166,7 @@ async def test_an_item_waits_for_a_file_that_nobody_can_give_yet_and_spends_no_a
     make: Start, cluster: FakeCluster, carrying: Carrying, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
-    monkeypatch.setattr("ringraft.worker.cargo.AGAIN_S", 0.01)
+    monkeypatch.setattr("ringraft.worker.staging.AGAIN_S", 0.01)
     carrying.is_cut = True
     await make(carrier=carrying, wait_s=60.0).start()
     cluster.add("a", "answer")

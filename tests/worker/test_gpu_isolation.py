@@ -8,7 +8,7 @@ from dataclasses import replace
 import pynvml
 import pytest
 
-from ringraft.clock import TurnableClock
+from ringraft.base.clock import TurnableClock
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.runtime import Worker

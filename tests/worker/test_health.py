@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ringraft.clock import TurnableClock
+from ringraft.base.clock import TurnableClock
 from ringraft.worker import health
 from ringraft.worker.container import Memory
 from ringraft.worker.gpu_detection import Detection

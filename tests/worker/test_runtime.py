@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from ringraft import trace
+from ringraft.base.clock import TurnableClock
 from ringraft.client import Unreachable
-from ringraft.clock import TurnableClock
+from ringraft.telemetry import trace
 from tests.recorder import Recorder
 from tests.worker.cluster import FakeCluster, refusal
 from tests.worker.kit import WORKLOADS, Config, Start, alive, entry, until
@@ -545,9 +545,10 @@ async def test_a_full_disk_delays_a_report_and_loses_none(
 ) -> None:
     monkeypatch.setattr("ringraft.worker.reports.DISK_RETRY_S", 0.05)
     full = [OSError(28, "No space left on device")] * 2
-    from ringraft.worker import durable, spool
+    from ringraft.base import atomic_file
+    from ringraft.worker import spool
 
-    write = durable.write_durably
+    write = atomic_file.write_durably
 
     def failing(path: Path, data: bytes) -> None:
         if full:

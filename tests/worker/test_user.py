@@ -15,7 +15,7 @@ import pytest
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
 from ringraft.worker.artifacts import Sources
-from ringraft.worker.cargo import Cargo
+from ringraft.worker.staging import Cargo
 from ringraft.worker.user import NoSuchUser, User
 from tests.defences.fort import SECRET
 from tests.integration.cluster import Cluster, eventually, refused_start

@@ -7,7 +7,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from ringraft.credentials import CredentialError, read_credentials
+from ringraft.base.credentials import CredentialError, read_credentials
 
 LOG_LINES = 8
 LOG_BYTES = 16 * 1024

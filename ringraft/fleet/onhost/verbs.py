@@ -19,7 +19,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from ringraft.credentials import CredentialError, read_credentials
+from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.fleet.onhost.here import (
     UNIT,
     UNIT_FILE,

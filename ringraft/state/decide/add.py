@@ -9,11 +9,11 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
-from ringraft.state.games import is_same_request, with_game
-from ringraft.state.matching import requirements_fault
 from ringraft.state.model import GANG_SIZE_MAX, Done, Limits, NewItem, Rejected, WorkState
-from ringraft.state.policy import OPERATOR, share_of, unsatisfiable_because
 from ringraft.state.records import BIRTHS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
+from ringraft.state.scheduling.games import is_same_request, with_game
+from ringraft.state.scheduling.matching import requirements_fault
+from ringraft.state.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
 from ringraft.state.tables import At, Decision, News, Tables
 
 FAILURE_POLICIES = ("cancel", "run", "wait")

@@ -9,14 +9,14 @@ from typing import Any
 import msgpack
 
 from ringraft.state import standing_commands as ops
-from ringraft.state.campaigns import MENDED_SINCE, class_of
 from ringraft.state.decide.add import full
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.item import cancelled
-from ringraft.state.games import GAMES_SINCE
-from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item
+from ringraft.state.scheduling.campaigns import MENDED_SINCE, class_of
+from ringraft.state.scheduling.games import GAMES_SINCE
+from ringraft.state.scheduling.matching import requirements_fault
 from ringraft.state.standing import (
     ACTIVE,
     CANCELLED,

@@ -6,13 +6,17 @@ from functools import partial
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.campaigns import Mint, could_mint
-from ringraft.state.decide import muster, preempt
+from ringraft.state.decide import gang, preempt
 from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.decide.item import freed, held, lease_news, news_of, wrong_state
 from ringraft.state.decide.node import still_there
-from ringraft.state.games import offer_fault, with_late_game
-from ringraft.state.gang import (
+from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
+from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected, WorkState
+from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
+from ringraft.state.scheduling.campaigns import Mint, could_mint
+from ringraft.state.scheduling.fair_share import Turns
+from ringraft.state.scheduling.games import offer_fault, with_late_game
+from ringraft.state.scheduling.gang import (
     has_offered,
     has_place,
     is_complete,
@@ -20,10 +24,8 @@ from ringraft.state.gang import (
     member_with,
     size_of,
 )
-from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
-from ringraft.state.matching import capabilities_fault
-from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected, WorkState
-from ringraft.state.policy import (
+from ringraft.state.scheduling.matching import capabilities_fault
+from ringraft.state.scheduling.policy import (
     Spare,
     gathering,
     has_room,
@@ -34,9 +36,7 @@ from ringraft.state.policy import (
     offered_classes,
     room_for,
 )
-from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
 from ringraft.state.tables import At, Decision, News, Tables
-from ringraft.state.turns import Turns
 
 PARTS_END_SINCE = 5
 """The version of the rules since which a gang's member that is done stays so, though a renewal of its lease comes
@@ -56,7 +56,7 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
     count = min(op.max_items, limits.claim_items_max, room, TOKENS_PER_ENTRY - at.grants)
     if count > 0 and (tables.indexes.untold or tables.gatherings or tables.places):
         decision = (
-            muster.collect(tables, op, at)
+            gang.collect(tables, op, at)
             # Before any gang: the one that made room here would come together again, and make room again.
             or preempt.take_place(tables, op, spare, lease_ms, at)
             or _join(tables, op, spare, lease_ms, at, is_bound=True)
@@ -80,7 +80,7 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
             if items:
                 turns.give_back()
                 break
-            return muster.offer(tables, item, op, spare, lease_ms, at)
+            return gang.offer(tables, item, op, spare, lease_ms, at)
         grant = Grant(op.node_id, token, lease_ms, at.log_ms + lease_ms, at.wall_ms + lease_ms)
         item = with_late_game(tables, item)
         shared_gpus = granted.take(item.spec.shape, token)
@@ -103,7 +103,7 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
         births=len(mint.items),
         grants=len(items),
         clock=turns.clock(),
-        records={**turns.submitters(), **mint.records(), **muster.withdraw(tables, spare.node_id)},
+        records={**turns.submitters(), **mint.records(), **gang.withdraw(tables, spare.node_id)},
         remembered=KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + limits.key_grace_ms, leases=leases),
     )
 
@@ -128,7 +128,7 @@ def _join(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At, *,
     record, item = found
     if not may_offer(tables, item, spare, op.work_types) or not has_place(tables, record, spare):
         return None
-    return muster.offer(tables, item, op, spare, lease_ms, at)
+    return gang.offer(tables, item, op, spare, lease_ms, at)
 
 
 def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At) -> Decision | None:
@@ -138,7 +138,7 @@ def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at:
     may_come = partial(is_allowed, tables)
     turns = Turns(tables, op.work_types, spare, lambda queues: queues.items(), may_come, only_gangs=True)
     name = turns.take()
-    return None if name is None else muster.offer(tables, tables.items[name], op, spare, lease_ms, at)
+    return None if name is None else gang.offer(tables, tables.items[name], op, spare, lease_ms, at)
 
 
 def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, shared_gpus: tuple[int, ...]) -> Item:
@@ -291,7 +291,7 @@ def _renew_one(
         own = member_with(item, ref.token)
         if own is not None and own.is_done and tables.version >= PARTS_END_SINCE:
             return {"work_id": ref.work_id, "ok": False, "code": "wrong_state"}
-        extended, member = muster.renewed(item, ref.token, at)
+        extended, member = gang.renewed(item, ref.token, at)
         if ref.progress is not None and ref.token == item.grant.token:
             # Rank 0 speaks for all of them.
             extended = extended._replace(progress=ref.progress)

@@ -14,9 +14,9 @@ import msgpack
 
 from ringraft.state import standing_commands as ops
 from ringraft.state.decide.control import remembered
-from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import End, Item
+from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.standing import ConfigRecord
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
 from ringraft.state.training import game_files, unpacked

@@ -6,8 +6,8 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.cancel import already_final, chosen_items, remembered_if
 from ringraft.state.decide.item import news_of
 from ringraft.state.model import Done, Rejected, WorkState
-from ringraft.state.policy import WEIGHT_DEFAULT
 from ringraft.state.records import Item, KeyRecord, PausedRecord, WeightRecord
+from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
 from ringraft.state.tables import At, Decision, News, Tables
 
 PRIORITY_MAX = 100

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
-from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import TokenRecord
+from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import At, Decision, RecordId, Tables
 
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
-from ringraft.state.games import GAMES_SINCE
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import Item, LineageRecord, PinRecord
+from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import At, Decision, RecordId, Tables
 from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpacked, unpacked_map
 

@@ -11,13 +11,13 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.add import Births, Fault, refusal
 from ringraft.state.decide.config import JUDGED_BY, promoted, with_games
 from ringraft.state.decide.file import model_of, with_model
+from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import held, lease_news, longer, news_of, spent, wrong_state
-from ringraft.state.decide.muster import renewed
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
-from ringraft.state.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item
+from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from ringraft.state import standing_commands as ops
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.quarantine import after_new_version
-from ringraft.state.games import game_of
-from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected
+from ringraft.state.scheduling.games import game_of
+from ringraft.state.scheduling.matching import requirements_fault
 from ringraft.state.standing import GameRecord
 from ringraft.state.tables import At, Decision, Tables
 from ringraft.state.training import SHA256_BYTES

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ringraft.state.gang import member_with
 from ringraft.state.model import FINAL, HistoryEntry, Limits, Rejected, WorkState
-from ringraft.state.policy import backoff_ms
 from ringraft.state.records import End, Grant, Item, ItemSpec
+from ringraft.state.scheduling.gang import member_with
+from ringraft.state.scheduling.policy import backoff_ms
 from ringraft.state.tables import At, News, Tables
 
 

@@ -10,10 +10,10 @@ from ringraft.state.decide.add import full
 from ringraft.state.decide.item import freed, lease_news, spent
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
-from ringraft.state.games import offer_fault
-from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import Done, Epoch, Rejected, WorkState
 from ringraft.state.records import Item, NodeRecord
+from ringraft.state.scheduling.games import offer_fault
+from ringraft.state.scheduling.matching import capabilities_fault
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
 
 MODES = ("raft", "bully", "hybrid")

@@ -9,7 +9,8 @@ Classes take turns, so the worker's next claim might bring anything, be it the i
 kept in the state: that claim has the one for which room was made, unless another worker was faster.
 
 A gang needs several workers. Whoever runs lower work promises to end it, and does so once all others are there, free or
-by their word; then they are held back for it as ever (``state/gang.py``). A gang that runs makes room as a whole, after
+by their word; then they are held back for it as ever (``state/scheduling/gang.py``).
+A gang that runs makes room as a whole, after
 what one worker runs.
 """
 
@@ -21,14 +22,15 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.drain import is_drained
+from ringraft.state.decide.gang import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.item import freed, lease_news
-from ringraft.state.decide.muster import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.node import still_there
-from ringraft.state.games import with_late_game
-from ringraft.state.gang import OFFER_MS, is_free, size_of, standing_offers, standing_promises
 from ringraft.state.indexes import priority_at
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
-from ringraft.state.policy import (
+from ringraft.state.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
+from ringraft.state.scheduling.games import with_late_game
+from ringraft.state.scheduling.gang import OFFER_MS, is_free, size_of, standing_offers, standing_promises
+from ringraft.state.scheduling.policy import (
     Spare,
     after_grant,
     can_come,
@@ -41,7 +43,6 @@ from ringraft.state.policy import (
     rests_until,
     worker_refused_because,
 )
-from ringraft.state.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
 from ringraft.state.training import unpacked_map
 

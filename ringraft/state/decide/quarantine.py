@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
-from ringraft.state.games import STAGE_TYPES, game_name, game_of
 from ringraft.state.model import Done, Rejected
-from ringraft.state.policy import is_quarantined
 from ringraft.state.records import FaultRecord, Item
+from ringraft.state.scheduling.games import STAGE_TYPES, game_name, game_of
+from ringraft.state.scheduling.policy import is_quarantined
 from ringraft.state.tables import At, Decision, News, RecordId, Tables
 
 FAULTS_MAX = 4096

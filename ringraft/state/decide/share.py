@@ -5,8 +5,8 @@ from __future__ import annotations
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import WEIGHT_MAX, remembered
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected
-from ringraft.state.policy import OPERATOR
 from ringraft.state.records import ShareRecord
+from ringraft.state.scheduling.policy import OPERATOR
 from ringraft.state.tables import At, Decision, Tables
 
 SHARES_MAX = 1024

@@ -10,9 +10,9 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN
 from ringraft.state.decide.item import cancelled, freed, lease_news, news_of, place, spent, unblocked_state
 from ringraft.state.decide.node import RETIRES_SINCE
-from ringraft.state.gang import member_with
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import AgendaRecord, Grant, Item, KeyId, KeyRecord
+from ringraft.state.scheduling.gang import member_with
 from ringraft.state.tables import At, Decision, News, Tables
 
 KEY_RECHECK_MS = 1_000

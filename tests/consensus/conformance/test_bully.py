@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.base import NotLeader, Role, Unavailable
-from ringraft.consensus.bully import Bully
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.election.voter import Kept
-from ringraft.consensus.replog.codec import Say, TimeoutNow
-from ringraft.consensus.replog.grant import GRANT_NAME, read_grant, write_grant
-from ringraft.consensus.replog.recovery import JournalDamaged
+from ringraft.consensus.core.messages import Say, TimeoutNow
+from ringraft.consensus.modes.bully import Bully
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.lease_voter import Kept
+from ringraft.consensus.storage.lease_grant import GRANT_NAME, read_grant, write_grant
+from ringraft.consensus.storage.recovery import JournalDamaged
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note
 from tests.consensus.test_raft import virtual

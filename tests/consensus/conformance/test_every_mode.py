@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from ringraft.consensus.base import NotLeader, ProposalError, Role, Unavailable
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.replog.codec import Say
-from ringraft.node.drain import Rest
+from ringraft.consensus.core.messages import Say
+from ringraft.consensus.modes.candidate import Times
+from ringraft.duties.drain import Rest
 from ringraft.state.commands import DrainNode, Op, RegisterNode, SetMode
 from ringraft.state.model import Command, Done
 from tests.consensus.raft_kit import Cluster, cluster, note, run

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from ringraft.consensus.election.contender import Times
-from ringraft.consensus.hybrid import Hybrid
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.hybrid import Hybrid
 from tests.consensus.raft_kit import Cluster, cluster
 from tests.consensus.test_raft import virtual
 

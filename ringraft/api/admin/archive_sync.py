@@ -1,0 +1,115 @@
+"""Bringing final items here that retired before this voter had the log: read from the others' archives, once.
+
+A voter that begins with a snapshot has never seen what had retired by then. It reads the archives of the others
+until one of them lacks nothing itself, or all have been read.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import logging
+import sqlite3
+from typing import Any, Final
+
+import aiohttp
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.peer_call import NotTold, ask_voter
+from ringraft.api.server.responses import ANY, COUNT, FLAG, listed, shape
+from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.service import Service
+from ringraft.archive.row import Sealed
+from ringraft.archive.store import ArchiveBusy
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import Field, Integer
+
+log = logging.getLogger(__name__)
+
+FILL_S: Final = 60.0
+"""How often the others are asked while something is lacking; a voter whose archive is whole asks nobody."""
+FILL_DEADLINE_S: Final = 900.0
+"""What was read stays when it is broken off, and the next run goes on behind it."""
+PAGE_ROWS: Final = 500
+PAGE_BYTES: Final = 1024 * 1024
+"""Bodies of a page; one alone may be longer."""
+
+
+class ArchiveFill:
+    """Of one voter."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._places: dict[str, int] = {}
+
+    async def run(self) -> None:
+        """Read what is lacking, if anything is."""
+        archive = self._service.node.archive
+        if not archive.is_lacking:
+            return
+        others = [one.node_id for one in self._service.status().voters if one.node_id != self._service.node_id]
+        unread: list[str] = []
+        for node_id in sorted(others):
+            try:
+                if await self._read(node_id):
+                    unread.clear()
+                    break
+            except (NotTold, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
+                log.info("an archive was not read to its end action=archive_unread from=%s fault=%r", node_id, fault)
+                unread.append(node_id)
+        if others and not unread:
+            await archive.filled()
+            log.info("the archive lacks nothing that others have action=archive_filled")
+
+    async def _read(self, node_id: str) -> bool:
+        """Take in what a voter has; whether it lacks nothing itself."""
+        while True:
+            after = self._places.get(node_id, 0)
+            said = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
+            rows, last = rows_of(said), said.get("last")
+            if type(last) is not int or last < after:
+                raise NotTold(f"{node_id} sends pages that lead nowhere")
+            await self._service.node.archive.add(rows)
+            self._places[node_id] = last
+            if last == after:
+                return said.get("is_whole") is True
+
+
+async def page(call: Call) -> Reply:
+    """Rows of this voter's archive, in the order in which they came."""
+    archive = call.node.archive
+    after = call.query.get("after", 0)
+    try:
+        rows, last = await archive.page_of_bytes(after, PAGE_ROWS, PAGE_BYTES)
+    except ArchiveBusy as busy:
+        raise Problem("rate_limited", str(busy)) from None
+    items = [[*row[:-1], base64.b64encode(row.body).decode()] for row in rows]
+    return Reply({"rows": items, "last": last, "is_whole": not archive.is_lacking})
+
+
+def rows_of(said: dict[str, Any]) -> list[Sealed]:
+    """The rows of a page. Raises NotTold."""
+    found = []
+    try:
+        for key, state, work_type, group, node_id, finished_wall_ms, body in said["rows"]:
+            texts = (key, state, work_type, group or "", node_id or "", body)
+            if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
+                raise NotTold("a row of an archive has another form")
+            packed = base64.b64decode(body, validate=True)
+            found.append(Sealed(key, state, work_type, group, node_id, finished_wall_ms, packed))
+    except (KeyError, TypeError, ValueError, binascii.Error) as fault:
+        raise NotTold(f"a page of an archive cannot be read: {fault!r}") from None
+    return found
+
+
+def routes() -> list[Route]:
+    """The row of archives."""
+    return [
+        Route("GET", "/work/archive", page, (Role.PEER,), "What this voter has archived", "work", is_local=True,
+              answers=[Answer(200, "A page of rows, and the place of the last.",
+                              shape({"rows": listed(ANY), "last": COUNT, "is_whole": FLAG}),
+                              {"rows": [], "last": 0, "is_whole": True})],
+              problems=("rate_limited",),
+              query={"after": Field(Integer(0, 2**53), "The place of the last row that was read.")}),
+    ]  # fmt: skip

@@ -1,0 +1,163 @@
+"""Settings over REST: what a node was told and by whom, and changing what holds for the whole cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from typing import Annotated, Any, get_args, get_origin
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import TEXT, shape
+from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import Checker, Choice, Fault, Field, Integer, Number, Object, Schema
+from ringraft.settings.convert import setting_types
+from ringraft.settings.limits import LIMIT_OF, to_limit, to_setting
+from ringraft.settings.tree import Range
+from ringraft.state.commands import ChangeLimits, Op, SetMembership, SetMode
+from ringraft.state.decide.node import MEMBERSHIP_MODES, MODES
+from ringraft.state.model import Command
+
+log = logging.getLogger(__name__)
+
+MODE = "consensus.mode"
+MEMBERSHIP = "membership.mode"
+AGAIN_S = 0.05
+"""Between two tries of a change that another one went before."""
+
+Body = dict[str, Any]
+
+
+def _limit_schema(key: str) -> Schema:
+    """What ``config/defaults.yaml`` may say for it."""
+    hint = setting_types()[key]
+    assert get_origin(hint) is Annotated, f"{key} has no bounds"
+    kind, condition = get_args(hint)
+    assert isinstance(condition, Range)
+    if kind is int:
+        return Integer(int(condition.least), int(condition.most))
+    return Number(condition.least, condition.most)
+
+
+CHANGE = Object(
+    {
+        MODE: Field(Choice(MODES), "How it is decided who leads."),
+        MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "How it is judged who is alive."),
+        # Only the limits there are tell whether another one fits them.
+        **{key: Field(_limit_schema(key), "See config/defaults.yaml.", refers=True) for key in LIMIT_OF},
+    }
+)
+FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "maxProperties": 1})
+
+
+async def config(call: Call) -> Reply:
+    """What this node was told and by whom; where the log's value counts, that one."""
+    settings = call.node.settings
+    found = {
+        f"{section}.{name}": {"value": value, "origin": settings.origin(f"{section}.{name}"), "changes": "restart"}
+        for section, values in settings.to_public().items()
+        for name, value in values.items()
+    }
+    for name in (MODE, MEMBERSHIP, *LIMIT_OF):
+        found[name]["changes"] = "cluster"
+    if call.node.replica is not None:
+        machine = call.node.replica.machine
+        logged: dict[str, Any] = {name: _mode(call, name) for name in (MODE, MEMBERSHIP) if _mode(call, name)}
+        if machine.is_configured:
+            logged |= {key: to_setting(machine.limits, key) for key in LIMIT_OF}
+        for name, value in logged.items():
+            found[name] |= {"value": value, "origin": "log"}
+    return Reply({"node_id": call.service.node_id, "settings": found})
+
+
+async def change_config(call: Call) -> Reply:
+    """Change what holds for the whole cluster, through the log."""
+    modes = [name for name in (MODE, MEMBERSHIP) if name in call.body]
+    if not call.body or (modes and len(call.body) > 1):
+        raise Problem("invalid_field", f"name {MODE} alone, {MEMBERSHIP} alone, or limits such as queue.items_max")
+    return await (_change_mode(call, modes[0]) if modes else _change_limits(call))
+
+
+def _changed_limits(body: Body, _principal: Principal) -> Op:
+    return ChangeLimits(tuple((LIMIT_OF[key], to_limit(key, value)) for key, value in sorted(body.items())))
+
+
+def _answer(value: Body, _items: object, body: Body) -> Body:
+    return {"status": value["status"], **body}
+
+
+LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(CHANGE), _changed_limits, _answer)
+
+
+async def _change_limits(call: Call) -> Reply:
+    command = call.command(LIMITS, _changed_limits(call.body, call.principal))
+    try:
+        outcome = await call.service.outcome(call, command, Passed("POST", "/admin/config", {}, call.body), LIMITS)
+    except Problem as problem:
+        raise _in_settings(problem) from None
+    if isinstance(outcome, Reply):
+        return outcome
+    log.info("limits were changed action=limits_set %s by=%s", call.body, call.principal.name)
+    return Reply(_answer(outcome.value, None, call.body))
+
+
+def _in_settings(problem: Problem) -> Problem:
+    """The refusal with the names that settings have."""
+
+    key_of = {limit: key for key, limit in LIMIT_OF.items()}
+
+    def named(text: str) -> str:
+        return re.sub(r"[a-z_]+", lambda word: key_of.get(word[0], word[0]), text)
+
+    problem.detail = named(problem.detail)
+    problem.faults = tuple(
+        Fault(f"/{named(fault.pointer.removeprefix('/limits/'))}", named(fault.message), fault.code)
+        for fault in problem.faults
+    )
+    return problem
+
+
+async def _change_mode(call: Call, name: str) -> Reply:
+    mode = call.body[name]
+    passed = Passed("POST", "/admin/config", {}, call.body)
+    while True:
+        before = _mode(call, name)
+        change = SetMode(mode, before) if name == MODE else SetMembership(mode, before)
+        try:
+            outcome = await call.service.outcome(call, Command(change), passed)
+        except Problem as problem:
+            if not problem.members.pop("try_again", False) or call.left_s() <= AGAIN_S:
+                raise
+            await asyncio.sleep(AGAIN_S)
+            continue
+        if isinstance(outcome, Reply):
+            return outcome
+        log.info("%s was changed action=mode_set mode=%s by=%s", name, mode, call.principal.name)
+        return Reply({"status": outcome.value["status"], name: mode})
+
+
+def _mode(call: Call, name: str) -> str:
+    tables = call.node.replica.machine.tables
+    return str(tables.mode if name == MODE else tables.membership)
+
+
+def routes() -> list[Route]:
+    """The rows of settings."""
+    example = {"value": "raft", "origin": "log", "changes": "cluster"}
+    return [
+        Route("GET", "/admin/config", config, (Role.ADMIN,), "The settings of this node", "admin", is_local=True,
+              answers=[Answer(200, "Every setting with its origin; secrets are hidden.",
+                              shape({"node_id": TEXT, "settings": {"type": "object"}}),
+                              {"node_id": "n1", "settings": {MODE: example}})],
+              doc="`changes` says how: `cluster`: by POST, for all nodes; `restart`: where the node is started."),
+        Route("POST", "/admin/config", change_config, (Role.ADMIN,), "Change settings of the cluster", "admin",
+              answers=[Answer(200, "It is so in the log.", shape({"status": TEXT}),
+                              {"status": "set", MODE: "bully"})],
+              problems=("conflict", "idempotency_mismatch", "queue_full"), writes=True, body=CHANGE, body_forms=FORMS,
+              body_example={MODE: "bully"},
+              doc="A mode alone, or any of the settings that `config/defaults.yaml` calls cluster-wide: all or none."),
+    ]  # fmt: skip

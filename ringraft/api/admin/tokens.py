@@ -1,0 +1,186 @@
+"""Tokens: credentials that an administrator makes, lists and revokes."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from heapq import nsmallest
+from typing import Any
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, page, shape, word
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NODE_ID, Checker, Choice, Field, Number, Object, String
+from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
+from ringraft.state.commands import CreateToken, Op, RevokeToken
+from ringraft.state.decide.credential import ROLES, is_over
+from ringraft.state.records import TokenRecord
+from ringraft.state.view import rfc3339
+
+EXPIRES_S_MAX = 10 * 366 * 86_400
+NAME_CHARS_MAX = 64
+
+Body = dict[str, Any]
+
+TOKEN_ID = String(32, 1, r"^[A-Za-z0-9][A-Za-z0-9.-]*$", "an id without underscores")
+CREATE = Object(
+    {
+        "role": Field(Choice(ROLES), "What it opens.", required=True),
+        "node_id": Field(NODE_ID, "For `worker`, and needed there: the node that it speaks for, and no other."),
+        "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
+                      "What it is for. Tokens of one role and name are one principal, so a new one can take over."),
+        "expires_in_s": Field(Number(0, EXPIRES_S_MAX, above=True), "It never expires when left out."),
+        "token_id": Field(TOKEN_ID, "Of a token that was made elsewhere; with `sha256`."),
+        "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
+                        "Of a token `rrt_ID_…` that was made elsewhere: then nobody but its maker ever has it."),
+    }
+)  # fmt: skip
+_WHOSE: tuple[Body, ...] = (
+    {"required": ["node_id"], "properties": {"role": {"const": "worker"}}},
+    {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one != "worker"]}, "node_id": False}},
+)
+_MADE: tuple[Body, ...] = (
+    {"required": [], "properties": {"token_id": False, "sha256": False}},
+    {"required": ["token_id", "sha256"], "properties": {}},
+)
+FORMS = tuple(
+    {
+        "required": ["role", *whose["required"], *made["required"]],
+        "properties": whose["properties"] | made["properties"],
+    }
+    for whose in _WHOSE
+    for made in _MADE
+)
+"""A worker's token names its node, no other does; a token is made here or elsewhere."""
+REVOKE = Object({"token_id": Field(TOKEN_ID, "As the list shows it.", required=True)})
+
+
+def _create(body: Body, principal: Principal) -> Op:
+    ttl_s = body.get("expires_in_s")
+    return CreateToken(
+        token_id=body["token_id"],
+        sha256=bytes.fromhex(body["sha256"]),
+        role=body["role"],
+        node_id=body.get("node_id") or "",
+        name=body.get("name") or "",
+        ttl_ms=None if ttl_s is None else max(1, round(ttl_s * 1000)),
+        by=principal.name,
+    )
+
+
+def _revoke(body: Body, principal: Principal) -> Op:
+    return RevokeToken(body["token_id"], principal.name)
+
+
+def _as_is(value: Body, _items: object, _body: Body) -> Body:
+    return value
+
+
+CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create, _as_is)
+REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revoke, _as_is)
+
+
+async def create(call: Call) -> Reply:
+    """Make a token, or take note of one that was made elsewhere."""
+    if call.service.credentials.is_open:
+        raise Problem("conflict", "this cluster has no secret, so it asks for no token: set auth.secret_file first")
+    asked = call.body
+    if ("token_id" in asked) != ("sha256" in asked):
+        raise Problem("invalid_field", "token_id and sha256 belong together: give both, or neither to have one made")
+    token = None
+    if "sha256" in asked:
+        body = asked
+    else:
+        token_id = secrets.token_hex(TOKEN_ID_BYTES)
+        token = make_token(token_id)
+        body = {**asked, "token_id": token_id, "sha256": digest_of(token).hex()}
+    # A repeat asks for the same, however its token was made.
+    keyed = {name: value for name, value in asked.items() if name not in ("token_id", "sha256")}
+    command = call.command(CREATED, _create(body, call.principal), keyed)
+    outcome = await call.service.outcome(call, command, Passed("POST", "/admin/tokens", {}, body), CREATED)
+    if isinstance(outcome, Reply):
+        if outcome.status != 200 or call.is_hop:
+            return outcome
+        told = json.loads(outcome.body)
+    else:
+        value = outcome.value
+        expires_at = value["expires_at_wall_ms"]
+        told = {
+            "token_id": value["token_id"],
+            "token": None,
+            "sha256": value["sha256"].hex(),
+            "role": asked["role"],
+            "node_id": asked.get("node_id"),
+            "expires_at": None if expires_at is None else rfc3339(expires_at),
+        }
+    # A repeat is told of the first one, and what was told once is told to nobody again.
+    is_first = told["sha256"] == body["sha256"]
+    if not is_first and token is None and not call.is_hop:
+        raise Problem("idempotency_mismatch", "the key was used for another token: use a new one")
+    headers = outcome.headers if isinstance(outcome, Reply) else {}
+    return Reply({**told, "token": token if is_first else None}, headers=headers)
+
+
+async def revoke(call: Call) -> Reply:
+    """End a token on every node."""
+    passed = Passed("POST", "/admin/tokens/revoke", {}, call.body)
+    outcome = await call.service.outcome(
+        call, call.command(REVOKED, _revoke(call.body, call.principal)), passed, REVOKED
+    )
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def tokens(call: Call) -> Reply:
+    """A page of the tokens, by id."""
+    cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
+    kept = call.node.replica.machine.tables.tokens
+    found = nsmallest(limit + 1, (one for one in kept if cursor is None or one > cursor))
+    rows = [_view(call, kept[one]) for one in found[:limit]]
+    return Reply({"items": rows, "next_cursor": found[limit - 1] if len(found) > limit else None})
+
+
+def _view(call: Call, one: TokenRecord) -> Body:
+    return {
+        "token_id": one.token_id,
+        "role": one.role,
+        "node_id": one.node_id or None,
+        "name": one.name or None,
+        "created_at": rfc3339(one.created_wall_ms),
+        "expires_at": None if one.expires_wall_ms is None else rfc3339(one.expires_wall_ms),
+        "is_expired": is_over(one, call.service.wall_ms()),
+        "by": one.by,
+    }
+
+
+def routes() -> list[Route]:
+    """The rows of tokens."""
+    created = {"token_id": TEXT, "token": TEXT_OR_NULL, "sha256": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL,
+               "expires_at": TEXT_OR_NULL}  # fmt: skip
+    row = {"token_id": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL, "name": TEXT_OR_NULL, "created_at": TEXT,
+           "expires_at": TEXT_OR_NULL, "is_expired": FLAG, "by": TEXT}  # fmt: skip
+    example = {"token_id": "4c1f09ab77", "role": "worker", "node_id": "w1", "name": None, "created_at": AT,
+               "expires_at": None, "is_expired": False, "by": "admin"}  # fmt: skip
+    return [
+        Route("GET", "/admin/tokens", tokens, (Role.ADMIN,), "The tokens there are", "admin",
+              answers=[Answer(200, "A page, by id; nobody can read a token itself.", page(shape(row)),
+                              {"items": [example], "next_cursor": None})],
+              query=PAGING, consistency=Consistency.STALE),
+        Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Make a token", "admin", writes=True, body=CREATE,
+              body_forms=FORMS,
+              answers=[Answer(200, "It is valid on every node. `token` is told this once, and null for a repeat.",
+                              shape(created), {"token_id": "4c1f09ab77", "token": "rrt_4c1f09ab77_…",
+                                               "sha256": "0" * 64,
+                                               "role": "worker",
+                                               "node_id": "w1", "expires_at": None})],
+              problems=("conflict", "idempotency_mismatch", "queue_full"),
+              body_example={"role": "worker", "node_id": "w1", "expires_in_s": 2_592_000}),
+        Route("POST", "/admin/tokens/revoke", revoke, (Role.ADMIN,), "End a token", "admin", writes=True, body=REVOKE,
+              answers=[Answer(200, "No node takes it any more.", shape({"status": word("revoked"), "token_id": TEXT}),
+                              {"status": "revoked", "token_id": "4c1f09ab77"})],
+              problems=("not_found", "idempotency_mismatch", "queue_full"), body_example={"token_id": "4c1f09ab77"}),
+    ]  # fmt: skip

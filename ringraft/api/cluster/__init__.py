@@ -1,0 +1,1 @@
+"""Routes for health, nodes, voters, elections and events."""

@@ -1,0 +1,86 @@
+"""The dashboard's files, served as they are, and who it speaks for."""
+
+from __future__ import annotations
+
+import hashlib
+from importlib.resources import files
+from importlib.resources.abc import Traversable
+
+from aiohttp import web
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.responses import TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.route import Answer, Handler, Route
+from ringraft.auth.principals import INCLUDES, Role
+
+TYPES = {
+    ".html": "text/html; charset=utf-8",
+    ".css": "text/css; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".svg": "image/svg+xml",
+}
+PAGE = "index.html"
+
+POLICY = "; ".join(
+    (
+        "default-src 'self'",
+        "base-uri 'none'",
+        "form-action 'none'",
+        "frame-ancestors 'none'",
+        "object-src 'none'",
+        # What the network says is inserted as text; the browser refuses a place that would take it as HTML.
+        "require-trusted-types-for 'script'",
+        "trusted-types 'none'",
+    )
+)
+HEADERS = {
+    "Content-Security-Policy": POLICY,
+    "Referrer-Policy": "no-referrer",
+    "X-Frame-Options": "DENY",
+    # Asked for again each time, so that a page never mixes two versions; unchanged files are not sent again.
+    "Cache-Control": "no-cache",
+}
+
+
+async def whoami(call: Call) -> Reply:
+    """Whom the credential belongs to, so that a page offers only what its role allows."""
+    principal = call.principal
+    includes = sorted(INCLUDES[principal.role] - {Role.OPEN})
+    return Reply({"name": principal.name, "role": principal.role, "node_id": principal.node_id, "includes": includes})
+
+
+def _serve(file: Traversable) -> Handler:
+    content = file.read_bytes()
+    tag = f'"{hashlib.sha256(content).hexdigest()[:32]}"'
+    content_type = TYPES["." + file.name.rpartition(".")[2]]
+
+    async def serve(call: Call) -> Reply | web.StreamResponse:
+        headers = {**HEADERS, "ETag": tag}
+        if call.request.headers.get("If-None-Match") == tag:
+            return web.Response(status=304, headers=headers)
+        return Reply(content, content_type=content_type, headers=headers)
+
+    return serve
+
+
+def routes() -> list[Route]:
+    """A row for every file, so that a path that names none is no route; and whoami."""
+    open_to_all = (Role.OPEN,)
+    found = sorted((file for file in (files("ringraft") / "web").iterdir()), key=lambda file: file.name)
+    page = next(file for file in found if file.name == PAGE)
+    table = [
+        Route("GET", f"/web/{file.name}", _serve(file), open_to_all, "A file of the dashboard", "health",
+              is_local=True, is_asset=True)
+        for file in found if file is not page
+    ]  # fmt: skip
+    example = {"name": "admin", "role": "admin", "node_id": None, "includes": sorted(set(Role) - {Role.OPEN})}
+    roles = word(*Role)
+    table += [
+        Route("GET", "/", _serve(page), open_to_all, "The dashboard", "health", is_local=True,
+              answers=[Answer(200, "A page.", TEXT, "<!doctype html>", "text/html")]),
+        Route("GET", "/whoami", whoami, (Role.READER,), "Whom the credential belongs to", "health", is_local=True,
+              answers=[Answer(200, "`includes`: the roles it may act in.",
+                              shape({"name": TEXT, "role": roles, "node_id": TEXT_OR_NULL, "includes": listed(roles)}),
+                              example)]),
+    ]  # fmt: skip
+    return table

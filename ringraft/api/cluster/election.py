@@ -1,0 +1,227 @@
+"""Who leads, and asking for a change."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from ringraft.api.cluster.health import local_leader, voters
+from ringraft.api.server import responses
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import NoAnswer, NotSent, Passed
+from ringraft.api.server.partition import voter_ids
+from ringraft.api.server.responses import AT, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.work.locks import ask_leader_lease, leader_lease
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NODE_ID, Field, Integer, Number, Object, String
+from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
+from ringraft.consensus.base import Role as LogRole
+
+log = logging.getLogger(__name__)
+
+REASON_CHARS_MAX = 256
+PRIORITY_MAX = 1000
+EPOCH_MAX = 1 << 50
+TTL_S_MAX = 3600.0
+EXAMPLES = {"node_id": "n2", "holder": "n2", "priority": 0, "epoch": 4, "ttl_s": 10}
+REASON_DEFAULT = "external_request"
+
+
+async def election_status(call: Call) -> Reply:
+    """Who leads, who could, and how it came to that."""
+    status = call.service.status()
+    rows = voters(call)
+    ranked = sorted(rows, key=lambda row: (row["priority"] or 0, row["node_id"].lower()), reverse=True)
+    body = {
+        "mode": call.node.consensus_mode,
+        "leader_id": status.acting_leader_id,
+        "local_leader_id": local_leader(call),
+        "term": status.epoch.number,
+        "candidates": [row["node_id"] for row in ranked],
+        "voters": [
+            {
+                "node_id": row["node_id"],
+                "priority": row["priority"],
+                "last_contact_s": row["last_contact_s"],
+                "up_to_date": row["behind"] == 0,
+            }
+            for row in rows
+        ],
+        "quorum_size": len(rows) // 2 + 1,
+        "in_progress": status.role is LogRole.CANDIDATE or status.acting_leader_id is None,
+        "last_elections": call.node.last_elections(),
+    }
+    return Reply(body)
+
+
+async def vote(call: Call) -> Reply:
+    """This voter's grant for a candidate."""
+    said = await ask_leader_lease(call, "request")
+    if not said["granted"]:
+        raise Problem("lease_held", f"{said['holder'] or 'nobody else'} has this voter's grant", members=dict(said))
+    return Reply(said)
+
+
+async def coordinator(call: Call) -> Reply:
+    """Another says that it holds the lease."""
+    return Reply(leader_lease(call).announced(call.body))
+
+
+async def heartbeat(call: Call) -> Reply:
+    """Another says that it is there."""
+    return Reply(leader_lease(call).greeted(call.body))
+
+
+async def election_start(call: Call) -> Reply:
+    """Another leader, please: a transfer, or a campaign when nobody leads."""
+    service = call.service
+    reason = call.body.get("reason") or REASON_DEFAULT
+    status = service.status()
+    leader = status.acting_leader_id
+    if leader is None:
+        without = service.no_leader()
+        if without.code == "no_quorum":
+            raise Problem("conflict", f"an election cannot succeed now: {without.detail}")
+        call.node.consensus.campaign(reason)
+        log.info("election asked for action=election_start kind=campaign by=%s", call.principal.name)
+        return Reply({"started": True, "reason": reason}, 202)
+    if leader == service.node_id:
+        try:
+            following = await call.node.consensus.transfer(None, deadline_s=call.left_s())
+        except NotLeader:
+            raise Problem("conflict", "leadership changed meanwhile") from None
+        except (Unavailable, Indeterminate) as error:
+            raise Problem("conflict", f"leadership stays at {leader}: {error}") from None
+        log.info("election asked for action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
+        return Reply({"started": True, "reason": reason}, 202)
+    url = service.leader_url(leader)
+    if call.is_hop or url is None:
+        raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile")
+    try:
+        return await service.forwarder.to_node(call, leader, url, Passed("POST", "/election/start", {}, call.body))
+    except (NotSent, NoAnswer):
+        raise Problem("conflict", f"the leader {leader} did not answer; an election starts by itself") from None
+
+
+async def election_transfer(call: Call) -> Reply:
+    """Hand leadership to one voter; answered when it leads."""
+    service, to = call.service, call.body["to"]
+    to = next((voter for voter in voter_ids(service.status()) if voter.lower() == to.lower()), to)
+    while (leader := service.status().acting_leader_id) is None:
+        if call.is_hop or call.left_s() <= 0:
+            raise service.no_leader()
+        await service.leaders.chance(call.left_s(), since=service.leaders.changes)
+    if call.node.replica.is_drained(to):
+        raise Problem("conflict", f"{to} is drained and would hand leadership on: undrain it first")
+    if leader == to:
+        return Reply({"leader_id": leader, "term": service.status().epoch.number})
+    if leader != service.node_id:
+        return await _transfer_by(call, leader)
+    try:
+        following = await call.node.consensus.transfer(to, deadline_s=call.left_s())
+    except NotLeader:
+        raise Problem("conflict", "leadership changed meanwhile: ask again") from None
+    except Unavailable as error:
+        raise Problem("conflict", str(error)) from None
+    except Indeterminate as error:
+        raise Problem("commit_unknown", f"{error}; GET /election/status says who leads") from None
+    log.info("leadership handed over action=election_transfer to=%s by=%s", following, call.principal.name)
+    return Reply({"leader_id": following, "term": service.status().epoch.number})
+
+
+async def _transfer_by(call: Call, leader: str) -> Reply:
+    """Have the leader hand over."""
+    service, url = call.service, call.service.leader_url(leader)
+    if call.is_hop or url is None:
+        raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile: ask again")
+    try:
+        return await service.forwarder.to_node(call, leader, url, Passed("POST", "/election/transfer", {}, call.body))
+    except NotSent as error:
+        raise Problem("conflict", f"the leader {leader} takes no request now: {error}") from None
+    except NoAnswer:
+        told = f"the leader {leader} did not answer; GET /election/status says who leads"
+        raise Problem("commit_unknown", told) from None
+
+
+def between_voters() -> list[Route]:
+    """The rows of elections by leases. Voters use the log's links for the same."""
+    said = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
+                 optional={"accepted": FLAG})  # fmt: skip
+    heard = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
+    grant = shape({"granted": FLAG, "holder": TEXT, "epoch": COUNT, "expires_in_s": NUMBER, "voter_id": TEXT})
+    granted = {"granted": True, "holder": "n2", "epoch": 4, "expires_in_s": 10.0, "voter_id": "n1"}
+    sender = Field(NODE_ID, "The sender.", required=True)
+    own = {"priority": Field(Integer(0, PRIORITY_MAX), "Of the sender.", required=True)}
+    epoch = Field(Integer(1, EPOCH_MAX), "Of its lease.", required=True)
+    ttl_s = Field(Number(0.1, TTL_S_MAX), "For how long.", required=True)
+
+    def row(name: str, handler: Any, summary: str, fields: dict[str, Field], answer: Answer) -> Route:
+        return Route("POST", f"/election/{name}", handler, (Role.PEER,), summary, "election", answers=[answer],
+                     problems=("lease_held", "not_in_this_mode"), body=Object(fields), is_local=True,
+                     body_example={field: EXAMPLES[field] for field in fields})  # fmt: skip
+
+    return [
+        row("vote", vote, "Ask a voter for the leader's lease", {"holder": sender, **own, "ttl_s": ttl_s},
+            Answer(200, "Granted.", grant, granted)),
+        row("coordinator", coordinator, "Say that one holds the leader's lease",
+            {"holder": sender, **own, "epoch": epoch},
+            Answer(200, "Heard; `accepted` false: a newer epoch is known.", said, {"accepted": True, **heard})),
+        row("heartbeat", heartbeat, "Say that one is there", {"node_id": sender, **own},
+            Answer(200, "What this voter says in turn.", said, heard)),
+    ]  # fmt: skip
+
+
+def routes() -> list[Route]:
+    """The rows of elections."""
+    voter = shape(
+        {
+            "node_id": TEXT,
+            "priority": responses.COUNT_OR_NULL,
+            "last_contact_s": responses.NUMBER_OR_NULL,
+            "up_to_date": FLAG,
+        }
+    )
+    past = shape(
+        {"at": responses.TIME, "reason": TEXT_OR_NULL, "duration_s": responses.NUMBER_OR_NULL, "winner": TEXT_OR_NULL}
+    )
+    status = shape(
+        {
+            "mode": TEXT,
+            "leader_id": TEXT_OR_NULL,
+            "local_leader_id": TEXT_OR_NULL,
+            "term": COUNT,
+            "candidates": listed(TEXT),
+            "voters": listed(voter),
+            "quorum_size": COUNT,
+            "in_progress": FLAG,
+            "last_elections": listed(past),
+        }
+    )
+    example = {
+        "mode": "raft",
+        "leader_id": "n1",
+        "local_leader_id": "n1",
+        "term": 3,
+        "candidates": ["n1", "n2", "n3"],
+        "voters": [{"node_id": "n1", "priority": 0, "last_contact_s": 0.0, "up_to_date": True}],
+        "quorum_size": 2,
+        "in_progress": False,
+        "last_elections": [{"at": AT, "reason": "no_leader", "duration_s": 0.412, "winner": "n1"}],
+    }
+    return [
+        *between_voters(),
+        Route("GET", "/election/status", election_status, (Role.READER,), "Who leads and who could", "election",
+              answers=[Answer(200, "The view.", status, example)], consistency=Consistency.LINEARIZABLE),
+        Route("POST", "/election/start", election_start, (Role.ADMIN,), "Ask for another leader", "election",
+              answers=[Answer(202, "It is under way.", shape({"started": FLAG, "reason": TEXT}),
+                              {"started": True, "reason": REASON_DEFAULT})],
+              problems=("conflict",), body=Object({"reason": Field(String(REASON_CHARS_MAX), "For the log.")}),
+              body_required=False, body_example={"reason": "maintenance"}, writes=True),
+        Route("POST", "/election/transfer", election_transfer, (Role.ADMIN,), "Hand leadership to a voter", "election",
+              answers=[Answer(200, "It leads.", shape({"leader_id": TEXT, "term": COUNT}),
+                              {"leader_id": "n2", "term": 4})],
+              problems=("conflict",), body=Object({"to": Field(NODE_ID, "A voter.", required=True)}),
+              body_example={"to": "n2"}, writes=True),
+    ]  # fmt: skip

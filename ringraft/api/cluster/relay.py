@@ -1,0 +1,246 @@
+"""Reaching a node through another: by the connection it keeps, through who holds that, or straight."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import aiohttp
+from aiohttp import web
+
+from ringraft.api.server import strictjson
+from ringraft.api.server.audit import enter, is_audited
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.middleware import authorise, check_fresh
+from ringraft.api.server.responses import ANY, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.service import Service
+from ringraft.api.server.stream_proxy import Onward, ask_node
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
+from ringraft.membership.base import Member, MemberState
+from ringraft.reach.book import bare
+from ringraft.relay.answering import METHODS
+from ringraft.relay.dial import Dial, NotDialled
+from ringraft.relay.holder import Holder, Refused
+from ringraft.relay.link import Link
+from ringraft.relay.passing import REQUEST_HEADERS, only, pattern_fits, segments
+from ringraft.relay.wire import FRAME_BYTES_MAX
+
+PREFIX: Final = "/relay/to/"
+CONNECT_PATH: Final = "/relay/connect"
+PROBE_S: Final = 2.0
+"""How long a node may take to answer at the address it named before it counts as not reachable there."""
+PATH_CHARS_MAX: Final = 2048
+TARGET_CHARS_MAX: Final = 4096
+JSON_DEPTH_MAX: Final = 8
+"""No body that only administrators send is deeper."""
+PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="a path in ASCII")
+
+
+class RelaySide:
+    """A node's part in relaying: the connections it holds, and the ways to everybody else."""
+
+    def __init__(self, service: Service, table: Sequence[Route]) -> None:
+        settings = service.node.settings
+        self._service = service
+        self._routes = [route for route in table if not route.is_passage]
+        self.config = settings.relay
+        self.holder = Holder(connections_max=settings.relay.connections_max)
+        own = [settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
+        self._dial = Dial(own, settings.relay.networks)
+
+    def route(self, method: str, path: str) -> Route:
+        """The route that a relayed request is for. Raises Problem for what is not relayed."""
+        parts = segments(path)
+        found = [] if parts is None else [route for route in self._routes if pattern_fits(route.path, parts)]
+        if not found:
+            raise Problem("not_found", "there is nothing at this path of a node; /openapi.json lists what there is")
+        fitting = [route for route in found if route.method == method]
+        if not fitting:
+            allowed = ", ".join(sorted({route.method for route in found}))
+            raise Problem(
+                "method_not_allowed", f"{method} is not allowed there, but {allowed}", headers={"Allow": allowed}
+            )
+        if fitting[0].upgrades:
+            raise Problem("conflict", f"{path} is a WebSocket, which is not relayed")
+        return fitting[0]
+
+    async def reaches(self, member: Member) -> bool:
+        """Whether this node gets through to another at an address that it named, and it is the one."""
+        for address in member.addresses:
+            try:
+                async with (
+                    asyncio.timeout(PROBE_S),
+                    self._service.node.client.get(
+                        self._service.node.channel.url(await self._dial.checked(address)) + "/livez",
+                        allow_redirects=False,
+                        **self._service.node.channel.towards(member.node_id),
+                    ) as answer,
+                ):
+                    if answer.headers.get("X-Ringraft-Node") == member.node_id:
+                        return True
+            except (aiohttp.ClientError, OSError, TimeoutError, NotDialled):
+                continue
+        return False
+
+    async def way(self, node_id: str) -> tuple[str, str, str]:
+        """``(id to sign for, host:port to connect to, path before the target)`` of a node not held here.
+
+        Raises Problem.
+        """
+        service = self._service
+        member = service.node.membership.members().get(node_id)
+        if node_id == service.node_id:
+            return node_id, bare(service.node.peer_url(node_id) or ""), ""
+        voters = service.node.voter_addresses()
+        if node_id in voters:
+            return node_id, bare(service.node.peer_url(node_id) or voters[node_id]), ""
+        if member is None or member.state is MemberState.LEFT:
+            raise Problem("not_found", f"no node {node_id} is known here; /peers lists those that are")
+        if member.relay and member.relay != service.node_id:
+            if member.relay not in voters:
+                raise Problem(
+                    "unreachable", f"{node_id} says that {member.relay} holds its connection, which is no voter"
+                )
+            at = service.node.peer_url(member.relay) or voters[member.relay]
+            return member.relay, bare(at), f"{PREFIX}{node_id}"
+        if member.relay or not member.addresses:
+            raise Problem("unreachable", f"{node_id} has no connection here at this moment")
+        url = service.node.peer_url(node_id)
+        try:
+            return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""
+        except NotDialled as fault:
+            raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
+
+
+async def connect(call: Call) -> Reply | web.StreamResponse:
+    """Hold a connection of a node that this one cannot reach."""
+    service, query = call.service, call.query
+    node_id, side = query["node_id"], service.relay
+    call.principal.check_node(node_id)
+    if not service.is_member:
+        raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; ask a voter")
+    member = service.node.membership.members().get(node_id)
+    if member is None or "voter" in member.roles:
+        raise Problem("not_found", f"no node {node_id} without a log is known here: it has to be heard first")
+    try:
+        side.holder.check(node_id, query["incarnation"])
+    except Refused as fault:
+        raise Problem(fault.code, str(fault)) from None
+    if not query.get("always") and await side.reaches(member):
+        return Reply({"node_id": node_id, "reachable_via": "direct"})
+    if call.request.headers.get("Upgrade", "").lower() != "websocket":
+        raise Problem("bad_json", "this is a WebSocket: connect with Upgrade: websocket")
+    socket = web.WebSocketResponse(heartbeat=side.config.ping_s, max_msg_size=FRAME_BYTES_MAX, compress=False)
+    await socket.prepare(call.request)
+    link = Link(socket, streams_max=side.config.streams_max)
+    stopping = asyncio.create_task(_close_at_end(service, link), name="relay-stopping")
+    try:
+        await side.holder.hold(node_id, query["incarnation"], link)
+    except Refused as fault:
+        await link.close(message=str(fault).encode()[:120])
+    finally:
+        stopping.cancel()
+        await asyncio.gather(stopping, return_exceptions=True)
+    return socket
+
+
+async def _close_at_end(service: Service, link: Link) -> None:
+    await service.stopping.wait()
+    await link.close(message=b"this node stops")
+
+
+async def to(call: Call) -> web.StreamResponse:
+    """Pass a request on to a node, and its answer back as it comes."""
+    service, request = call.service, call.request
+    node_id, side = call.params["node_id"], service.relay
+    if not service.is_member:
+        raise Problem("conflict", f"{service.node_id} keeps no log and relays nothing; ask a voter")
+    target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
+    # A query that is empty is none: the same request has to be spelled the same everywhere it is signed.
+    target = f"/{target}".removesuffix("?")
+    route = side.route(request.method, target.partition("?")[0])
+    # The target decides; what it would refuse need not travel.
+    authorise(call, route)
+    check_fresh(call, route)
+    if Role.ADMIN in route.roles and not call.is_hop:
+        service.host_rule.check(request.headers, writes=True)
+    if len(target) > TARGET_CHARS_MAX:
+        raise Problem("too_large", f"the path and query have more than {TARGET_CHARS_MAX} characters")
+    if is_audited(route) and not call.is_hop:
+        # The node itself sees a request that another one vouches for, and takes it as entered.
+        await enter(call, route, target.partition("?")[0], _document(call.body), node_id)
+    headers = only(request.headers, REQUEST_HEADERS)
+    try:
+        async with asyncio.timeout(side.config.request_s):
+            return await ask_node(call, answering := Onward(call, node_id), target, headers, idle_s=side.config.idle_s)
+    except TimeoutError:
+        raise answering.broken(f"{node_id} took longer than {side.config.request_s:g} s (relay.request_s)") from None
+
+
+def _document(raw: bytes) -> Any:
+    """What a relayed body says, for the audit log; its node decides whether it takes it."""
+    try:
+        return strictjson.parse(raw, depth_max=JSON_DEPTH_MAX)
+    except strictjson.NotStrict:
+        return None
+
+
+async def status(call: Call) -> Reply:
+    """What goes through this node, and how it is reached itself."""
+    service, outgoing = call.service, call.node.outgoing
+    config = service.relay.config
+    via = {"reachable_via": "direct", "holder": None, "requests": 0, "under_way": 0, "last_fault": None}
+    return Reply(
+        {
+            "node_id": service.node_id,
+            "holds": service.relay.holder.rows(),
+            "own": outgoing.status() if outgoing is not None else via,
+            "is_holder": service.is_member,
+            "connections_max": config.connections_max,
+            "streams_max": config.streams_max,
+        }
+    )
+
+
+def routes() -> list[Route]:
+    """The rows of relaying."""
+    held = shape({"node_id": TEXT, "incarnation": COUNT, "age_s": NUMBER, "requests": COUNT, "under_way": COUNT})
+    own = shape({"reachable_via": word("unknown", "direct", "relay"), "holder": TEXT_OR_NULL, "requests": COUNT,
+                 "under_way": COUNT, "last_fault": TEXT_OR_NULL})  # fmt: skip
+    told = shape({"node_id": TEXT, "holds": listed(held), "own": own, "is_holder": FLAG, "connections_max": COUNT,
+                  "streams_max": COUNT})  # fmt: skip
+    example: dict[str, Any] = {
+        "node_id": "n1",
+        "holds": [{"node_id": "w1", "incarnation": 3, "age_s": 71.2, "requests": 12, "under_way": 0}],
+        "own": {"reachable_via": "direct", "holder": None, "requests": 0, "under_way": 0, "last_fault": None},
+        "is_holder": True,
+        "connections_max": 256,
+        "streams_max": 32,
+    }
+    passed = Route(
+        "GET", PREFIX + "{node_id}/{path}", to, (Role.READER,), "Ask another node through this one", "relay",
+        answers=[Answer(200, "What the node answered, with its own status.", ANY, {"status": "ok"})],
+        problems=("not_found", "method_not_allowed", "conflict", "too_large", "rate_limited", "unreachable"),
+        path_fields={"node_id": Field(NODE_ID, "Whom to ask."),
+                     "path": Field(PATH, "A path of that node.")},
+        takes_bytes=True, is_passage=True, is_local=True,
+        doc="The node decides by the caller's own role. Paths that no node has, WebSockets and further relays are "
+            "refused. `X-Ringraft-Served-By` names who answered; 503 when it cannot be reached now.",
+    )  # fmt: skip
+    writes = ("bad_json", "commit_unknown")
+    return [
+        Route("GET", CONNECT_PATH, connect, (Role.WORKER, Role.PEER), "Keep a connection for a node behind NAT",
+              "relay", upgrades=True, is_local=True,
+              query={"node_id": Field(NODE_ID, "Who connects.", required=True),
+                     "incarnation": Field(Integer(), "In which of its lives.", required=True),
+                     "always": Field(Boolean(), "Hold it even if the node can be reached.")}),
+        Route("GET", "/relay/status", status, (Role.READER,), "What goes through this node", "relay", is_local=True,
+              answers=[Answer(200, "Connections held, and its own.", told, example)]),
+        *(replace(passed, method=method, problems=(*passed.problems, *(writes if method != "GET" else ())))
+          for method in sorted(METHODS)),
+    ]  # fmt: skip

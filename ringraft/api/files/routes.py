@@ -1,0 +1,190 @@
+"""Files by content: read in ranges, brought in pieces, listed."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any, BinaryIO
+
+from aiohttp import web
+from aiohttp.abc import AbstractStreamWriter
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.partition import voter_ids
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, page, shape
+from ringraft.api.server.route import Answer, Route
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGE_MAX
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
+from ringraft.base.schema import Boolean, Field, Integer, Object, String
+from ringraft.data.download import PIECE_BYTES
+from ringraft.data.files import Busy, DiskFault, Gap
+from ringraft.data.store import NoRoom, NoSuchFile, NotThatContent, StoreError
+from ringraft.data.transfer import NotCarried
+
+CONTENT_TYPE = "application/octet-stream"
+CONTENT_RANGE = re.compile(r"bytes (\d{1,15})-(\d{1,15})/(\d{1,15})\Z")
+RANGE = re.compile(r"bytes=(\d{1,15})-(\d{1,15})?\Z")
+REPLICATE_S = 45.0
+"""How long one request makes copies; the next goes on where it stopped. A silent node is given up before that."""
+SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
+EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
+
+
+class OpenFile(web.FileResponse):
+    """Sends a file that is open, and closes it.
+
+    By its number: a link that work on this machine puts in its place is not followed, now or in a moment.
+    """
+
+    def __init__(self, file: BinaryIO, **options: Any) -> None:
+        super().__init__(f"/dev/fd/{file.fileno()}", **options)
+        self._file = file
+
+    async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
+        with self._file:
+            return await super().prepare(request)
+
+
+async def read(call: Call) -> Reply | web.StreamResponse:
+    """The file, or the range of it that was asked for."""
+    sha256, files = call.params["sha256"], call.node.files
+    skip = call.query["skip"].split(",") if "skip" in call.query else []
+    try:
+        if call.service.node_id not in skip:
+            headers = _headers(sha256, await files.name(sha256))
+            return OpenFile(await files.open(sha256), headers=headers)
+    except NoSuchFile:
+        pass
+    if not call.query.get("anywhere"):
+        raise Problem("not_found", f"file {sha256} is not on this node")
+    return await _from_another_node(call, sha256, skip)
+
+
+def _headers(sha256: str, name: FileName | None) -> dict[str, str]:
+    return {"Content-Type": CONTENT_TYPE, "X-Content-Sha256": sha256, **name_header(name)}
+
+
+async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.StreamResponse:
+    """One piece for a range, else the whole file. Nothing is stored here."""
+    courier, asked = call.node.courier, RANGE.match(call.request.headers.get("Range", ""))
+    first = int(asked[1]) if asked else 0
+    length = int(asked[2]) - first + 1 if asked and asked[2] else PIECE_BYTES
+    try:
+        piece = await courier.read(sha256, first, max(1, length), skip=skip)
+    except NotCarried as fault:
+        raise Problem("not_found", str(fault)) from None
+    headers = _headers(sha256, piece.name)
+    call.headers["X-Ringraft-Served-By"] = piece.place.label
+    if asked and (not piece.data or length < 1):
+        return web.Response(status=416, headers=headers | {"Content-Range": f"bytes */{piece.file_bytes}"})
+    if asked:
+        headers["Content-Range"] = f"bytes {first}-{first + len(piece.data) - 1}/{piece.file_bytes}"
+        return web.Response(status=206, body=piece.data, headers=headers)
+    response = web.StreamResponse(headers=headers)
+    response.content_length = size = piece.file_bytes
+    await response.prepare(call.request)
+    while piece.data:
+        await response.write(piece.data)
+        if (first := first + len(piece.data)) >= size:
+            break
+        try:
+            piece = await courier.read(sha256, first, PIECE_BYTES, skip=skip)
+        except NotCarried:
+            break
+    if first < size:
+        response.force_close()  # The caller sees fewer bytes than Content-Length.
+    return response
+
+
+async def replicate(call: Call) -> Reply:
+    """Copy a file of this node to others, as an artifact is before its item completes."""
+    sha256, node = call.body["sha256"], call.node
+    if not await node.files.use(sha256):
+        raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
+    needs_other = not call.service.is_member or len(voter_ids(call.service.status())) > 1
+    name = FileName.of(call.body.get("name") or "", renames=True)
+    try:
+        async with asyncio.timeout(REPLICATE_S):
+            others = await node.courier.replicate(sha256, name, needs_other=needs_other)
+    except TimeoutError:
+        return Reply({"sha256": sha256, "is_replicated": False, "copies": 1})
+    except NotCarried as fault:
+        raise Problem("no_quorum", str(fault)) from None
+    except StoreError as fault:
+        raise Problem("disk_full", str(fault)) from None
+    return Reply({"sha256": sha256, "is_replicated": True, "copies": 1 + len(others)})
+
+
+async def write(call: Call) -> Reply:
+    """Take the file, or the next piece of it."""
+    sha256, body = call.params["sha256"], call.body
+    first, size = 0, len(body)
+    said = call.request.headers.get("Content-Range")
+    if said is not None:
+        found = CONTENT_RANGE.match(said)
+        if found is None or int(found[2]) - int(found[1]) + 1 != len(body) or int(found[2]) >= int(found[3]):
+            told = f"Content-Range {said[:80]!r} does not say where these {len(body)} bytes belong"
+            raise Problem("conflict", f"{told}; it is bytes FIRST-LAST/SIZE")
+        first, size = int(found[1]), int(found[3])
+    try:
+        taken = await call.node.files.append(
+            sha256, first, size, body, FileName.parse(call.request.headers.get(HEADER))
+        )
+    except Gap as fault:
+        raise Problem("conflict", str(fault), members={"offset": fault.offset}) from None
+    except (Busy, NotThatContent) as fault:
+        raise Problem("conflict", str(fault)) from None
+    except (NoRoom, DiskFault) as fault:
+        raise Problem("disk_full", str(fault)) from None
+    return Reply({"sha256": sha256, "size_bytes": size, "offset": taken.offset, "is_whole": taken.is_whole})
+
+
+async def catalog(call: Call) -> Reply:
+    """A page of the files that this node holds, by name."""
+    after, limit = call.query.get("cursor", ""), call.query.get("limit", PAGE_DEFAULT)
+    found = await call.node.files.listing(after, limit + 1)
+    items: list[dict[str, Any]] = [{"sha256": each.sha256, "size_bytes": each.size_bytes} for each in found[:limit]]
+    return Reply({"items": items, "next_cursor": items[-1]["sha256"] if len(found) > limit else None})
+
+
+def routes() -> list[Route]:
+    """The rows of files."""
+    entry = shape({"sha256": TEXT, "size_bytes": COUNT})
+    taken = shape({"sha256": TEXT, "size_bytes": COUNT, "offset": COUNT, "is_whole": FLAG})
+    listed = {"items": [{"sha256": EXAMPLE, "size_bytes": 4}], "next_cursor": None}
+    readers = (Role.READER, Role.WORKER, Role.PEER)
+    return [
+        Route("GET", "/data/file/{sha256}", read, readers, "A file by its content", "data",
+              answers=[Answer(200, "The whole file.", TEXT, "test", CONTENT_TYPE),
+                       Answer(206, "The range that `Range` asked for.", TEXT, "te", CONTENT_TYPE),
+                       Answer(416, "There is no such range.", TEXT, "", CONTENT_TYPE)],
+              doc="`Content-Disposition` has the file's original name, if it has one.",
+              query={"anywhere": Field(Boolean(), "Read it from another node when this one lacks it; a range then "
+                                                  f"gives at most {PIECE_BYTES} bytes."),
+                     "skip": Field(String(4096, 1), "Ids of nodes, with commas, whose copies are damaged.")},
+              problems=("not_found",), path_fields={"sha256": SHA256}, is_local=True),
+        Route("PUT", "/data/file/{sha256}", write, (Role.SUBMITTER, Role.WORKER, Role.PEER),
+              "Bring a file, whole or piece by piece", "data", takes_bytes=True, is_local=True,
+              doc="A piece says with `Content-Range: bytes FIRST-LAST/SIZE` where it belongs; 409 `conflict` names the "
+                  "`offset` to go on from. A file is stored once all of it has come and matches the hash. "
+                  "`Content-Disposition` gives the original name of a file that has none yet.",
+              answers=[Answer(200, "How far it is.", taken,
+                              {"sha256": EXAMPLE, "size_bytes": 4, "offset": 4, "is_whole": True})],
+              problems=("conflict", "disk_full", "too_large"), path_fields={"sha256": SHA256}),
+        Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER), "Copy a file to other nodes",
+              "data", is_local=True,
+              doc=f"Ask the node that has the file. It answers within {REPLICATE_S:g} s: ask until `is_replicated`.",
+              body=Object({"sha256": Field(SHA256.type, "The content's SHA-256.", required=True),
+                           "name": Field(String(NAME_BYTES_MAX), "Its original name; it replaces an earlier one.")}),
+              body_example={"sha256": EXAMPLE, "name": "net.onnx"},
+              answers=[Answer(200, "Whether the copies are made.",
+                              shape({"sha256": TEXT, "is_replicated": FLAG, "copies": COUNT}),
+                              {"sha256": EXAMPLE, "is_replicated": True, "copies": 3})],
+              problems=("not_found", "no_quorum", "disk_full")),
+        Route("GET", "/data/catalog", catalog, readers, "The files this node holds", "data",
+              answers=[Answer(200, "A page, by SHA-256.", page(entry), listed)], is_local=True,
+              query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
+                     "cursor": Field(SHA256.type, "`next_cursor` of the page before.")}),
+    ]  # fmt: skip

@@ -1,0 +1,1 @@
+"""Serves requests: routing, middleware, validation and forwarding. Imports no route module."""

@@ -1,0 +1,149 @@
+"""The games that a cluster knows, and whether a request fits its game."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cache, lru_cache
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.base.schema import Checker, Fault, nearest, shown
+from ringraft.games.manifest import Manifest
+from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.scheduling.games import has_own_executor, offered_games
+from ringraft.state.standing import GameRecord
+from ringraft.state.tables import Tables
+from ringraft.training import openspiel
+from ringraft.training.boards import AGENT, BOARDS, Board, board, class_key
+from ringraft.training.cmaes import BUILT_IN_GAME
+from ringraft.training.game import BASELINES, BUNDLE, EXECUTOR
+
+BUILT_IN: Final = "built_in"
+RESERVED: Final = frozenset({*BOARDS, "maedn"})
+"""Names that no registered game may take: existing clusters have models and ratings under them."""
+MODEL: Final = re.compile(r"[0-9a-f]{64}")
+_is_built_in_agent = Checker(AGENT).accepts
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """A game as requests are checked against it."""
+
+    name: str
+    source: str
+    players: tuple[int, ...] = ()
+    """The first is the default. Empty for the game of a declared executor, of which nothing is known."""
+    stages: tuple[str, ...] = ()
+    agents: tuple[str, ...] = ()
+    params: Mapping[str, Any] = field(default_factory=dict)
+    weights: tuple[float, ...] | None = None
+    """Where its ``tune`` stage starts."""
+
+
+def description(manifest: Manifest) -> bytes:
+    """What the log keeps of a game.yaml for ``registered``."""
+    tune = manifest.stages.get("tune")
+    said = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
+    packed: bytes = msgpack.packb(said | {"weights": None if tune is None else tune.weights})
+    return packed
+
+
+@lru_cache(maxsize=256)
+def registered(record: GameRecord) -> Known:
+    """A registered game."""
+    said = msgpack.unpackb(record.description)
+    weights = tuple(said["weights"]) if said["weights"] else None
+    players, stages = tuple(said["players"]), tuple(said["stages"])
+    return Known(record.name, BUNDLE, players, stages, record.agents, said["params"], weights)
+
+
+@cache
+def built_in() -> Mapping[str, Known]:
+    """The games of a worker with the extra ``selfplay``, by name."""
+    facts: dict[str, tuple[tuple[int, ...], Mapping[str, Any]]] = {
+        **{name: ((each.players,), {}) for name, each in BOARDS.items()},
+        **{name: (each.players, each.params) for name, each in openspiel.playable().items()},
+    }
+    stages = ("selfplay", "train", "match")
+    return {
+        name: Known(name, BUILT_IN, players, (*stages, "tune") if name == BUILT_IN_GAME else stages, BASELINES, params)
+        for name, (players, params) in facts.items()
+    }
+
+
+def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Known | None:
+    """The game of this name: the registered one, else that of a worker's own executor for one of ``work_types``, else
+    the built-in one. A worker's own executor does not hide the reserved names."""
+    record = tables.games.get(name)
+    if record is not None:
+        return registered(record)
+    if name not in RESERVED and any(has_own_executor(tables, work_type, name) for work_type in work_types):
+        return Known(name, EXECUTOR)
+    return built_in().get(name)
+
+
+def why_unknown(tables: Tables, name: str) -> str:
+    """What to tell somebody who names a game that ``find`` does not know."""
+    obstacle = openspiel.catalog().get(name)
+    if isinstance(obstacle, str):
+        return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
+    near = _nearest_game(name.lower(), frozenset(tables.games), offered_games(tables))
+    hint = f"did you mean {near!r}?" if near else "add it with `ringraft game add DIR`;"
+    return f"there is no game {shown(name)}; {hint} `ringraft game list` shows the known ones"
+
+
+@lru_cache(maxsize=1024)
+def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> str | None:
+    """Cached, because each add of a game that only workers over REST know asks, and the search takes long."""
+    return nearest(name, sorted({*built_in(), *added, *offered}))
+
+
+def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[str, Any], str]:
+    """A config and its class key. A registered game whose default is not two players gets ``num_players``."""
+    name = config.get("board_type")
+    record = tables.games.get(name) if tables is not None and tables.games and type(name) is str else None
+    if record is not None and "num_players" not in config and (default := registered(record).players[0]) != 2:
+        config = dict(sorted({**config, "num_players": default}.items()))
+    return config, class_key(config, is_registered=record is not None)
+
+
+def faults_of(game: Known, config: Mapping[str, Any], work_types: Iterable[str], at: str = "") -> list[Fault]:
+    """What in a config, whose fields have the right types, does not fit its game. ``at`` is the config's pointer."""
+    if game.source == EXECUTOR:
+        return []
+    faults = [
+        Fault(f"{at}/board_type", f"game {game.name} has no {stage} stage; its stages are {', '.join(game.stages)}")
+        for stage in dict.fromkeys(STAGE_NAMES[work_type] for work_type in work_types)
+        if stage not in game.stages
+    ]
+    players, params = config.get("num_players"), config.get("params") or {}
+    if players is not None and players not in game.players:
+        counts = " or ".join(map(str, game.players))
+        faults.append(Fault(f"{at}/num_players", f"is {players}, and {game.name} is for {counts} players"))
+    elif game.source == BUILT_IN and not isinstance(why := board(game.name, players, params), Board):
+        faults.append(Fault(f"{at}/params", why.removeprefix("params").lstrip(":. ")))
+    for name in params if game.source == BUNDLE else ():
+        if name not in game.params:
+            hint = _hint(name, game.params, "declare it under params in game.yaml")
+            faults.append(Fault(f"{at}/params", f"{game.name} has no parameter {shown(name)}; {hint}"))
+    for member in ("candidate", "opponent", "opponents", "agents", "seats"):
+        said = config.get(member)
+        for agent in said if isinstance(said, list) else [said]:
+            if isinstance(agent, str) and not _plays(game, agent):
+                hint = _hint(agent, game.agents, f"name a whole SHA-256, or one of {', '.join(game.agents)}")
+                faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is no agent of {game.name}; {hint}"))
+    return faults
+
+
+def _plays(game: Known, agent: str) -> bool:
+    if game.source == BUILT_IN:
+        return _is_built_in_agent(agent)
+    return agent in game.agents or MODEL.fullmatch(agent) is not None
+
+
+def _hint(name: str, known: Iterable[str], otherwise: str) -> str:
+    near = nearest(name, known)
+    return f"did you mean {near!r}?" if near else otherwise

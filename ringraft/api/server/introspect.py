@@ -1,0 +1,83 @@
+"""At a node without a log: who a credential belongs to, as a node of the cluster says."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Any
+
+import aiohttp
+
+from ringraft.api.server.context import ServedNode
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
+from ringraft.client.tokens import digest_of
+from ringraft.reach.book import bare
+
+log = logging.getLogger(__name__)
+
+KNOWN_S = 2.0
+"""How long an answer is believed: a revoked token opens nothing here that long after."""
+
+KNOWN_MAX = 1024
+ASKED_MAX = 32
+"""Questions under way: whoever sends credentials of his own making must not make this node ask without end."""
+
+ASK_S = 2.0
+
+
+class Asking:
+    """Asks, and believes the answer for a while."""
+
+    def __init__(self, node: ServedNode) -> None:
+        self._node = node
+        self._known: dict[bytes, tuple[float, Principal | None]] = {}
+        self._asked = 0
+
+    async def principal(self, authorization: str) -> Principal | None:
+        """Who it is; None when the cluster says nobody. Raises Problem: nobody could be asked."""
+        if len(authorization) > CREDENTIAL_CHARS_MAX:
+            return None
+        digest, now_s = digest_of(authorization), asyncio.get_running_loop().time()
+        until_s, known = self._known.get(digest, (0.0, None))
+        if now_s < until_s:
+            return known
+        if self._asked >= ASKED_MAX:
+            raise Problem("rate_limited", f"{ASKED_MAX} credentials are being looked up here already")
+        self._asked += 1
+        try:
+            found = await self._ask(authorization)
+        finally:
+            self._asked -= 1
+        if len(self._known) >= KNOWN_MAX:
+            del self._known[next(iter(self._known))]
+        self._known[digest] = (now_s + KNOWN_S, found)
+        return found
+
+    async def _ask(self, authorization: str) -> Principal | None:
+        urls = {bare(url): url for url in self._node.cluster_addresses}
+        for address in self._node.book.order(urls):
+            try:
+                async with self._node.client.get(
+                    f"{urls[address].rstrip('/')}/whoami",
+                    headers={"Authorization": authorization},
+                    timeout=aiohttp.ClientTimeout(total=ASK_S),
+                    allow_redirects=False,
+                    **self._node.channel.towards(),
+                ) as answer:
+                    if answer.status in (401, 403):
+                        return None
+                    if answer.status == 200:
+                        return _principal(await answer.json())
+            except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+                log.debug("nobody to ask action=whoami_failed address=%s error=%r", address, error)
+        raise Problem("no_leader", "no node of the cluster could say whose credential this is")
+
+
+def _principal(said: Any) -> Principal:
+    """Raises ValueError for an answer that names nobody."""
+    if not isinstance(said, dict) or not isinstance(said.get("name"), str):
+        raise ValueError("not an answer of /whoami")
+    node_id = said.get("node_id")
+    return Principal(said["name"], Role(str(said.get("role"))), node_id if isinstance(node_id, str) else None)

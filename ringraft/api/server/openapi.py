@@ -1,0 +1,347 @@
+"""The OpenAPI 3.1 document, made from the route table and nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import ringraft
+from ringraft.api.server import strictjson
+from ringraft.api.server.responses import AT, COMPONENTS, ref
+from ringraft.api.server.route import JSON_TYPE, Answer, Route
+from ringraft.auth.problems import KINDS, PROBLEM_TYPE
+from ringraft.base.clock import Clock
+from ringraft.base.schema import NAME, Array, Field, Number
+from ringraft.base.timeslice import in_slices
+
+Doc = dict[str, Any]
+
+SLICE_MS = 2
+
+DESCRIPTION = """\
+Any node takes any request; a write that reaches a node that does not lead is forwarded once to the leader.
+Parameters that make a request wait, or whose value must name something that exists, are listed under
+`x-also-accepts` (of an operation or of an object in a body) instead of among the parameters and properties, so that
+generated requests neither wait nor name what is not there.
+`Idempotency-Key` and `X-Ringraft-Timeout` are request headers that every write takes; see `components/parameters`.
+A read includes every write that the node asked has acknowledged. With the request header `X-Ringraft-Min-Index` it also
+includes that log index, such as the `X-Ringraft-Index` of a write at another node.
+A request with a W3C `traceparent` has an `X-Ringraft-Request-Id` that begins with its trace id.
+"""
+
+HEADERS: Doc = {
+    "X-Ringraft-Node": {"description": "The node that answered.", "required": True, "schema": {"type": "string"}},
+    "X-Ringraft-Leader": {"description": "Who leads; absent when nobody does.", "schema": {"type": "string"}},
+    "X-Ringraft-Term": {
+        "description": "The epoch of the answer.",
+        "required": True,
+        "schema": {"type": "integer", "minimum": 0},
+    },
+    "X-Ringraft-Index": {
+        "description": "The applied index behind the answer.",
+        "required": True,
+        "schema": {"type": "integer", "minimum": 0},
+    },
+    "X-Ringraft-Request-Id": {"description": "Names this request.", "required": True, "schema": {"type": "string"}},
+    "X-Ringraft-Lag": {
+        "description": "Of a stale read: seconds since this node last heard the leader.",
+        "schema": {"type": "number", "minimum": 0},
+    },
+    "X-Ringraft-Served-By": {"description": "The node a request was forwarded to.", "schema": {"type": "string"}},
+    "Retry-After": {"description": "Seconds to wait.", "required": True, "schema": {"type": "integer", "minimum": 0}},
+    "Allow": {"description": "The methods there are.", "required": True, "schema": {"type": "string"}},
+    "Location": {"description": "The leader's URL.", "required": True, "schema": {"type": "string"}},
+}
+SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang": "Gang", "capabilities": "Capabilities"}
+"""Members of bodies whose form stands in many places, and what it is called."""
+EVERYWHERE = ("timeout_s", "redirect")
+"""Parameters that each route of the cluster takes."""
+ON_EVERY_ANSWER = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
+
+
+class DocumentText:
+    """The document as JSON, made once, at the first request for it.
+
+    That takes about 70 ms of processor, so it is done in slices. A thread would not do: it holds the interpreter's
+    lock, and the loop would wait for that lock after each system call.
+    """
+
+    def __init__(self, routes: Iterable[Route], *, timeout_s_max: float) -> None:
+        self._routes = routes
+        self._timeout_s_max = timeout_s_max
+        self._text = b""
+        self._making = asyncio.Lock()
+
+    async def get(self, clock: Clock) -> bytes:
+        """The text. Requests that come while it is being made wait for it."""
+        async with self._making:
+            if not self._text:
+                await in_slices(self._make(), clock, SLICE_MS)
+        return self._text
+
+    def _make(self) -> Iterator[None]:
+        made: Doc = {}
+        yield from _fill(made, self._routes, self._timeout_s_max)
+        pieces = []
+        for piece in _json_pieces(made, depth=2):
+            pieces.append(piece)
+            yield
+        self._text = b"".join(pieces)
+
+
+def _json_pieces(part: Any, depth: int) -> Iterator[bytes]:
+    """``part`` as JSON, with the members of its outer ``depth`` objects encoded one at a time."""
+    if not (depth and isinstance(part, dict)):
+        yield strictjson.dump(part)
+        return
+    yield b"{"
+    for number, (name, member) in enumerate(part.items()):
+        yield (b"," if number else b"") + strictjson.dump(name) + b":"
+        yield from _json_pieces(member, depth - 1)
+    yield b"}"
+
+
+def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
+    """The document. WebSockets, which OpenAPI has no words for, stand under ``x-websockets``.
+
+    ``timeout_s_max`` is how long a request may ask to wait for a leader.
+    """
+    made: Doc = {}
+    for _ in _fill(made, routes, timeout_s_max):
+        pass
+    return made
+
+
+def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[None]:
+    """Write the document into ``made``, in steps of one route or path."""
+    paths: Doc = {}
+    shared: Doc = {}
+    sockets: list[Doc] = []
+    everywhere: Mapping[str, Field] = {}
+    for route in routes:
+        yield
+        if route.is_asset:
+            continue
+        if route.is_cluster:
+            everywhere = route.query_object(timeout_s_max).fields
+        if route.upgrades:
+            sockets.append({"path": route.path, "summary": route.summary, "roles": [str(role) for role in route.roles]})
+        else:
+            paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, timeout_s_max, shared)
+    forms: dict[str, str] = {}
+    for operations in paths.values():
+        forms = _forms(operations) | forms
+        yield
+    names = {text: name for name, text in forms.items()}
+    for path, operations in paths.items():
+        paths[path] = _naming(operations, names)
+        yield
+    made |= {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "ringraft",
+            "version": ringraft.__version__,
+            "description": DESCRIPTION,
+            "license": {"name": "MIT", "identifier": "MIT"},
+        },
+        "servers": [{"url": "/"}],
+        "security": [{"bearer": []}],
+        "paths": paths,
+        "components": {
+            "schemas": COMPONENTS | {name: _inside(json.loads(text), forms) for name, text in forms.items()},
+            "headers": HEADERS,
+            "responses": dict(sorted(shared.items())),
+            "examples": {code: {"value": _problem_example(code)} for code in KINDS},
+            "securitySchemes": {"bearer": {"type": "http", "scheme": "bearer"}},
+            "parameters": {
+                **{name: _parameter(name, everywhere[name], "query") for name in EVERYWHERE},
+                "Idempotency-Key": {
+                    "name": "Idempotency-Key",
+                    "in": "header",
+                    "description": "A repeat with the same key and body has no second effect.",
+                    "schema": NAME.json_schema(),
+                },
+                "X-Ringraft-Timeout": {
+                    "name": "X-Ringraft-Timeout",
+                    "in": "header",
+                    "description": "Seconds to wait for a leader and a commit; the same as `timeout_s`.",
+                    "schema": Number(0, timeout_s_max, above=True).json_schema(),
+                },
+            },
+        },
+        "x-websockets": sockets,
+    }
+
+
+def _plain(schema: Doc) -> tuple[str, bool]:
+    """A schema as text without what is said of it in one place only, and whether null fits as well."""
+    bare = {name: value for name, value in schema.items() if name != "description"}
+    is_nullable = bare.get("type") == ["object", "null"]
+    return json.dumps(bare | {"type": "object"} if is_nullable else bare, sort_keys=True), is_nullable
+
+
+def _forms(part: Any) -> dict[str, str]:
+    """The forms of ``SHARED_MEMBERS``, by what they are called."""
+    found: dict[str, str] = {}
+    if isinstance(part, dict):
+        for member, name in SHARED_MEMBERS.items():
+            if isinstance(schema := part.get(member), dict) and "properties" in schema:
+                found.setdefault(name, _plain(schema)[0])
+    for each in part.values() if isinstance(part, dict) else part if isinstance(part, list) else ():
+        found = _forms(each) | found
+    return found
+
+
+def _naming(part: Any, names: dict[str, str]) -> Any:
+    """``part`` with a reference in each place where one of the forms stands."""
+    if isinstance(part, list):
+        return [_naming(each, names) for each in part]
+    if not isinstance(part, dict):
+        return part
+    text, is_nullable = _plain(part) if "properties" in part else ("", False)
+    if text not in names:
+        return {name: _naming(each, names) for name, each in part.items()}
+    named = {"anyOf": [ref(names[text]), {"type": "null"}]} if is_nullable else ref(names[text])
+    return named | ({"description": part["description"]} if "description" in part else {})
+
+
+def _inside(schema: Doc, forms: dict[str, str]) -> Doc:
+    """A form itself, with references to the others that are a part of it."""
+    names = {text: name for name, text in forms.items()}
+    return {name: _naming(each, names) for name, each in schema.items()}
+
+
+def problem_codes(route: Route) -> set[str]:
+    """Every code that this route can answer, whatever brings it about."""
+    codes = {"invalid_field", "unknown_field", "internal", *route.problems}
+    if not route.is_open:
+        codes |= {"unauthenticated", "forbidden"}
+    if route.body is not None:
+        codes |= {"bad_json", "too_large", "unsupported_media_type", "token_required"}
+    if route.is_cluster:
+        codes |= {"no_leader", "no_quorum", "starting", "shutting_down"}
+    if route.writes:
+        codes |= {"commit_unknown", "disk_full", "forbidden", "upgrading"}
+    return codes
+
+
+def _operation(route: Route, timeout_s_max: float, shared: Doc) -> Doc:
+    query = route.query_object(timeout_s_max).fields
+    operation: Doc = {
+        "operationId": f"{route.method.lower()}_{re.sub(r'[^a-z0-9]+', '_', route.path.lower()).strip('_')}",
+        "summary": route.summary,
+        "tags": [route.tag],
+        "x-roles": [str(role) for role in route.roles],
+        "responses": _responses(route, shared),
+    }
+    if route.doc:
+        operation["description"] = route.doc
+    if route.is_open:
+        operation["security"] = []
+    parameters = [_parameter(name, known, "path") for name, known in route.path_fields.items()]
+    parameters += [_parameter(name, known, "query") for name, known in query.items() if not known.refers]
+    if parameters:
+        operation["parameters"] = parameters
+    also = [
+        {"$ref": f"#/components/parameters/{name}"} if name in EVERYWHERE else _parameter(name, known, "query")
+        for name, known in query.items()
+        if known.refers
+    ]
+    if route.writes:
+        also += [{"$ref": f"#/components/parameters/{name}"} for name in ("Idempotency-Key", "X-Ringraft-Timeout")]
+    elif route.is_keyed:
+        also.append({"$ref": "#/components/parameters/Idempotency-Key"})
+    operation["x-also-accepts"] = also
+    if route.body is not None:
+        content: Doc = {"schema": route.body.json_schema()}
+        if route.body_forms:
+            content["schema"]["anyOf"] = list(route.body_forms)
+        if route.body_example is not None:
+            content["example"] = route.body_example
+        operation["requestBody"] = {"required": route.body_required, "content": {JSON_TYPE: content}}
+    if route.takes_bytes:
+        content = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+        operation["requestBody"] = {"required": False, "content": content}
+    return operation
+
+
+def _parameter(name: str, known: Field, place: str) -> Doc:
+    out: Doc = {
+        "name": name,
+        "in": place,
+        "required": known.required or place == "path",
+        "schema": known.type.json_schema(),
+    }
+    if known.doc:
+        out["description"] = known.doc
+    if isinstance(known.type, Array):
+        out |= {"style": "form", "explode": False}
+    return out
+
+
+def _responses(route: Route, shared: Doc) -> Doc:
+    """What a route answers. Refusals that it has in common with others stand in ``shared``, by their codes."""
+    responses: Doc = {}
+    for answer in route.answers:
+        response = responses.setdefault(str(answer.status), {"description": answer.doc, "content": {}})
+        response["content"][answer.content_type] = _content(answer)
+        response["headers"] = _headers(answer.status)
+    for status in sorted({KINDS[code].status for code in problem_codes(route)}):
+        codes = sorted(code for code in problem_codes(route) if KINDS[code].status == status)
+        refusal = _refusal(status, codes)
+        if own := responses.get(str(status)):
+            own["description"] = f"{own['description']} {refusal['description']}"
+            own["content"] |= refusal["content"]
+        else:
+            responses[str(status)] = _share(shared, ".".join(codes), refusal)
+    if route.redirects:
+        responses["307"] = {"description": route.redirects, "headers": _headers(307)}
+    elif route.is_cluster:
+        moved = {"description": "With `redirect=1`: the leader is elsewhere.", "headers": _headers(307)}
+        responses["307"] = _share(shared, "redirect", moved)
+    return dict(sorted(responses.items()))
+
+
+def _refusal(status: int, codes: list[str]) -> Doc:
+    examples = {code: {"$ref": f"#/components/examples/{code}"} for code in codes}
+    content = {PROBLEM_TYPE: {"schema": ref("Problem"), "examples": examples}}
+    return {"description": ", ".join(codes), "headers": _headers(status), "content": content}
+
+
+def _share(shared: Doc, name: str, response: Doc) -> Doc:
+    shared[name] = response
+    return {"$ref": f"#/components/responses/{name}"}
+
+
+def _content(answer: Answer) -> Doc:
+    return {"schema": answer.schema, "example": answer.example}
+
+
+def _headers(status: int) -> Doc:
+    names = [f"X-Ringraft-{name}" for name in ON_EVERY_ANSWER]
+    names += {429: ["Retry-After"], 503: ["Retry-After"], 405: ["Allow"], 307: ["Location"]}.get(status, [])
+    return {name: {"$ref": f"#/components/headers/{name}"} for name in names}
+
+
+def _problem_example(code: str) -> Doc:
+    kind = KINDS[code]
+    example: Doc = {
+        "type": f"urn:ringraft:problem:{code}",
+        "title": kind.title,
+        "status": kind.status,
+        "detail": kind.title,
+        "instance": "5f2b1c0d9e8a7f64",
+        "code": code,
+        "retryable": kind.retryable,
+        "outcome": kind.outcome,
+        "leader": {"id": "n1", "url": "http://127.0.0.1:8770"},
+        "term": 3,
+    }
+    if code in ("invalid_field", "unknown_field", "token_required"):
+        example["errors"] = [{"pointer": "/priority", "message": "is 101, allowed are 0 to 100"}]
+    if code == "already_final":
+        example |= {"state": "COMPLETED", "finished_at": AT}
+    return example

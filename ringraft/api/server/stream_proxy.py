@@ -1,0 +1,190 @@
+"""Another node's answer, passed on to the caller as it comes: one that is long, or that has no end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from typing import Any
+
+import aiohttp
+from aiohttp import web
+from yarl import URL
+
+from ringraft.api.server.call import Call
+from ringraft.api.server.forward import CONNECT_S_MAX, Passed
+from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.problems import Problem
+from ringraft.reach.book import bare
+from ringraft.relay.answering import ask
+from ringraft.relay.link import Link, Slow
+from ringraft.relay.mux import Full, Reset
+from ringraft.relay.passing import ANSWER_HEADERS, REQUEST_HEADERS, only
+from ringraft.relay.wire import CHUNK_BYTES, Head
+from ringraft.telemetry.trace import passed_on
+
+log = logging.getLogger(__name__)
+
+STREAM_HEADERS = (*REQUEST_HEADERS, "Authorization", "Last-Event-ID")
+AGAIN_S = 0.1
+"""Between two rounds of asking everybody."""
+
+
+class Onward:
+    """The answer to the caller, passed on as it comes."""
+
+    def __init__(self, call: Call, node_id: str) -> None:
+        self._call = call
+        self.node_id = node_id
+        self._response: web.StreamResponse | None = None
+
+    async def begin(self, head: Head) -> None:
+        headers = dict(head["headers"])
+        served_by = headers.pop("X-Ringraft-Served-By", None) or headers.pop("X-Ringraft-Node", self.node_id)
+        headers.pop("X-Ringraft-Node", None)
+        for name in [name for name in headers if name.startswith("X-Ringraft-")]:
+            self._call.headers[name] = headers.pop(name)
+        self._call.headers["X-Ringraft-Served-By"] = served_by
+        length = headers.pop("Content-Length", None)
+        response = web.StreamResponse(status=head["status"], headers=headers)
+        if length is not None and length.isdecimal():
+            response.content_length = int(length)
+        await response.prepare(self._call.request)
+        self._response = response
+
+    async def take(self, data: bytes) -> None:
+        assert self._response is not None, "the head comes first"
+        await self._response.write(data)
+
+    async def end(self) -> web.StreamResponse:
+        assert self._response is not None, "the head comes first"
+        await self._response.write_eof()
+        return self._response
+
+    def broken(self, reason: str) -> Exception:
+        """What to raise: a refusal, or an end in the middle where a part of the answer went out already."""
+        if self._response is None:
+            is_read = self._call.request.method == "GET"
+            return Problem("unreachable", f"no answer came: {reason}") if is_read else Problem("commit_unknown", reason)
+        if self._call.request.transport is not None:
+            self._call.request.transport.abort()
+        return ConnectionResetError(reason)
+
+
+async def ask_node(
+    call: Call, answering: Onward, target: str, headers: Mapping[str, str], *, idle_s: float
+) -> web.StreamResponse:
+    """Ask the node of ``answering`` on the caller's behalf, by whatever way it is reached, and pass its answer on.
+
+    ``idle_s`` is how long nothing may come. Raises Problem.
+    """
+    side = call.service.relay
+    link = side.holder.link(answering.node_id)
+    if link is not None:
+        return await _over(call, link, target, headers, answering, idle_s)
+    return await _straight(call, await side.way(answering.node_id), target, headers, answering, idle_s)
+
+
+async def _over(
+    call: Call, link: Link, target: str, headers: Mapping[str, str], answering: Onward, idle_s: float
+) -> web.StreamResponse:
+    node_id, who, body = answering.node_id, call.principal, call.body or b""
+    signature = call.service.forwarder.signature(who, node_id, call.request_id, call.request.method, target, body)
+    head: Head = {
+        "method": call.request.method,
+        "target": target,
+        "headers": {**headers, HOP_HEADER: signature},
+        "principal": [who.name, str(who.role), who.node_id],
+    }
+    try:
+        stream = link.open(head)
+    except Full as fault:
+        raise Problem("rate_limited", f"{node_id}: {fault} (relay.streams_max)") from None
+    except ValueError as fault:
+        raise Problem("too_large", str(fault)) from None
+    except Reset as fault:
+        raise Problem("unreachable", f"{node_id} cannot be reached: {fault}") from None
+    try:
+        await ask(stream, body, idle_s=idle_s, send=answering.begin, take=answering.take)
+    except (Reset, Slow) as fault:
+        raise answering.broken(f"{node_id}: {fault}") from None
+    return await answering.end()
+
+
+async def _straight(
+    call: Call,
+    way: tuple[str, str, str],
+    target: str,
+    headers: Mapping[str, str],
+    answering: Onward,
+    idle_s: float,
+) -> web.StreamResponse:
+    asked, address, before = way
+    if before and call.is_hop:
+        raise Problem("unreachable", f"{answering.node_id} has no connection here at this moment")
+    target, body = before + target, call.body or b""
+    signature = call.service.forwarder.signature(
+        call.principal, asked, call.request_id, call.request.method, target, body
+    )
+    try:
+        async with call.node.client.request(
+            call.request.method,
+            URL(call.node.channel.url(address) + target, encoded=True),
+            data=body or None,
+            headers={**headers, HOP_HEADER: signature},
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX, sock_read=idle_s),
+            allow_redirects=False,
+            auto_decompress=False,
+            **call.node.channel.towards(asked),
+        ) as answer:
+            if answer.headers.get("X-Ringraft-Node") != asked:
+                raise Problem("unreachable", f"what answers at {address} is not {asked}")
+            await answering.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
+            async for data in answer.content.iter_chunked(CHUNK_BYTES):
+                await answering.take(data)
+    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
+        raise Problem("unreachable", f"{asked} takes no connection at {address}") from None
+    except (aiohttp.ClientError, OSError, TimeoutError) as fault:
+        raise answering.broken(f"{asked} at {address}: {type(fault).__name__}") from None
+    return await answering.end()
+
+
+async def from_cluster(call: Call, passed: Passed) -> web.StreamResponse:
+    """At a node without a log: the answer of whichever node of the cluster gives one, with the caller's credential.
+
+    Raises Problem when none does in time.
+    """
+    headers, client = only(call.request.headers, STREAM_HEADERS) | passed_on(call.request_id), call.node.client
+    timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX)
+    options: dict[str, Any] = {"headers": headers, "timeout": timeout, "allow_redirects": False}
+    while True:
+        by_address = {bare(url): url for url in call.node.cluster_addresses}
+        for address in call.node.book.order(by_address):
+            url = URL(by_address[address].rstrip("/") + passed.target, encoded=True)
+            async with AsyncExitStack() as open_ones:
+                try:
+                    async with asyncio.timeout(call.left_s()):
+                        answer = await open_ones.enter_async_context(
+                            client.get(url, **options, **call.node.channel.towards())
+                        )
+                except (aiohttp.ClientError, OSError, TimeoutError) as error:
+                    log.info("no answer to a stream action=stream_no_answer url=%s error=%r", url, error)
+                    continue
+                if answer.status == 503 and call.left_s() > AGAIN_S:
+                    continue
+                return await _all(call, answer)
+        if call.left_s() <= AGAIN_S:
+            raise Problem("no_leader", "no node of the cluster could be reached in time")
+        await asyncio.sleep(AGAIN_S)
+
+
+async def _all(call: Call, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+    onward = Onward(call, answer.headers.get("X-Ringraft-Node", ""))
+    try:
+        await onward.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
+        async for part in answer.content.iter_any():
+            await onward.take(part)
+    except (aiohttp.ClientError, TimeoutError) as fault:
+        raise onward.broken(f"the node that answered broke off: {type(fault).__name__}") from None
+    return await onward.end()

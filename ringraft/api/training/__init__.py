@@ -1,0 +1,1 @@
+"""Routes for games, models, ratings and plans."""

@@ -1,0 +1,429 @@
+"""Ratings over REST: the leaderboard, the log of results behind it, games of elsewhere, and keeping voters alike."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import json
+import re
+import sqlite3
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import (
+    ANY,
+    AT,
+    COUNT,
+    COUNT_OR_NULL,
+    FLAG,
+    NUMBER,
+    TEXT,
+    TEXT_OR_NULL,
+    listed,
+    page,
+    shape,
+    word,
+)
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.service import ensure_key
+from ringraft.api.server.verbs import Verb
+from ringraft.api.training.elo_sync import PAGE_RESULTS
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.archive.results import Results, digest_of
+from ringraft.archive.store import ArchiveBusy, BadCursor
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, of_faults
+from ringraft.base.schema import ID, Array, Checker, Fault, Field, Integer, Number, Object, String
+from ringraft.state.commands import Add, Record
+from ringraft.state.view import rfc3339
+from ringraft.training.boards import SIMULATIONS, SIMULATIONS_MAX, class_key
+from ringraft.training.ratings import Rating
+from ringraft.training.results import (
+    BUCKETS,
+    CONFIG_CHARS_MAX,
+    GAMES_MAX,
+    KEY_CHARS_MAX,
+    NAME_CHARS_MAX,
+    PLAYERS_MAX,
+    POINTS_MAX,
+    RECORDED,
+    GameResult,
+    identity,
+    model_of,
+)
+
+CONFIGS_AT_ONCE: Final = 16
+"""Configurations rated for one request; the next page goes on behind them."""
+CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z")
+"""The configuration to go on with, and how many of its agents were shown."""
+COMPUTE_S_MAX: Final = 30.0
+"""How long a leaderboard may be computed for one request; it is finished and kept all the same."""
+AGENT: Final = String(
+    NAME_CHARS_MAX,
+    1,
+    "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$",
+    what="an agent: a model by its SHA-256, random, mcts-64, or a name; a model may end in @ and its simulations",
+)
+CONFIG: Final = Field(
+    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a configuration like hex8_2p"),
+    "Board and number of players, such as hex8_2p; all when left out.",
+)
+PAIR: Final = ("candidate", "opponent")
+COUNTS: Final = ("wins", "draws", "losses")
+SEAT_FIELDS: Final = ("seats", "points")
+COUNTED: Final = Integer(0, GAMES_MAX)
+POINTS: Final = Number(-POINTS_MAX, POINTS_MAX)
+BODY: Final = Object(
+    {
+        "board_type": Field(String(64, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", what="a board"), "The game.", required=True),
+        "num_players": Field(Integer(2, PLAYERS_MAX), "2 when left out.", refers=True),
+        "result_id": Field(ID, "Names these games: the same name again has no second effect, ever.", refers=True),
+        "candidate": Field(AGENT, "One of two players, with its wins, draws and losses against the opponent."),
+        "opponent": Field(AGENT, "The other."),
+        "wins": Field(COUNTED, "The candidate's; 0 when left out."),
+        "draws": Field(COUNTED, "0 when left out."),
+        "losses": Field(COUNTED, "The candidate's; 0 when left out."),
+        "seats": Field(
+            Array(AGENT, PLAYERS_MAX, 2, unique=True), "One game instead: who played, seat by seat.", refers=True
+        ),
+        "points": Field(
+            Array(Number(-POINTS_MAX, POINTS_MAX), PLAYERS_MAX, 2), "What each seat got; more is better.", refers=True
+        ),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), f"Of models that name none; {SIMULATIONS} when left out."),
+    },
+)
+"""What ``/elo/result`` takes."""
+FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum": 1}}} for name in COUNTS)
+"""Two agents and at least one game; seats and points, which bound each other, are told beside (``refers``)."""
+
+
+def log_of(call: Call) -> Results:
+    """This node's log of results; only voters have one, and the gate passes others' calls to them."""
+    results = call.node.results
+    if results is None:
+        raise Problem("starting", "this node's log of results is not open yet")
+    return results
+
+
+async def leaderboard(call: Call) -> Reply:
+    """Everybody's rating, the strongest of each configuration first."""
+    results, config, limit = log_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
+    at, shown = _place(call.query.get("cursor"))
+    await call.node.replica.wait_archived()
+    rows: list[dict[str, Any]] = []
+    following: str | None = None
+    try:
+        async with asyncio.timeout(COMPUTE_S_MAX):
+            digest = digest_of(await results.buckets())
+            configs = [each for each in ([config] if config is not None else await results.configs()) if each >= at]
+            for count, each in enumerate(configs):
+                if count == CONFIGS_AT_ONCE or len(rows) == limit:
+                    following = f"{each}~0"
+                    break
+                first = shown if each == at else 0
+                last = first + limit - len(rows)
+                found = await results.leaderboard(each)
+                seen = await results.first_seen(each)
+                rows += [_row(rank, one, seen) for rank, one in enumerate(found[first:last], first + 1)]
+                if len(found) > last:
+                    following = f"{each}~{last}"
+                    break
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    except TimeoutError:
+        raise Problem("rate_limited", "the ratings are being computed; ask again later") from None
+    return Reply({"items": rows, "next_cursor": following, "digest": digest})
+
+
+def _place(cursor: str | None) -> tuple[str, int]:
+    """The configuration to go on with and how many of its rows were shown. Raises Problem."""
+    if cursor is None:
+        return "", 0
+    found = CURSOR.match(cursor)
+    if found is None:
+        raise _bad_cursor()
+    return found[1], int(found[2])
+
+
+def _row(rank: int, rating: Rating, seen: Mapping[str, int]) -> dict[str, Any]:
+    model, simulations = model_of(rating.model)
+    first_wall_ms = seen.get(rating.model)
+    return {
+        "rank": rank,
+        "config": rating.config,
+        "agent": rating.model,
+        "model": model,
+        "simulations": simulations,
+        "elo": rating.elo,
+        "error": rating.error,
+        "games": rating.games,
+        "wins": rating.wins,
+        "draws": rating.draws,
+        "losses": rating.losses,
+        "is_pinned": rating.is_pinned,
+        "first_at": None if first_wall_ms is None else rfc3339(first_wall_ms),
+        "method": "openskill" if int(rating.config[-2]) > 2 else "bradley_terry",
+    }
+
+
+async def history(call: Call) -> Reply:
+    """A page of the log of results, the newest first."""
+    query = call.query
+    await call.node.replica.wait_archived()
+    try:
+        found, cursor = await log_of(call).history(
+            query.get("config"), query.get("cursor"), query.get("limit", PAGE_DEFAULT)
+        )
+    except BadCursor:
+        raise _bad_cursor() from None
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    return Reply({"items": [_shown(result) for result in found], "next_cursor": cursor})
+
+
+def _shown(result: GameResult) -> dict[str, Any]:
+    wins, draws, losses = result.pair or result.counts or (None, None, None)
+    return {
+        "key": result.key,
+        "config": result.config,
+        "work_id": result.work_id,
+        "source": result.source,
+        "at": rfc3339(result.at_wall_ms),
+        "agents": list(result.agents),
+        "wins": wins,
+        "draws": draws,
+        "losses": losses,
+        "points": None if result.points is None else list(result.points),
+        "is_rated": result.is_rated,
+    }
+
+
+def _bad_cursor() -> Problem:
+    return of_faults([Fault("?cursor", "is no next_cursor of this list")])
+
+
+async def record(call: Call) -> Reply:
+    """Enter games that were played elsewhere: one item, COMPLETED from the start, which every voter archives."""
+    assert call.route is not None
+    told = _told(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
+    passed = Passed("POST", call.route.path, {}, call.body)
+    ensure_key(call, passed)
+    named = call.body.get("result_id")
+    name = f"id\n{told['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
+    work_id = f"elo-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
+    results = log_of(call)
+    # While the item is held the log of commands knows it, and the key; later only the log of results does.
+    known = await _known(results, work_id) if call.node.replica.machine.tables.item(work_id) is None else None
+    if known is not None:
+        return _repeated(known, told, work_id)
+    item = {
+        "work_id": work_id,
+        "work_type": RECORDED,
+        "config": dict(sorted({**told, "board_type": call.body["board_type"], "num_players": _players(told)}.items())),
+    }
+    op = call.service.submission.verbs["add"].build(item, call.principal)
+    assert isinstance(op, Add)
+    outcome = await call.service.outcome(call, call.command(VERB, Record(op.item)), passed, VERB)
+    if isinstance(outcome, Reply):
+        return outcome
+    await _enter(call, results, work_id)
+    return Reply({"status": outcome.value["status"], "work_id": work_id})
+
+
+def _told(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
+    """What the item's config says of the games. Raises Problem with every fault."""
+    faults = []
+    players = body.get("num_players", 2)
+    simulations = body.get("simulations", None if is_registered else SIMULATIONS)
+    by_seat = [name for name in SEAT_FIELDS if name in body]
+    by_count = [name for name in (*PAIR, *COUNTS) if name in body]
+    told: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}
+    if by_seat and by_count:
+        faults.append(Fault(f"/{by_count[0]}", "seats and points tell of one game, the others count many: send one"))
+    elif by_seat:
+        faults += [Fault(f"/{name}", "is needed beside the other") for name in SEAT_FIELDS if name not in body]
+        faults += [
+            Fault(f"/{name}", f"has {len(body[name])} places for {players} players; say num_players")
+            for name in by_seat
+            if len(body[name]) != players
+        ]
+        agents = [identity(name, simulations) for name in body.get("seats", ())]
+        told |= {"agents": agents, "points": [float(each) for each in body.get("points", ())]}
+        if len(set(agents)) < len(agents):
+            faults.append(Fault("/seats", "has one agent twice, which tells nothing of its strength"))
+    else:
+        faults += [Fault(f"/{name}", "is needed, or seats and points") for name in PAIR if name not in body]
+        agents = [identity(body[name], simulations) for name in PAIR if name in body]
+        counts = [body.get(name, 0) for name in COUNTS]
+        told |= {"agents": agents, "counts": counts}
+        if players != 2:
+            faults.append(Fault("/num_players", f"is {players}: games of more than two are told by seats and points"))
+        if not sum(counts):
+            faults.append(Fault("/wins", "wins, draws and losses are none: tell of at least one game"))
+    if faults:
+        raise of_faults(faults)
+    return dict(sorted(told.items()))
+
+
+def _players(told: dict[str, Any]) -> int:
+    return int(told["config"][-2])
+
+
+async def _known(results: Results, work_id: str) -> GameResult | None:
+    try:
+        return await results.find(work_id)
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+
+
+def _repeated(known: GameResult, told: dict[str, Any], work_id: str) -> Reply:
+    """The answer for a name that the log has already, be its item retired or not."""
+    said = json.loads(known.body())
+    if {name: said[name] for name in told if name in said} != told:
+        raise Problem("work_id_taken", f"other games have this result_id: {work_id}; give these a name of their own")
+    return Reply({"status": "exists", "work_id": work_id})
+
+
+async def _enter(call: Call, results: Results, work_id: str) -> None:
+    """Have the log of this node tell of it at once; it gets there anyway when the item is archived."""
+    item = call.node.replica.machine.tables.item(work_id)
+    if item is None or item.end is None:
+        return
+    config = call.node.replica.machine.item(work_id)["config"]
+    row = {"key": work_id, "work_id": work_id, "source": RECORDED, "at_wall_ms": item.end.wall_ms}
+    found = GameResult.of_map({**{name: config.get(name) for name in ("config", "agents", "counts", "points")}, **row})
+    assert found is not None, f"{work_id} was checked and is no result"
+    # The write is acknowledged already: what this disk refuses now the backlog stores later.
+    with contextlib.suppress(ArchiveBusy, sqlite3.Error):
+        await results.add([found])
+
+
+async def sync_status(call: Call) -> Reply:
+    """How this node's log of results compares with the others', as they answered last."""
+    return Reply(await _status(call))
+
+
+async def sync_trigger(call: Call) -> Reply:
+    """Compare now, and read what is lacking here."""
+    try:
+        async with asyncio.timeout(max(0.05, call.left_s())):
+            await call.service.elo.run()
+    except TimeoutError:
+        raise Problem("rate_limited", "the others did not answer in time; what they sent is kept") from None
+    return Reply(await _status(call))
+
+
+async def _status(call: Call) -> dict[str, Any]:
+    try:
+        buckets = await log_of(call).buckets()
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    sync = call.service.elo
+    return {
+        "node_id": call.service.node_id,
+        "results": sum(each.count for each in buckets.values()),
+        "digest": digest_of(buckets),
+        "pulled": sync.pulled,
+        "voters": list(sync.last.values()),
+    }
+
+
+async def sync_buckets(call: Call) -> Reply:
+    """What two nodes compare."""
+    try:
+        found = await log_of(call).buckets()
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    rows = [{"bucket": number, "count": each.count, "digest": each.digest} for number, each in sorted(found.items())]
+    return Reply({"buckets": rows})
+
+
+async def sync_results(call: Call) -> Reply:
+    """Results of one part, by key."""
+    query = call.query
+    try:
+        found = await log_of(call).page(query["bucket"], query.get("after", ""), query.get("limit", PAGE_RESULTS))
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    return Reply({"items": [json.loads(result.body()) for result in found]})
+
+
+def _never(*_: Any) -> Any:
+    raise AssertionError("a result is added as an item, and answered by its own route")
+
+
+VERB: Final = Verb("elo_result", Role.SUBMITTER, True, False, Checker(BODY), _never, _never)
+MODEL: Final = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
+RESULT_EXAMPLE: Final = {"board_type": "hex8", "candidate": MODEL, "opponent": "random", "wins": 9, "losses": 1}
+ROW_EXAMPLE: Final = {
+    "rank": 1, "config": "hex8_2p", "agent": f"{MODEL}@32", "model": MODEL, "simulations": 32, "elo": 1017.25,
+    "error": 210.5, "games": 10, "wins": 9, "draws": 0, "losses": 1, "is_pinned": False, "first_at": AT,
+    "method": "bradley_terry",
+}  # fmt: skip
+ID_EXAMPLE: Final = "elo-0123456789abcdef0123456789abcdef"
+GAME_EXAMPLE: Final = {
+    "key": ID_EXAMPLE, "config": "hex8_2p", "work_id": ID_EXAMPLE,
+    "source": RECORDED, "at": AT, "agents": [f"{MODEL}@32", "random"], "wins": 9, "draws": 0, "losses": 1,
+    "points": None, "is_rated": True,
+}  # fmt: skip
+STATUS_EXAMPLE: Final = {
+    "node_id": "n1", "results": 12, "digest": MODEL, "pulled": 0,
+    "voters": [{"node_id": "n2", "at": AT, "results": 12, "is_same": True, "pulled": 0, "error": None}],
+}  # fmt: skip
+
+
+def routes() -> list[Route]:
+    """The rows of ratings."""
+    row = shape({
+        "rank": COUNT, "config": TEXT, "agent": TEXT, "model": TEXT_OR_NULL, "simulations": COUNT_OR_NULL,
+        "elo": NUMBER, "error": NUMBER, "games": COUNT, "wins": COUNT, "draws": COUNT, "losses": COUNT,
+        "is_pinned": FLAG, "first_at": TEXT_OR_NULL, "method": word("bradley_terry", "openskill"),
+    })  # fmt: skip
+    board = page(row)
+    board = {**board, "properties": {**board["properties"], "digest": TEXT}, "required": [*board["required"], "digest"]}
+    game = shape({
+        "key": TEXT, "config": TEXT, "work_id": TEXT, "source": TEXT, "at": TEXT, "agents": listed(TEXT),
+        "wins": COUNT_OR_NULL, "draws": COUNT_OR_NULL, "losses": COUNT_OR_NULL, "points": ANY, "is_rated": FLAG,
+    })  # fmt: skip
+    status = shape({"node_id": TEXT, "results": COUNT, "digest": TEXT, "pulled": COUNT, "voters": listed(ANY)})
+    bucket = {"bucket": 7, "count": 1, "digest": MODEL}
+    stale = Consistency.STALE
+    between = (Role.PEER,)
+    return [
+        Route("GET", "/elo/leaderboard", leaderboard, (Role.READER,), "Everybody's rating", "training",
+              doc="Two players: the maximum of the Bradley-Terry likelihood; more: openskill's Plackett-Luce on the "
+                  "same scale. Both are functions of the log of results. `error` is half of the 95 % interval; "
+                  "`digest` names the results behind it; `first_at` is the end of an agent's first game of two.",
+              answers=[Answer(200, "A page, the strongest of each configuration first.", board,
+                              {"items": [ROW_EXAMPLE], "next_cursor": None, "digest": MODEL})],
+              problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
+        Route("GET", "/elo/history", history, (Role.READER,), "The log of results", "training",
+              answers=[Answer(200, "A page, the newest first.", page(game),
+                              {"items": [GAME_EXAMPLE], "next_cursor": None})],
+              problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
+        Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Tell of games that were played elsewhere", "training",
+              answers=[Answer(200, "It is in the log.", shape({"status": word("added", "exists"), "work_id": TEXT}),
+                              {"status": "added", "work_id": GAME_EXAMPLE["work_id"]})],
+              problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,
+              body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
+        Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "How this node's log of results compares",
+              "training", answers=[Answer(200, "As the other voters answered last.", status, STATUS_EXAMPLE)],
+              problems=("rate_limited", "starting"), consistency=stale),
+        Route("POST", "/elo/sync/trigger", sync_trigger, (Role.SUBMITTER,), "Read now what other voters have",
+              "training", answers=[Answer(200, "As they answered.", status, STATUS_EXAMPLE)],
+              problems=("rate_limited", "starting")),
+        Route("GET", "/elo/sync/buckets", sync_buckets, between, "What voters compare", "training",
+              answers=[Answer(200, "Count and digest of each part.",
+                              shape({"buckets": listed(shape({"bucket": COUNT, "count": COUNT, "digest": TEXT}))}),
+                              {"buckets": [bucket]})],
+              problems=("rate_limited", "starting")),
+        Route("GET", "/elo/sync/results", sync_results, between, "One part of the log of results", "training",
+              answers=[Answer(200, "By key.", shape({"items": listed(ANY)}), {"items": []})],
+              problems=("rate_limited", "starting"),
+              query={"bucket": Field(Integer(0, BUCKETS - 1), "Which part.", required=True),
+                     "after": Field(String(KEY_CHARS_MAX, 1), "The last key that was read.", refers=True),
+                     "limit": Field(Integer(1, PAGE_RESULTS), "How many.")}),
+    ]  # fmt: skip

@@ -1,0 +1,235 @@
+"""Routes that register, list and remove games."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from ringraft.api.server import game_catalog
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import (
+    COUNT,
+    COUNT_OR_NULL,
+    MAP,
+    TEXT,
+    TEXT_OR_NULL,
+    TIME_OR_NULL,
+    listed,
+    page,
+    shape,
+    word,
+)
+from ringraft.api.server.rfc3339 import text
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Verb, requirements
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import ID, Checker, Field, Object
+from ringraft.data.bundle import BundleError, read_member
+from ringraft.data.store import StoreError
+from ringraft.data.transfer import NotCarried
+from ringraft.games import approval, manifest
+from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.commands import Op
+from ringraft.state.decide.schedule import page as page_of
+from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
+from ringraft.state.records import ItemSpec
+from ringraft.state.scheduling.games import with_game
+from ringraft.state.scheduling.policy import unsatisfiable_because
+from ringraft.state.standing_commands import AddGame, RemoveGame
+from ringraft.state.tables import Tables
+from ringraft.training.boards import CONTENT
+from ringraft.training.game import BUNDLE
+
+Body = dict[str, Any]
+
+ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", required=True)})
+NAMED = {"name": Field(ID, "The game.")}
+
+
+def _never(*_: Any) -> Any:
+    raise AssertionError("the handler builds the command and the answer")
+
+
+def _remove(body: Body, principal: Principal) -> Op:
+    return RemoveGame(body["name"], principal.name)
+
+
+ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD), _never, _never)
+REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove, _never)
+
+
+async def add(call: Call) -> Reply:
+    """Register the game in a bundle. The leader reads its game.yaml, so the log has what workers will read."""
+    sha256, auth = call.body["bundle"], call.node.settings.auth
+    if call.service.credentials.is_open and auth.approved_bundles_dir is not None:
+        why = await asyncio.to_thread(approval.refusal, auth.approved_bundles_dir, sha256)
+        if why is not None:
+            raise Problem("forbidden", why)
+    passed = Passed("POST", "/games", {}, call.body)
+    elsewhere = await call.service.fresh(call, Consistency.LEADER, passed)
+    if elsewhere is not None:
+        return elsewhere
+    game = await _manifest(call, sha256)
+    op = _registration(game, sha256, call.principal)
+    outcome = await call.service.outcome(call, call.command(ADDED, op), passed, ADDED)
+    if isinstance(outcome, Reply):
+        return outcome
+    tables = call.node.replica.machine.tables
+    is_new = (outcome.value["status"], outcome.value["version"]) == ("added", 1)
+    warnings = _warnings(tables, game) + (_inherited(tables, game) if is_new else [])
+    return Reply({**outcome.value, "bundle": sha256, "warnings": warnings})
+
+
+async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
+    """The game.yaml of a bundle, once the bundle is on enough nodes to outlive this one. Raises Problem."""
+    node = call.node
+    try:
+        async with asyncio.timeout_at(call.end_s):
+            await node.courier.fetch(sha256)
+            path = node.files.store.path(sha256)
+            data = await asyncio.to_thread(read_member, path, manifest.FILE_NAME, manifest.BYTES_MAX)
+            game = await asyncio.to_thread(manifest.parse, data)
+            await node.courier.deliver(sha256)
+    except TimeoutError:
+        raise Problem("starting", f"bundle {sha256} is still being copied; send the request again") from None
+    except (NotCarried, StoreError) as error:
+        raise Problem("not_found", f"bundle {sha256} is not in the content store; upload it first ({error})") from None
+    except (BundleError, manifest.ManifestError) as error:
+        raise Problem("invalid_field", f"bundle {sha256}: {error}") from None
+    if game.name in game_catalog.RESERVED:
+        told = (
+            f"{manifest.FILE_NAME}: name: {game.name} is a built-in game; choose another name, such as my_{game.name}"
+        )
+        raise Problem("invalid_field", told)
+    return game
+
+
+def _registration(game: manifest.Manifest, sha256: str, principal: Principal) -> AddGame:
+    stages = tuple(
+        (
+            work_type,
+            requirements(_ordered(stage.requirements or {})),
+            None if stage.timeout_s is None else max(1, round(stage.timeout_s * 1000)),
+            stage.max_attempts or ATTEMPTS_DEFAULT,
+        )
+        for work_type, name in STAGE_NAMES.items()
+        if (stage := game.stages.get(name)) is not None
+    )
+    return AddGame(
+        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name
+    )
+
+
+def _ordered(value: Any) -> Any:
+    """Maps with their names in order, as in a parsed request: equal requirements must have equal bytes."""
+    return {name: _ordered(value[name]) for name in sorted(value)} if isinstance(value, dict) else value
+
+
+def _warnings(tables: Tables, game: manifest.Manifest) -> list[str]:
+    """The stages that no registered worker can run, by reason."""
+    stages: dict[str, list[str]] = {}
+    for work_type, name in STAGE_NAMES.items():
+        if name in game.stages and work_type != "tournament":
+            new = with_game(tables, NewItem(work_type, b"", class_key=f"{game.name}_{game.players[0]}p"))
+            why = unsatisfiable_because(tables, ItemSpec("", 0, new, None, 0).shape)
+            if why is not None:
+                stages.setdefault(why, []).append(name)
+    return [f"{', '.join(names)}: {why}" for why, names in stages.items()]
+
+
+def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
+    """Warnings for files that an earlier game of the name has left, such as OpenSpiel's."""
+    return [
+        f"{key} already has games or models, and this game will get them; if another program made them, rename the game"
+        for key in (f"{game.name}_{players}p" for players in game.players)
+        if key in tables.lineages or ((known := tables.configs.get(key)) is not None and (known.files or known.model))
+    ]
+
+
+async def remove(call: Call) -> Reply:
+    """Forget a game. Its items keep their bundle."""
+    call.body = {"name": call.params["name"]}
+    command = call.command(REMOVED, _remove(call.body, call.principal))
+    outcome = await call.service.outcome(call, command, Passed("POST", call.request.path, {}, None), REMOVED)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def games(call: Call) -> Reply:
+    """A page of the registered and the built-in games."""
+    tables = call.node.replica.machine.tables
+    known = {
+        **game_catalog.built_in(),
+        **{name: game_catalog.registered(record) for name, record in tables.games.items()},
+    }
+    found, following = page_of(known, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [_view(tables, each) for each in found], "next_cursor": following})
+
+
+async def game(call: Call) -> Reply:
+    """One game."""
+    tables = call.node.replica.machine.tables
+    found = game_catalog.find(tables, call.params["name"])
+    if found is None:
+        raise Problem("not_found", game_catalog.why_unknown(tables, call.params["name"]))
+    return Reply(_view(tables, found))
+
+
+def _view(tables: Tables, known: game_catalog.Known) -> Body:
+    record = tables.games.get(known.name)
+    return {
+        "name": known.name,
+        "source": known.source,
+        "players": list(known.players),
+        "stages": list(known.stages),
+        "agents": list(known.agents),
+        "params": dict(known.params),
+        "version": record and record.version,
+        "bundle": record and record.bundle.hex(),
+        "added_at": record and text(record.added_wall_ms),
+        "added_by": record and record.by,
+    }
+
+
+GAME = shape(
+    {
+        "name": TEXT, "source": word(BUNDLE, game_catalog.BUILT_IN), "players": listed(COUNT), "stages": listed(TEXT),
+        "agents": listed(TEXT), "params": MAP, "version": COUNT_OR_NULL, "bundle": TEXT_OR_NULL,
+        "added_at": TIME_OR_NULL, "added_by": TEXT_OR_NULL,
+    }
+)  # fmt: skip
+EXAMPLE: Body = {
+    "name": "nim", "source": BUNDLE, "players": [2], "stages": ["selfplay", "train", "match"], "agents": ["random"],
+    "params": {"simulations": 100}, "version": 1, "bundle": "0f" * 32, "added_at": "2026-01-31T12:00:00.000Z",
+    "added_by": "admin",
+}  # fmt: skip
+
+
+def routes() -> list[Route]:
+    """The routes of games."""
+    added = shape(
+        {"status": word("added", "exists"), "name": TEXT, "version": COUNT, "bundle": TEXT, "warnings": listed(TEXT)}
+    )
+    return [
+        Route("POST", "/games", add, (Role.DEVELOPER,), "Register a game, or a new version of it", "training",
+              answers=[Answer(200, "New items use this version.", added,
+                              {"status": "added", "name": "nim", "version": 1, "bundle": "0f" * 32, "warnings": []})],
+              problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), writes=True, body=ADD,
+              body_example={"bundle": "0f" * 32},
+              doc="The bundle is a file in the content store with `game.yaml` at its top. `ringraft game add` packs, "
+                  "uploads and registers a directory."),
+        Route("GET", "/games", games, (Role.READER,), "The registered and the built-in games", "training",
+              answers=[Answer(200, "A page, by name.", page(GAME), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(ID, "`next_cursor` of the page before.", refers=True)},
+              consistency=Consistency.STALE),
+        Route("GET", "/games/{name}", game, (Role.READER,), "One game", "training",
+              answers=[Answer(200, "A registered game hides a built-in one of its name.", GAME, EXAMPLE)],
+              problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
+        Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
+              answers=[Answer(200, "Its items keep their version.", shape({"status": word("removed"), "name": TEXT}),
+                              {"status": "removed", "name": "nim"})],
+              problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"), path_fields=NAMED, writes=True,
+              doc="Refused while a campaign or a schedule uses the game. Its models and ratings stay."),
+    ]  # fmt: skip

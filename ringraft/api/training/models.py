@@ -1,0 +1,113 @@
+"""The model of each config that was promoted last: campaigns play with it, trainings by rule go on from it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
+from ringraft.api.server.rfc3339 import text
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
+from ringraft.state.commands import Op
+from ringraft.state.standing import ConfigRecord
+from ringraft.state.standing_commands import PromoteModel
+from ringraft.training.boards import CONTENT
+
+Body = dict[str, Any]
+
+CHOICE = Object(
+    {
+        "config": Field(NAME, "Such as `hex8_2p`.", required=True),
+        "model": Field(Nullable(CONTENT), "SHA-256 of its file; null: none, as before the first.", required=True),
+    }
+)
+
+
+def _op(body: Body, _principal: Principal) -> Op:
+    return PromoteModel(body["config"], bytes.fromhex(body["model"] or ""))
+
+
+def _as_is(value: Body, _items: object, _body: Body) -> Body:
+    return value
+
+
+PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op, _as_is)
+
+
+async def promote(call: Call) -> Reply:
+    """Say which model plays, whatever was judged."""
+    command = call.command(PROMOTE, _op(call.body, call.principal))
+    outcome = await call.service.outcome(call, command, Passed("POST", "/models", {}, call.body), PROMOTE)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def models(call: Call) -> Reply:
+    """All configs of which something is known."""
+    found = call.node.replica.machine.tables.configs
+    names = sorted({*found, *call.node.replica.machine.tables.lineages} - {""})
+    return Reply({"items": [_row(call, found.get(name) or ConfigRecord(name)) for name in names]})
+
+
+async def model(call: Call) -> Reply:
+    """That of one config."""
+    tables, name = call.node.replica.machine.tables, call.params["config"]
+    if name not in tables.configs and name not in tables.lineages:
+        raise Problem("not_found", f"nothing was played or promoted of {name}")
+    found = tables.configs.get(name) or ConfigRecord(name)
+    return Reply(_row(call, found) | {"files": [file.hex() for file in found.files]})
+
+
+def _row(call: Call, record: ConfigRecord) -> Body:
+    lineage = call.node.replica.machine.tables.lineages.get(record.class_key)
+    return {
+        "config": record.class_key,
+        "model": record.model.hex() or None,
+        "promoted_at": None if record.promoted_wall_ms is None else text(record.promoted_wall_ms),
+        "promoted_by": record.promoted_by or None,
+        "promotions": record.promotions,
+        "games_at": None if record.games_wall_ms is None else text(record.games_wall_ms),
+        "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
+        "trained": [] if lineage is None else [each.hex() for each in lineage.models],
+    }
+
+
+MODEL = shape(
+    {
+        "config": TEXT, "model": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "promoted_by": TEXT_OR_NULL,
+        "promotions": COUNT, "games_at": TIME_OR_NULL, "nodes": listed(TEXT), "trained": listed(TEXT),
+    },
+    optional={"files": listed(TEXT)},
+)  # fmt: skip
+AT = "2026-01-31T12:00:00.000Z"
+EXAMPLE: Body = {
+    "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
+    "games_at": AT, "nodes": ["n1", "n2"], "trained": ["0f" * 32],
+}  # fmt: skip
+
+
+def routes() -> list[Route]:
+    """The rows of models."""
+    named = {"config": Field(NAME, "Such as `hex8_2p`.")}
+    return [
+        Route("GET", "/models", models, (Role.READER,), "The best model of each config", "training",
+              answers=[Answer(200, "By config.", shape({"items": listed(MODEL)}), {"items": [EXAMPLE]})],
+              consistency=Consistency.STALE,
+              doc="A model is promoted when it has beaten the one before in a gauntlet that says `promote`, as those "
+                  "after trainings of a campaign do, in the very log entry that ends the gauntlet. `nodes` say that "
+                  "they have its file."),
+        Route("GET", "/models/{config}", model, (Role.READER,), "The best model of a config", "training",
+              answers=[Answer(200, "`model` is null before the first.", MODEL, EXAMPLE)], problems=("not_found",),
+              path_fields=named, consistency=Consistency.LINEARIZABLE,
+              doc="`trained` are its newest models and `files` its newest files of games, each with the newest last."),
+        Route("POST", "/models", promote, (Role.ADMIN,), "Say which model plays", "training",
+              answers=[Answer(200, "New items have it.", shape({"status": word("promoted"), "config": TEXT}),
+                              {"status": "promoted", "config": "hex8_2p"})],
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
+              body_example={"config": "hex8_2p", "model": "0f" * 32},
+              doc="To go back to an earlier one, for instance."),
+    ]  # fmt: skip

@@ -1,0 +1,245 @@
+"""Gauntlets, tournaments and evolutions: each is started as one plan item, and read as what its newest plan says."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ringraft.api.server import game_catalog
+from ringraft.api.server.bodies import REQUIREMENTS
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.service import ensure_key
+from ringraft.api.server.verbs import Verb
+from ringraft.api.work.routes import find_item
+from ringraft.api.work.warnings import missing_extra_hint
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, of_faults
+from ringraft.base.schema import ID, Checker, Fault, Field, Object
+from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.records import ItemSpec
+from ringraft.state.scheduling.games import with_game
+from ringraft.state.scheduling.policy import unsatisfiable_because
+from ringraft.state.tables import Tables
+from ringraft.training import cmaes, gauntlet, loop, tournament
+from ringraft.training.game import BUNDLE, EXECUTOR, Game
+from ringraft.training.planning import WORK_TYPE, Ended, Reporter, plan_item
+from ringraft.worker.task import ArgumentError
+
+ID_DIGITS = 12
+"""Of a run's id, which follows from the caller and the key: 48 bits."""
+STEPS_FOLLOWED_MAX = 2000
+"""Steps of one plan that are looked at; the longest evolution has 1501 when everything fails."""
+FINAL = ("COMPLETED", "FAILED", "CANCELLED")
+IS_ID = Checker(ID)
+BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
+"""Options of the built-in search and trainer. A registered game has its own in ``params``."""
+NEEDS = {
+    "requirements": Field(REQUIREMENTS, "What a worker must have for any of its games and trainings."),
+    "stage_requirements": Field(
+        Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
+        "The same for single stages; these go before `requirements`, and both before the game's own.",
+    ),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """One kind of plan with routes of its own."""
+
+    name: str
+    body: Object
+    check: Callable[[Mapping[str, Any]], object]
+    """Raises ArgumentError for what only the fields together show."""
+    report: Reporter
+    work_types: tuple[str, ...]
+    """Of the items that it adds."""
+    default_game: str | None = None
+
+
+class Plans:
+    """Starting and reading plans of one kind."""
+
+    def __init__(self, kind: Kind) -> None:
+        self._kind = kind
+        self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body), _never, _never)
+
+    async def start(self, call: Call) -> Reply:
+        """Add the first plan. Its id follows from the call's key, so that a repeat finds what it started."""
+        assert call.route is not None
+        passed = Passed("POST", call.route.path, {}, call.body)
+        name_of_game = call.body.get("board_type", self._kind.default_game)
+        if name_of_game not in game_catalog.RESERVED:
+            # Only the leader is sure to know the newest version of the game, and the workers.
+            elsewhere = await call.service.fresh(call, Consistency.LEADER, passed)
+            if elsewhere is not None:
+                return elsewhere
+        config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
+        ensure_key(call, passed)
+        digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
+        name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
+        op = call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
+        outcome = await call.service.outcome(call, call.command(self._verb, op), passed, self._verb)
+        if isinstance(outcome, Reply):
+            return outcome
+        return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
+
+    def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        """The first plan's config: the request, with what the planner has to know of the game. Raises Problem."""
+        game = game_catalog.find(tables, name, self._kind.work_types)
+        if game is None:
+            raise of_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
+        config = {**body, "planner": self._kind.name}
+        faults = game_catalog.faults_of(game, body, self._kind.work_types)
+        if game.source == BUNDLE:
+            faults += _as_params(game, config)
+            config = {"num_players": game.players[0], "baselines": list(game.agents), **config}
+            if game.weights and self._kind.name == "cmaes" and "dimensions" not in config:
+                config.setdefault("mean", list(game.weights))
+        if faults:
+            raise of_faults(faults)
+        if game.source in (BUNDLE, EXECUTOR):
+            config["source"] = game.source
+        try:
+            self._kind.check(config)
+        except ArgumentError as fault:
+            raise Problem("invalid_field", str(fault)) from None
+        return dict(sorted(config.items()))
+
+    def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
+        """Why items of the plan would wait, with the workers that are registered now."""
+        tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
+        stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
+        waiting: dict[str, list[str]] = {}
+        for item in (plan_item("it", "it", {}), *stages):
+            new = with_game(tables, call.service.submission.new_item(item, "", []))
+            why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
+            if why is not None:
+                waiting.setdefault(why, []).append(new.work_type)
+        found = [f"its {', '.join(work_types)} items will wait: {why}" for why, work_types in waiting.items()]
+        hint = missing_extra_hint(tables, self._kind.work_types[0], game.board_type)
+        return found if hint is None else [*found, hint]
+
+    async def status(self, call: Call) -> Reply:
+        """What the newest step that has ended says, with what has ended since."""
+        name: str = call.query["id"]
+        item = await find_item(call, name)
+        if item is None or item["work_type"] != WORK_TYPE or item["config"].get("planner") != self._kind.name:
+            raise Problem("not_found", f"there is no {self._kind.name} {name}")
+        before, ended, following = item, item, None
+        for _ in range(STEPS_FOLLOWED_MAX):
+            following = await self._next(call, ended)
+            if following is None or following["state"] not in FINAL:
+                break
+            before, ended = ended, following
+        report = _said(ended)
+        if not report:
+            # A step that failed or was cancelled has no result: the one before it tells how far the plan came.
+            report = {name: value for name, value in _said(before).items() if name != "next"}
+            report |= {"state": ended["state"].lower()} | (
+                {"why": ended["error"]} if ended["state"] == "FAILED" else {}
+            )
+        if following is not None:
+            report |= await self._so_far(call, following)
+        return Reply({"id": name, "error": ended["error"], **report})
+
+    async def _next(self, call: Call, ended: Mapping[str, Any]) -> dict[str, Any] | None:
+        """The step after ``ended``. What a worker says of it is data, and counts for a plan of this kind only."""
+        result = ended["result"]
+        name = result.get("next") if isinstance(result, dict) else None
+        found = await find_item(call, name) if isinstance(name, str) and IS_ID.accepts(name) else None
+        is_step = found is not None and found["work_type"] == WORK_TYPE and found["parent"] == ended["work_id"]
+        return found if is_step else None
+
+    async def _so_far(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
+        """What a plan that waits would say of what has ended by now."""
+        items = [call.node.replica.machine.item(work_id) for work_id in waiting["depends_on"]]
+        done = {item["work_id"]: Ended.of(item) for item in items if item is not None and item["state"] in FINAL}
+        counts = Counter(item["state"] for item in items if item is not None)
+        try:
+            report = self._kind.report(waiting["work_id"], waiting["config"], done)
+        except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
+            report = {"state": "running", "why": f"what has ended by now cannot be counted: {fault!r}"}
+        return report | {"items": dict(counts)}
+
+
+def _said(step: Mapping[str, Any]) -> dict[str, Any]:
+    return dict(step["result"]) if isinstance(step["result"], dict) else {}
+
+
+def _as_params(game: game_catalog.Known, config: dict[str, Any]) -> list[Fault]:
+    """Move options of the built-in programs to the game's parameters of their names; faults where it has none."""
+    faults = []
+    for name in BUILT_IN_OPTIONS:
+        if name in config and name in game.params:
+            config["params"] = dict(sorted({name: config.pop(name), **config.get("params", {})}.items()))
+        elif name in config:
+            known = ", ".join(game.params) or "none"
+            faults.append(
+                Fault(f"/{name}", f"is for built-in games; {game.name} takes params instead (it has {known})")
+            )
+    return faults
+
+
+def _never(*_: Any) -> Any:
+    raise AssertionError("a plan is added as an item, and answered by its own route")
+
+
+def _body(own: Object) -> Object:
+    return replace(own, fields={**own.fields, **NEEDS})
+
+
+KINDS = (
+    Kind("gauntlet", _body(gauntlet.BODY), gauntlet.Gauntlet.of, gauntlet.report, ("evaluation",)),
+    Kind("cmaes", _body(cmaes.BODY), cmaes.Search.of, cmaes.report, ("cmaes",), cmaes.BUILT_IN_GAME),
+    Kind("loop", _body(loop.BODY), loop.Loop.of, loop.report, ("selfplay", "training", "evaluation")),
+    Kind(
+        "tournament", _body(tournament.BODY), tournament.Tournament.of, tournament.report, ("tournament",),
+        tournament.BOARD_DEFAULT,
+    ),
+)  # fmt: skip
+SUMMARIES = {
+    "gauntlet": ("Judge a candidate in games against baselines", "What the games say so far"),
+    "cmaes": ("Tune a vector of weights with CMA-ES", "How far the evolution is"),
+    "loop": ("Play, train, judge and promote, generation after generation", "How far the loop is"),
+    "tournament": ("Let agents play each other", "The standings so far"),
+}
+EXAMPLES: Mapping[str, Any] = {
+    "gauntlet": {"board_type": "hex5", "candidate": "mcts-64"},
+    "cmaes": {"population": 8, "generations": 5},
+    "loop": {"board_type": "hex5", "generations": 3},
+    "tournament": {"agents": ["random", "mcts-16", "mcts-64"]},
+}
+
+
+def routes() -> list[Route]:
+    """The rows of every kind of plan."""
+    table = []
+    started = shape({"status": word("started"), "id": TEXT, "warnings": listed(TEXT)})
+    for kind in KINDS:
+        plans, (starts, reads) = Plans(kind), SUMMARIES[kind.name]
+        name = f"{kind.name}-0123456789ab"
+        done = kind.report(name, EXAMPLES[kind.name], {})
+        report = shape(
+            {"id": TEXT, "error": TEXT_OR_NULL, "state": TEXT},
+            optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT}
+            | ({"files_left_out": COUNT} if kind.name == "loop" else {}),
+        )
+        table += [
+            Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
+                  answers=[Answer(200, "It is in the log.", started,
+                                  {"status": "started", "id": name, "warnings": []})],
+                  problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
+                  body_example=EXAMPLES[kind.name], writes=True),
+            Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
+                  answers=[Answer(200, "Its newest step, with what has ended since.", report,
+                                  {"id": name, "error": None, **done})],
+                  problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
+                  query={"id": Field(ID, "As the start answered.", required=True)}),
+        ]  # fmt: skip
+    return table

@@ -1,0 +1,96 @@
+"""What the computed weights of configs are made of, and where configs stand in the curriculum."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import COUNT, FLAG, MAP, TEXT, listed, shape, word
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Principal, Role
+from ringraft.base.schema import NAME, Checker, Field, Map, Nullable, Number, Object
+from ringraft.duties.weights import POINTS
+from ringraft.state.commands import Op
+from ringraft.state.decide.control import WEIGHTS_MAX
+from ringraft.state.decide.factor import CURRICULUM_MAX
+from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
+from ringraft.state.standing_commands import SetCurriculum
+
+Body = dict[str, Any]
+
+PLACES = Object(
+    {
+        "curriculum": Field(
+            Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME), "By config, 0 to 1; null: nothing is said.", required=True
+        )
+    }
+)
+
+
+def _set(body: Body, _principal: Principal) -> Op:
+    said = body["curriculum"].items()
+    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in said))
+
+
+def _as_is(value: Body, _items: object, _body: Body) -> Body:
+    return value
+
+
+SET = Verb("priorities", Role.ADMIN, True, False, Checker(PLACES), _set, _as_is)
+
+
+async def set_curriculum(call: Call) -> Reply:
+    """Change where configs stand."""
+    command = call.command(SET, _set(call.body, call.principal))
+    outcome = await call.service.outcome(call, command, Passed("POST", "/priorities", {}, call.body), SET)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+async def priorities(call: Call) -> Reply:
+    """Each config's weight, with the points of each factor; and the mix of types."""
+    tables = call.node.replica.machine.tables
+    rows = []
+    for (of, name), record in sorted(tables.factors.items()):
+        if of == "config":
+            points = dict(record.points)
+            said = tables.weights.get(("config", name))
+            rows.append(
+                {
+                    "config": name,
+                    "weight": record.weight if said is None else said.weight,
+                    "is_overridden": said is not None,
+                    "points": points,
+                    "total": sum(points.values()),
+                }
+            )
+    types = {name: record.weight for (of, name), record in sorted(tables.factors.items()) if of == "type"}
+    places = {name: record.weight / CURRICULUM_MAX for (of, name), record in sorted(tables.factors.items())
+              if of == "curriculum"}  # fmt: skip
+    rows.sort(key=lambda row: (-row["weight"], row["config"]))
+    return Reply({"items": rows, "types": types, "curriculum": places, "most": POINTS, "default": WEIGHT_DEFAULT})
+
+
+def routes() -> list[Route]:
+    """The rows of priorities."""
+    points = {"curriculum": 150, "velocity": 90, "freshness": 250, "gpu": 200}
+    row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "points": points, "total": 690}
+    shown = shape({"config": TEXT, "weight": COUNT, "is_overridden": FLAG, "points": MAP, "total": COUNT})
+    return [
+        Route("GET", "/priorities", priorities, (Role.READER,), "What the weights of configs are made of", "work",
+              answers=[Answer(200, "The heaviest first. `points` are thousandths of the whole, `most` their limits.",
+                              shape({"items": listed(shown), "types": MAP, "curriculum": MAP, "most": MAP,
+                                     "default": COUNT}),
+                              {"items": [row], "types": {"selfplay": 60}, "curriculum": {"hex8_2p": 0.5},
+                               "most": POINTS, "default": WEIGHT_DEFAULT})],
+              consistency=Consistency.STALE,
+              doc="The leader weighs the configs that have work by four factors, each at most its share: "
+                  "the curriculum, how fast ratings rise, how old the newest data is, and how much of the cluster's "
+                  "GPU memory can run it. A weight of `/work/weights` goes before."),
+        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Say where configs stand in the curriculum", "work",
+              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+                              {"status": "set", "count": 1})],
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=PLACES,
+              body_example={"curriculum": {"hex8_2p": 0.9}}),
+    ]  # fmt: skip

@@ -1,0 +1,1 @@
+"""Routes of the work queue."""

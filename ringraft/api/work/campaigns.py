@@ -1,0 +1,412 @@
+"""Campaigns: standing targets, made, looked at and steered."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from ringraft.api.server import game_catalog
+from ringraft.api.server.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import (
+    ANY,
+    COUNT,
+    COUNT_OR_NULL,
+    FLAG,
+    MAP,
+    MAP_OR_NULL,
+    TEXT,
+    TIME,
+    TIME_OR_NULL,
+    listed,
+    page,
+    shape,
+    word,
+)
+from ringraft.api.server.rfc3339 import text
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Submission, Verb, requirements
+from ringraft.api.work import warnings
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem, of_faults
+from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
+from ringraft.state.commands import Op
+from ringraft.state.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
+from ringraft.state.decide.schedule import page as page_of
+from ringraft.state.model import Limits
+from ringraft.state.scheduling.campaigns import idle_because, shape_of
+from ringraft.state.scheduling.policy import unsatisfiable_because
+from ringraft.state.standing import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
+from ringraft.state.standing_commands import CreateCampaign, EndCampaign, PauseCampaign, ResumeCampaign, SetTarget
+from ringraft.state.tables import Tables
+from ringraft.state.view import seconds, unpacked
+from ringraft.training.boards import players_of
+from ringraft.training.stages import STAGES
+from ringraft.training.verdict import Sprt, Tally
+
+Body = dict[str, Any]
+
+TRAINING = "training"
+UNIT = "num_games"
+"""What counts where nothing else is said."""
+ELO_MAX = 10_000
+COOLDOWN_S_MAX = 366 * 86_400
+MILLION = 1_000_000
+NAMED = {"id": Field(ID, "The campaign.")}
+TARGET = Nullable(Integer(1, UNITS_MAX))
+
+
+def _body(limits: Limits) -> Object:
+    elo = Number(-ELO_MAX, ELO_MAX)
+    chance = Number(0.000001, 0.499)
+    sprt = Object(
+        {
+            "elo0": Field(elo, "Not better than this: 0 when left out."),
+            "elo1": Field(elo, "Better by this: 50 when left out."),
+            "alpha": Field(chance, "How often what is not better may be called so: 0.05 when left out."),
+            "beta": Field(chance, "How often what is better may not be called so: 0.05 when left out."),
+        }
+    )
+    stop = Object(
+        {
+            "elo": Field(Nullable(Integer(-ELO_MAX, ELO_MAX)), "When somebody of its config is rated so high."),
+            "sprt": Field(Nullable(sprt), "When the test over the wins, draws and losses of its items is decided."),
+        }
+    )
+    rule = Object(
+        {
+            "min_games": Field(Nullable(Integer(1, UNITS_MAX)), "New games of its config before each training."),
+            "cooldown_s": Field(Nullable(Number(0, COOLDOWN_S_MAX)), "From one training to the next."),
+            "window": Field(Nullable(Integer(1, WINDOW_MAX)), "The newest self-play items whose files it trains on."),
+        }
+    )
+    return Object(
+        {
+            "campaign_id": Field(Nullable(ID), "Its name; one is made when left out."),
+            "work_type": Field(ID, "Of its items.", required=True),
+            "config": Field(Nullable(ANY_OBJECT), "What each of its items is told; without `model` also the best one."),
+            "target": Field(TARGET, "Units in all; null: no end but by a stop rule."),
+            "unit": Field(Nullable(ID), "The member of an item's config that counts: num_games if left out."),
+            "item_units": Field(
+                Nullable(Integer(1, limits.campaign_units_max)),
+                "Units of each item; left out: as many as the node does in ten minutes.",
+            ),
+            "priority": Field(Nullable(Integer(0, 100)), "Of its items; 50 when left out."),
+            "share": Field(Nullable(Integer(1, SHARE_MAX)), "Beside campaigns of its config; 10 when left out."),
+            "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "Of an item, before it is made anew; 3."),
+            "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "The longest run of one attempt."),
+            "requirements": Field(Nullable(REQUIREMENTS), "What a node must have."),
+            "stop": Field(Nullable(stop), "When it ends before its target.", refers=True),
+            "training": Field(Nullable(rule), "Of trainings: when one is due; as in the settings.", refers=True),
+        }
+    )  # fmt: skip
+
+
+class Campaigns:
+    """The verbs of campaigns, bounded by the log's limits."""
+
+    def __init__(self, submission: Submission) -> None:
+        self.body = _body(submission.limits)
+        self._submission = submission
+        self._create = Verb("campaigns", Role.SUBMITTER, True, False, Checker(self.body), self._order, _as_is)
+        self._steer = {
+            name: Verb(f"campaigns/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, build, _as_is)
+            for name, build in (("pause", _pause), ("resume", _resume), ("cancel", _cancel), ("target", _target))
+        }
+
+    async def create(self, call: Call) -> Reply:
+        """Make one."""
+        op = self._order(call.body, call.principal)
+        passed = Passed("POST", "/campaigns", {}, call.body)
+        outcome = await call.service.outcome(call, call.command(self._create, op), passed, self._create)
+        if isinstance(outcome, Reply):
+            return outcome
+        return Reply({**outcome.value, "warnings": _warnings(call.node.replica.machine.tables, op.order)})
+
+    async def steer(self, call: Call) -> Reply:
+        """Pause, resume or cancel one, or change its target."""
+        assert call.route is not None
+        verb, body = self._steer[call.route.path.rpartition("/")[2]], call.body
+        # The path and the target say all there is; the key of a repeat stands for this body.
+        call.body = {"campaign_id": call.params["id"], **(body or {})}
+        command = call.command(verb, verb.build(call.body, call.principal))
+        passed = Passed("POST", call.request.path, {}, body)
+        outcome = await call.service.outcome(call, command, passed, verb)
+        return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+    def _order(self, body: Body, _principal: Principal) -> CreateCampaign:
+        find, work_type = body.get, body["work_type"]
+        work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
+        config, tables = find("config") or {}, self._submission.tables()
+        is_registered = tables is not None and config.get("board_type") in list(tables.games)
+        config, takes_best = _with_model(work_type, config, is_registered=is_registered)
+        config, key = game_catalog.with_players(tables, config)
+        stop = find("stop") or {}
+        faults: list[Fault] = []
+        packed = self._submission.packed(config, "/config", faults)
+        unit, units_max = _counted(work_type, find("unit"), find("item_units"), config, faults)
+        if faults:
+            raise of_faults(faults)
+        if find("training") is not None and work_type != TRAINING:
+            told = f"is for campaigns of {TRAINING}, not of {work_type}: leave it out"
+            raise of_faults([Fault("/training", told)])
+        rule = (find("training") or {}) if work_type == TRAINING else None
+        sprt = stop.get("sprt")
+        timeout_s = find("timeout_s")
+        order = CampaignOrder(
+            work_type,
+            packed,
+            key,
+            _or(find("priority"), 50),
+            _or(find("share"), 10),
+            _or(find("max_attempts"), 3),
+            None if timeout_s is None else max(1, round(timeout_s * 1000)),
+            requirements(find("requirements") or {}),
+            unit,
+            find("target"),
+            find("item_units"),
+            stop.get("elo"),
+            None if sprt is None else _test(sprt),
+            units_max=units_max,
+            takes_best=takes_best,
+        )
+        if rule is not None:
+            order = self._by_rule(order, rule)
+        return CreateCampaign(order, find("campaign_id"))
+
+    def _by_rule(self, order: CampaignOrder, rule: Body) -> CampaignOrder:
+        limits, cooldown_s = self._submission.limits, rule.get("cooldown_s")
+        return replace(
+            order,
+            games=_or(rule.get("min_games"), limits.training_games_min),
+            cooldown_ms=limits.training_cooldown_ms if cooldown_s is None else round(cooldown_s * 1000),
+            window=_or(rule.get("window"), limits.training_window),
+        )
+
+
+def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
+    """The config, and whether its items take the best model: where ringraft's own executor knows what that is, and
+    nothing is said of a model."""
+    known = STAGES.get(work_type)
+    takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
+    # An item of a registered game that names no model takes the best one, so there null has to stay.
+    if config.get("model", "") is None and not is_registered:
+        config = {name: value for name, value in config.items() if name != "model"}
+    return config, takes_best
+
+
+def _counted(
+    work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
+) -> tuple[str, int | None]:
+    """The member of an item's config that counts, empty when there is none, and the most that its executor takes."""
+    known = STAGES.get(work_type)
+    if known is None or work_type == TRAINING:
+        return unit or UNIT, None
+    fields = known.arguments.fields
+    unit = unit or (UNIT if UNIT in fields else "")
+    counted = fields[unit].type if unit in fields else None
+    most = counted.maximum if isinstance(counted, Integer) else None
+    if item_units is not None and item_units > (1 if not unit else most or item_units):
+        told = f"{item_units}: an item of {work_type} has {most if unit else 1} at most"
+        faults.append(Fault("/item_units", f"{told}; leave it out, and items are as long as their node is fast"))
+    if "seed" in fields and "seed" in config:
+        faults.append(Fault("/config/seed", "would have each item play the same games: leave it out"))
+    return unit, most
+
+
+def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
+    """Why its items would wait or be refused, and why the models of its trainings would not be judged."""
+    config = unpacked(order.config)
+    made = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
+    faults = warnings.advise(tables, order.work_type, {**config, **made}, waits=True)
+    found = [unsatisfiable_because(tables, shape_of(tables, order))]
+    found += [
+        warnings.sentence(fault)
+        + ("" if fault.code == "unsatisfiable" else f": each item would be refused by {order.work_type}")
+        for fault in faults
+    ]
+    if order.games is not None and config.get("judge", {}) is not None and found[0] is None:
+        for work_type in ("plan", "evaluation"):
+            judging = replace(order, work_type=work_type, requirements=b"")
+            why = unsatisfiable_because(tables, shape_of(tables, judging))
+            found.append(why and f"its models cannot be judged, which takes {work_type} items: {why}")
+        game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
+        if game is not None and game.stages and "match" not in game.stages:
+            found.append(f"its models cannot be judged: game {game.name} has no match stage")
+    return [warning for warning in found if warning]
+
+
+def _or(value: Any, default: Any) -> Any:
+    return default if value is None else value
+
+
+def _test(sprt: Body) -> tuple[int, int, int, int]:
+    elo0, elo1 = round(sprt.get("elo0", 0)), round(sprt.get("elo1", 50))
+    if elo0 >= elo1:
+        raise Problem("invalid_field", f"elo0 {elo0} must be below elo1 {elo1}")
+    return elo0, elo1, round(sprt.get("alpha", 0.05) * MILLION), round(sprt.get("beta", 0.05) * MILLION)
+
+
+def _pause(body: Body, _principal: Principal) -> Op:
+    return PauseCampaign(body["campaign_id"])
+
+
+def _resume(body: Body, _principal: Principal) -> Op:
+    return ResumeCampaign(body["campaign_id"])
+
+
+def _cancel(body: Body, principal: Principal) -> Op:
+    return EndCampaign(body["campaign_id"], f"cancelled by {principal.name}"[:200])
+
+
+def _target(body: Body, _principal: Principal) -> Op:
+    return SetTarget(body["campaign_id"], body["target"])
+
+
+def _as_is(value: Body, _items: object, _body: Body) -> Body:
+    return value
+
+
+_NAMED_BODY = Checker(Object({"campaign_id": Field(ID, required=True), "target": Field(TARGET)}))
+
+
+async def campaigns(call: Call) -> Reply:
+    """A page of the campaigns, by name."""
+    tables = call.node.replica.machine.tables
+    found, following = page_of(tables.campaigns, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [view(tables, one) for one in found], "next_cursor": following})
+
+
+async def campaign(call: Call) -> Reply:
+    """One of them."""
+    tables = call.node.replica.machine.tables
+    found = tables.campaigns.get(call.params["id"].lower())
+    if found is None:
+        raise Problem("not_found", f"there is no campaign {call.params['id']}")
+    return Reply(view(tables, found))
+
+
+def view(tables: Tables, record: CampaignRecord) -> Body:
+    """A campaign as the API shows it."""
+    order, tally = record.order, tables.tallies[record.campaign_id.lower()]
+    rule = None
+    if order.games is not None:
+        rule = {"min_games": order.games, "cooldown_s": seconds(order.cooldown_ms), "window": order.window,
+                "new_games": tally.fresh - (tally.taken if tally.open else 0), "files": len(tally.files)}  # fmt: skip
+    return {
+        "campaign_id": record.campaign_id,
+        "work_type": order.work_type,
+        "config": unpacked(order.config),
+        "takes_best": order.takes_best,
+        "class": order.class_key,
+        "state": record.state,
+        "why": record.why or (idle_because(tables, record) if record.state == ACTIVE else ""),
+        "error": tally.error,
+        "held": bool(tables.held),
+        "target": record.target,
+        "done": tally.done,
+        "open": tally.open,
+        "left": None if record.target is None else max(0, record.target - tally.done),
+        "unit": TRAINING if order.games is not None else order.unit or "item",
+        "item_units": order.item_units,
+        "items": {
+            "minted": tally.minted,
+            "live": len(tables.indexes.minted.get(record.campaign_id.lower(), ())),
+            "completed": tally.completed,
+            "failed": tally.failed,
+        },
+        "games": {"wins": tally.wins, "draws": tally.draws, "losses": tally.losses},
+        "priority": order.priority,
+        "share": order.share,
+        "max_attempts": order.max_attempts,
+        "timeout_s": None if order.timeout_ms is None else seconds(order.timeout_ms),
+        "requirements": unpacked(order.requirements) or {},
+        "stop": {"elo": order.target_elo, "sprt": _stands(order, tally)},
+        "training": rule,
+        "created_at": text(record.created_wall_ms),
+        "changed_at": text(record.changed_wall_ms),
+        "completed_at": None if tally.newest_wall_ms is None else text(tally.newest_wall_ms),
+    }
+
+
+def _stands(order: CampaignOrder, tally: TallyRecord) -> Body | None:
+    """A test with what the games say by now; it ends when ``llr`` leaves the bounds."""
+    if order.sprt is None:
+        return None
+    elo0, elo1, alpha, beta = order.sprt[0], order.sprt[1], order.sprt[2] / MILLION, order.sprt[3] / MILLION
+    test = Sprt(elo0, elo1, alpha, beta, players_of(order.class_key))
+    games = Tally(tally.wins, tally.draws, tally.losses)
+    return {
+        "elo0": elo0,
+        "elo1": elo1,
+        "alpha": alpha,
+        "beta": beta,
+        "llr": round(test.ratio(games), 4) + 0.0,  # no games give -0.0
+        "bounds": [round(bound, 4) for bound in test.bounds],
+        "decision": str(test.decide(games)),
+    }
+
+
+CAMPAIGN = shape(
+    {
+        "campaign_id": TEXT, "work_type": TEXT, "config": MAP, "class": TEXT, "takes_best": FLAG,
+        "state": word("ACTIVE", "PAUSED", "DONE", "CANCELLED"), "why": TEXT, "error": TEXT,
+        "held": FLAG, "target": COUNT_OR_NULL,
+        "done": COUNT, "open": COUNT, "left": COUNT_OR_NULL, "unit": TEXT, "item_units": COUNT_OR_NULL,
+        "items": shape({"minted": COUNT, "live": COUNT, "completed": COUNT, "failed": COUNT}),
+        "games": shape({"wins": COUNT, "draws": COUNT, "losses": COUNT}), "priority": COUNT, "share": COUNT,
+        "max_attempts": COUNT, "timeout_s": ANY, "requirements": MAP, "stop": MAP, "training": MAP_OR_NULL,
+        "created_at": TIME, "changed_at": TIME, "completed_at": TIME_OR_NULL,
+    }
+)  # fmt: skip
+AT = "2026-01-31T12:00:00.000Z"
+EXAMPLE: Body = {
+    "campaign_id": "hex8-games", "work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2},
+    "class": "hex8_2p", "takes_best": True, "state": "ACTIVE", "why": "", "error": "", "held": False,
+    "target": 100000, "done": 12400, "open": 800, "left": 87600, "unit": "num_games", "item_units": None,
+    "items": {"minted": 33, "live": 2, "completed": 31, "failed": 0}, "games": {"wins": 0, "draws": 0, "losses": 0},
+    "priority": 50, "share": 10, "max_attempts": 3, "timeout_s": None, "requirements": {},
+    "stop": {"elo": None, "sprt": None}, "training": None, "created_at": AT, "changed_at": AT,
+    "completed_at": AT,
+}  # fmt: skip
+
+
+def routes(submission: Submission) -> list[Route]:
+    """The rows of campaigns."""
+    served = Campaigns(submission)
+    keyed = ("idempotency_mismatch", "conflict", "queue_full")
+    wanted = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2}, "target": 100000}
+
+    def steer(name: str, told: str, summary: str, doc: str, **more: Any) -> Route:
+        members = {"status": word(*told.split("|")), "campaign_id": TEXT}
+        example = {"status": told.split("|")[0], "campaign_id": "hex8-games"}
+        return Route("POST", f"/campaigns/{{id}}/{name}", served.steer, (Role.SUBMITTER,), summary, "work",
+                     answers=[Answer(200, "It is so.", shape(members, optional={"count": COUNT}), example)],
+                     problems=("not_found", "already_final", *keyed), path_fields=NAMED, writes=True, doc=doc,
+                     **more)  # fmt: skip
+
+    return [
+        Route("POST", "/campaigns", served.create, (Role.SUBMITTER,), "Have something done in many items", "work",
+              answers=[Answer(200, "It is in the log.", shape({"status": word("created", "exists"),
+                                                                      "campaign_id": TEXT, "warnings": listed(TEXT)}),
+                                      {"status": "created", "campaign_id": "hex8-games", "warnings": []})],
+              problems=(*keyed, "too_large"), body=served.body, body_example=wanted, writes=True,
+              doc="Its items are made when workers claim, each as long as that node takes ten minutes for, and never "
+                  "beyond the target; what fails is made anew. A campaign of trainings makes one when enough games "
+                  "of its config are new, the cooldown is over and a trainer claims."),
+        Route("GET", "/campaigns", campaigns, (Role.READER,), "The campaigns", "work",
+              answers=[Answer(200, "A page, by name.", page(CAMPAIGN), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(NAME, "`next_cursor` of the page before.", refers=True)},
+              consistency=Consistency.STALE),
+        Route("GET", "/campaigns/{id}", campaign, (Role.READER,), "How far a campaign is", "work",
+              answers=[Answer(200, "As it stands.", CAMPAIGN, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
+              consistency=Consistency.LINEARIZABLE),
+        steer("pause", "paused", "Make no more items of it", "What is leased goes on, and counts."),
+        steer("resume", "resumed", "Make items of it again", "Also after it paused by itself because its items fail."),
+        steer("cancel", "cancelled", "End it", "Its live items are cancelled with it."),
+        steer("target", "set", "Want more or less", "It ends when as much is done already.",
+              body=Object({"target": Field(TARGET, "Units in all; null: no end.", required=True)}),
+              body_example={"target": 200000}),
+    ]  # fmt: skip

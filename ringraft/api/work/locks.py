@@ -1,0 +1,202 @@
+"""Named locks with fencing tokens, and the leader's own lease under the name ``leader``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.api.server import responses
+from ringraft.api.server.bodies import TOKEN
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.context import LeaderLease
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, page, shape, word
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NAME, Checker, Field, Number, Object
+from ringraft.consensus.base import Unavailable
+from ringraft.state.commands import LockRelease, LockRenew, LockRequest, Op
+from ringraft.state.model import Limits
+from ringraft.state.records import LockRecord
+
+LEADER = "leader"
+"""The name of the leader's lease; no lock has it, however it is written."""
+
+Body = dict[str, Any]
+
+
+def is_leader(call: Call) -> bool:
+    """Whether the call is about the leader's lease and not about a lock."""
+    name = call.body.get("name") if call.body is not None else call.query.get("name")
+    return name is None or name.lower() == LEADER
+
+
+def leader_lease(call: Call) -> LeaderLease:
+    """This voter's part in it, for other voters. Raises Problem where this mode has none."""
+    if not call.principal.may((Role.PEER,)):
+        raise Problem("forbidden", f"the lease named {LEADER} is between voters; choose another name for a lock")
+    lease = call.node.leader_lease
+    if lease is None:
+        mode = call.node.consensus_mode
+        told = f"mode {mode} elects no leader by leases; POST /election/start asks for another leader"
+        raise Problem("not_in_this_mode", f"{told}, and any other name is a lock")
+    return lease
+
+
+async def ask_leader_lease(call: Call, verb: str) -> Mapping[str, Any]:
+    """What this voter says to a request, renewal or release of the leader's lease. Raises Problem."""
+    lease = leader_lease(call)
+    try:
+        return await {"request": lease.request, "renew": lease.renew, "release": lease.release}[verb](call.body)
+    except Unavailable as error:
+        raise Problem(error.code, str(error)) from None
+
+
+async def _serve_leader(call: Call, verb: str) -> Reply:
+    said = await ask_leader_lease(call, verb)
+    if said.get("granted") is False:
+        is_over = verb != "request" and (said["holder"] is None or said["epoch"] != call.body["token"])
+        told = f"{said['holder'] or 'nobody'} has this voter's grant, and its newest epoch is {said['epoch']}"
+        raise Problem("stale_token" if is_over else "lease_held", told, members={"name": LEADER, **said})
+    return Reply({"name": LEADER, **said})
+
+
+class Locks:
+    """The verbs of locks, bounded by the log's limits."""
+
+    def __init__(self, limits: Limits) -> None:
+        ttl_s = Number(limits.lock_ttl_min_ms / 1000, limits.lock_ttl_max_ms / 1000)
+        name = {"name": Field(NAME, "The lock; `leader`, also when left out, is the leader's lease.")}
+        holder = Field(NAME, "Who holds it. A worker holds locks as its own node only.", required=True)
+        lease_id = Field(NAME, "The caller's name of this grant: with it a repeat gets the grant again.", refers=True)
+        token = Field(TOKEN, "The grant's.", required=True, missing_code="token_required")
+        own = {**name, "token": token, "holder": Field(NAME, "Refused when another holds it.", refers=True)}
+        own["lease_id"] = Field(NAME, "Refused when the grant has another one.", refers=True)
+        self.bodies: Mapping[str, Object] = {
+            "request": Object({**name, "holder": holder, "ttl_s": Field(ttl_s, required=True), "lease_id": lease_id}),
+            "renew": Object({**own, "ttl_s": Field(ttl_s, "How long from now; as requested when left out.")}),
+            "release": Object(own),
+        }
+        builds = {"request": _request, "renew": _renew, "release": _release}
+        self.verbs = {
+            verb: Verb(f"lease_{verb}", Role.WORKER, verb != "renew", False, Checker(self.bodies[verb]), build, _answer)
+            for verb, build in builds.items()
+        }
+
+    async def serve(self, call: Call) -> Reply:
+        """Request, renew or release a lock."""
+        assert call.route is not None
+        name = call.route.path.rpartition("/")[2]
+        if is_leader(call):
+            return await _serve_leader(call, name)
+        verb = self.verbs[name]
+        command = call.command(verb, verb.build(call.body, call.principal))
+        passed = Passed("POST", call.route.path, {}, call.body)
+        outcome = await call.service.outcome(call, command, passed, verb)
+        if isinstance(outcome, Reply):
+            return outcome
+        return Reply(verb.answer(outcome.value, call.node.replica.machine, call.body))
+
+
+def _request(body: Body, principal: Principal) -> Op:
+    principal.check_node(body["holder"])
+    return LockRequest(body["name"], body["holder"], round(body["ttl_s"] * 1000), body.get("lease_id"))
+
+
+def _renew(body: Body, principal: Principal) -> Op:
+    ttl_s = body.get("ttl_s")
+    ttl_ms = None if ttl_s is None else round(ttl_s * 1000)
+    return LockRenew(body["name"], body["token"], _holder(body, principal), body.get("lease_id"), ttl_ms)
+
+
+def _release(body: Body, principal: Principal) -> Op:
+    return LockRelease(body["name"], body["token"], _holder(body, principal), body.get("lease_id"))
+
+
+def _holder(body: Body, principal: Principal) -> str | None:
+    holder: str | None = body.get("holder", principal.node_id)
+    if holder is not None:
+        principal.check_node(holder)
+    return holder
+
+
+def _answer(value: dict[str, Any], _items: object, _body: Body) -> dict[str, Any]:
+    return {name: one for name, one in value.items() if name != "expires_in_ms"} | {
+        "expires_in_s": value["expires_in_ms"] / 1000
+    }
+
+
+async def lease_status(call: Call) -> Reply:
+    """Who holds a lock, or leads, and for how long without a renewal."""
+    if is_leader(call):
+        return _leader_view(call)
+    name = call.query["name"]
+    lock = call.node.replica.machine.lock(name)
+    if lock is None:
+        return Reply({"name": name, "holder": None, "token": None, "expires_in_s": 0.0})
+    return Reply(_view(call, lock))
+
+
+def _view(call: Call, lock: LockRecord) -> dict[str, Any]:
+    left_ms = max(0, lock.expires_log_ms - call.node.replica.log_now_ms())
+    return {"name": lock.name, "holder": lock.holder, "token": lock.token, "expires_in_s": left_ms / 1000}
+
+
+def _leader_view(call: Call) -> Reply:
+    """In every mode a view of who leads, never what anybody leads by."""
+    status = call.service.status()
+    election_s = call.node.settings.raft.election_max_ms / 1000
+    holder, lease = status.acting_leader_id, call.node.leader_lease
+    left_s = 0.0 if holder is None else max(0.0, election_s - (status.leader_contact_s or 0.0))
+    if lease is not None and holder is not None:
+        left_s = lease.left_s()
+    return Reply({"name": LEADER, "holder": holder, "epoch": status.epoch.number, "expires_in_s": round(left_s, 3)})
+
+
+async def locks(call: Call) -> Reply:
+    """A page of the locks that are held, by name."""
+    cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
+    held, following = call.node.replica.machine.locks(cursor=cursor, limit=limit)
+    return Reply({"items": [_view(call, lock) for lock in held], "next_cursor": following})
+
+
+def routes(limits: Limits) -> list[Route]:
+    """The rows of locks."""
+    verbs = Locks(limits)
+    grant = shape({"granted": FLAG, "name": TEXT, "holder": TEXT, "expires_in_s": NUMBER},
+                  optional={"token": COUNT, "epoch": COUNT, "voter_id": TEXT})  # fmt: skip
+    granted = {"granted": True, "name": "train-hex8", "holder": "w1", "token": 184320, "expires_in_s": 30.0}
+    released = shape({"status": word("released"), "name": TEXT, "token": COUNT, "expires_in_s": NUMBER},
+                     optional={"holder": responses.TEXT_OR_NULL})  # fmt: skip
+    held = shape({"name": TEXT, "holder": responses.TEXT_OR_NULL, "expires_in_s": NUMBER},
+                 optional={"token": responses.COUNT_OR_NULL, "epoch": COUNT})  # fmt: skip
+    view = {"name": "train-hex8", "holder": "w1", "token": 184320, "expires_in_s": 12.5}
+    own = {"name": "train-hex8", "token": 184320}
+
+    def verb(name: str, summary: str, example: Any, answer: Answer, *problems: str) -> Route:
+        return Route("POST", f"/lease/{name}", verbs.serve, (Role.SUBMITTER, Role.WORKER, Role.PEER), summary, "lease",
+                     answers=[answer], problems=("lease_held", "not_in_this_mode", "conflict", *problems),
+                     body=verbs.bodies[name], body_example=example, writes=True)  # fmt: skip
+
+    def read(path: str, handler: Any, summary: str, answer: Answer, **more: Any) -> Route:
+        return Route("GET", path, handler, (Role.READER,), summary, "lease", answers=[answer], **more)
+
+    return [
+        verb("request", "Hold a lock for a while", {"name": "train-hex8", "holder": "w1", "ttl_s": 30},
+             Answer(200, "It is held, from when the request was sent at the earliest.", grant, granted),
+             "queue_full", "idempotency_mismatch"),
+        verb("renew", "Hold on to a lock", own,
+             Answer(200, "It is held from now.", grant, granted), "stale_token"),
+        verb("release", "Let a lock go", own,
+             Answer(200, "Nobody holds it with this token.", released,
+                    {"status": "released", **view, "expires_in_s": 0.0}), "stale_token", "idempotency_mismatch"),
+        read("/lease/status", lease_status, "Who holds a lock, or leads",
+             Answer(200, "The holder, null when there is none.", held, view),
+             query={"name": Field(NAME, "A lock; `leader` when left out.")}, consistency=Consistency.LINEARIZABLE),
+        read("/lease/locks", locks, "The locks that are held",
+             Answer(200, "A page, by name.", page(held), {"items": [view], "next_cursor": None}),
+             query=PAGING, consistency=Consistency.STALE),
+    ]  # fmt: skip

@@ -1,0 +1,246 @@
+"""Adds for a majority that is away: taken here, shown, and handed in when somebody leads.
+
+Nothing of it is acknowledged as done. What is kept has one key, under which it is first tried and later
+handed in however often, so that it has one effect whatever became of any try.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from typing import Any
+
+from ringraft.api.server import responses, strictjson
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.partition import is_cut_off
+from ringraft.api.server.responses import AT, TEXT, TEXT_OR_NULL, WORK_ID, listed, page, shape, word
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.service import Service
+from ringraft.api.server.verbs import Verb
+from ringraft.api.work.websocket import StreamCall, dispatch
+from ringraft.auth.principals import ADMIN, Principal, Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import Boolean, Field, Integer, String
+from ringraft.replica.offline_adds import KeyTaken, LocalAdd, LocalAdds, LocalFull, LocalState
+from ringraft.state.commands import Op
+from ringraft.state.model import Command
+from ringraft.state.view import rfc3339
+
+log = logging.getLogger(__name__)
+
+LOCAL = {
+    "local": Field(Boolean(), "Keep it here when no majority can be reached; needs a key or a work_id.", refers=True)
+}
+TAKEN_FOR = frozenset({"no_leader", "no_quorum", "commit_unknown"})
+"""Ends of a try after which an add is kept: nobody decided it, or nobody knows, and the key tells."""
+HAND_IN_S = 5.0
+"""How long one try to hand in may take."""
+LOOK_S = 0.2
+"""How often a leader is looked for while something waits."""
+PAUSE_S = 0.5
+"""After a try that did not end: the cluster is busy or in an election."""
+BUSY_STATUS = frozenset({429, 500, 503, 504})
+"""Answers after which the same add may be handed in again."""
+PAGE_DEFAULT, PAGE_MAX = 100, 1000
+
+
+class LocalSide:
+    """Takes adds while there is no majority, and hands them in."""
+
+    def __init__(self, service: Service, adds: LocalAdds) -> None:
+        self._service = service
+        self._adds = adds
+
+    async def ask(self, call: Call, verb: Verb, op: Op) -> Reply:
+        """Have an add decided, or keep it: 202. Raises Problem."""
+        service = self._service
+        call.key = call.key or _key_by_ids(call.body)
+        if call.key is None:
+            told = "local=1 needs an Idempotency-Key, or a work_id in each item: without, it could be added twice"
+            raise Problem("invalid_field", told)
+        if not is_cut_off(service.status(), service.node.membership.members()):
+            try:
+                return await service.decide(call, verb, call.command(verb, op))
+            except Problem as problem:
+                if problem.code not in TAKEN_FOR:
+                    raise
+        return await self._take(call, verb)
+
+    async def _take(self, call: Call, verb: Verb) -> Reply:
+        assert call.key is not None
+        who = call.principal
+        size_bytes = len(strictjson.canonical(call.body))
+        now_ms = self._service.node.clock.wall_ms()
+        add = LocalAdd(0, verb.name, call.body, call.key, who.name, str(who.role), who.node_id, now_ms, size_bytes)
+        try:
+            taken = await self._adds.take(add)
+        except LocalFull as error:
+            raise Problem("queue_full", str(error)) from None
+        except KeyTaken as error:
+            raise Problem("idempotency_mismatch", str(error)) from None
+        except OSError as error:
+            raise Problem("disk_full", f"it could not be kept here: {error.strerror}") from None
+        log.info("kept for a majority action=local_taken key=%s verb=%s by=%s", taken.key, taken.verb, taken.principal)
+        return Reply({**self._view(taken), "status": "queued_locally", "outcome": "unknown"}, 202)
+
+    def _retention_ms(self) -> int:
+        limits = self._service.node.replica.machine.limits
+        return int(limits.retention_ms)
+
+    def _view(self, add: LocalAdd) -> dict[str, Any]:
+        items = add.body["items"] if "items" in add.body else [add.body]
+        return {
+            "key": add.key,
+            "node_id": self._service.node_id,
+            "verb": add.verb,
+            "state": str(add.state),
+            "count": len(items),
+            "work_ids": [item["work_id"] for item in items if item.get("work_id")],
+            "taken_at": rfc3339(add.taken_wall_ms),
+            "hand_in_by": rfc3339(add.taken_wall_ms + self._retention_ms() // 2),
+            "code": add.code or None,
+            "detail": add.detail or None,
+            "ended_at": rfc3339(add.ended_wall_ms),
+        }
+
+    def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], str | None]:
+        """What is kept past number ``after``, the oldest first, and the cursor of the next page."""
+        found = [add for add in self._adds.listed() if add.number > after]
+        following = str(found[limit - 1].number) if len(found) > limit else None
+        return [self._view(add) for add in found[:limit]], following
+
+    async def run(self) -> None:
+        """Hand in what waits, one after the other, until cancelled."""
+        while True:
+            self._adds.changed.clear()
+            add = self._adds.next()
+            if add is None:
+                await self._adds.changed.wait()
+                continue
+            try:
+                await self._go_on(add)
+            except OSError as error:
+                # What is on the disk still says that it waits, so it is done again, with the same key.
+                log.error("the spool cannot be written action=local_disk key=%s error=%s", add.key, error)
+                await asyncio.sleep(PAUSE_S)
+
+    async def _go_on(self, add: LocalAdd) -> None:
+        """Take the next step with one. Raises OSError."""
+        if add.state is not LocalState.QUEUED:
+            await self._tell(add)
+        elif self._adds.is_too_old(add, self._retention_ms()):
+            told = "no majority took it within half of queue.retention_s: add it again if it is still wanted"
+            await self._end(add, LocalState.EXPIRED, "expired", told)
+        elif self._service.status().acting_leader_id is None:
+            await asyncio.sleep(LOOK_S)
+        else:
+            await self._hand_in(add)
+
+    async def _hand_in(self, add: LocalAdd) -> None:
+        principal = Principal(add.principal, Role(add.role), add.node_id)
+        verb = self._service.submission.verbs[add.verb]
+        try:
+            op = verb.build(verb.check(add.body), principal)
+        except Problem as problem:
+            await self._end(add, LocalState.REFUSED, problem.code, problem.detail)
+            return
+        status, body = await self._send(verb, add.body, op, principal, add.key)
+        if status == 200:
+            log.info("handed in action=local_handed_in key=%s verb=%s", add.key, add.verb)
+            await self._adds.remove(add)
+        elif status in BUSY_STATUS:
+            log.info("not handed in yet action=local_later key=%s code=%s", add.key, body.get("code"))
+            await asyncio.sleep(PAUSE_S)
+        else:
+            await self._end(add, LocalState.REFUSED, str(body.get("code")), str(body.get("detail")))
+
+    async def _end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
+        log.warning("a local add ended action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
+        await self._adds.end(add, state, code, detail)
+
+    async def _tell(self, add: LocalAdd) -> None:
+        """Let everybody see the end in the events."""
+        body = {
+            "code": add.code,
+            "detail": add.detail,
+            "key": add.key,
+            "node_id": self._service.node_id,
+            "verb": add.verb,
+        }
+        verb = self._service.submission.verbs["local_refused"]
+        status, _ = await self._send(verb, body, verb.build(body, ADMIN), ADMIN, None)
+        if status in BUSY_STATUS:
+            await asyncio.sleep(PAUSE_S)
+        else:
+            await self._adds.told(add)
+
+    async def _send(
+        self, verb: Verb, body: dict[str, Any], op: Op, principal: Principal, key: str | None
+    ) -> tuple[int, dict[str, Any]]:
+        """Have the log decide it, here or at the leader, on the way that streams take."""
+        answer = _Answer()
+        command = Command(op, verb.key(principal, key, body))
+        end_s = asyncio.get_running_loop().time() + HAND_IN_S
+        dispatch(self._service, StreamCall(answer, 0, verb, body, command, principal, key, 0.0, end_s, False))
+        return await answer.arrived
+
+
+class _Answer:
+    """Takes the one answer of a call."""
+
+    def __init__(self) -> None:
+        self.claims: set[StreamCall] = set()
+        self.arrived: asyncio.Future[tuple[int, dict[str, Any]]] = asyncio.get_running_loop().create_future()
+
+    def put(self, seq: int, status: int, body: dict[str, Any]) -> None:
+        if not self.arrived.done():
+            self.arrived.set_result((status, body))
+
+
+def _key_by_ids(body: dict[str, Any]) -> str | None:
+    """A key for a call whose items all have ids: the same call has the same. None where one has no id."""
+    items = body["items"] if "items" in body else [body]
+    if not all(item.get("work_id") for item in items):
+        return None
+    return f"local-{hashlib.sha256(strictjson.canonical(body).encode()).hexdigest()[:32]}"
+
+
+async def local(call: Call) -> Reply:
+    """What this node keeps for a majority that is away."""
+    side, cursor = call.service.local, call.query.get("cursor", "0")
+    if side is None:
+        return Reply({"items": [], "next_cursor": None})
+    found, following = side.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": found, "next_cursor": following})
+
+
+EXAMPLE = {
+    "key": "nightly-2026-01-31", "node_id": "n3", "verb": "add", "state": "queued", "count": 1, "work_ids": [WORK_ID],
+    "taken_at": AT, "hand_in_by": AT, "code": None, "detail": None, "ended_at": None,
+}  # fmt: skip
+KEPT = shape(
+    {
+        "key": TEXT, "node_id": TEXT, "verb": word("add", "add_batch"), "state": word(*LocalState),
+        "count": responses.COUNT, "work_ids": listed(TEXT), "taken_at": responses.TIME, "hand_in_by": responses.TIME,
+        "code": TEXT_OR_NULL, "detail": TEXT_OR_NULL, "ended_at": responses.TIME_OR_NULL,
+    }
+)  # fmt: skip
+QUEUED = Answer(
+    202,
+    "With `local=1` and no majority: kept durably on this node only, which is no acknowledgement.",
+    shape({"status": word("queued_locally"), "outcome": word("unknown"), "key": TEXT}),
+    {"status": "queued_locally", "outcome": "unknown", **EXAMPLE},
+)
+
+
+def routes() -> list[Route]:
+    """The row of what is kept."""
+    return [
+        Route("GET", "/work/local", local, (Role.READER,), "What this node keeps for a majority that is away", "work",
+              answers=[Answer(200, "The oldest first.", page(KEPT), {"items": [EXAMPLE], "next_cursor": None})],
+              query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
+                     "cursor": Field(String(16, 1, r"^[0-9]+$", "a next_cursor"), "`next_cursor` of the page before.",
+                                     refers=True)},
+              consistency=Consistency.STALE),
+    ]  # fmt: skip

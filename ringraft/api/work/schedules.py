@@ -1,0 +1,226 @@
+"""Schedules: items that are added again and again, by cron or at an interval."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from ringraft.api.server.bodies import item_object
+from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.responses import ANY, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
+from ringraft.api.server.rfc3339 import text
+from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.verbs import Submission, Verb
+from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem, of_faults
+from ringraft.base.cron import BadTimes, check, next_after
+from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
+from ringraft.state.commands import Op
+from ringraft.state.decide.schedule import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
+from ringraft.state.decide.schedule import page as page_of
+from ringraft.state.model import Limits
+from ringraft.state.standing import ScheduleOrder, ScheduleRecord
+from ringraft.state.standing_commands import (
+    CreateSchedule,
+    DeleteSchedule,
+    PauseSchedule,
+    ResumeSchedule,
+    RunSchedule,
+)
+from ringraft.state.view import seconds, unpacked
+
+Body = dict[str, Any]
+
+CRON_CHARS_MAX = 200
+NAMED = {"id": Field(ID, "The schedule.")}
+STEERED: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
+    "pause": PauseSchedule,
+    "run": RunSchedule,
+    "delete": DeleteSchedule,
+}
+_NAMED_BODY = Checker(Object({"schedule_id": Field(ID, required=True)}))
+
+
+def _item_object(limits: Limits) -> Object:
+    """An item without an id: each time makes another one."""
+    whole = item_object(limits, is_open=False)
+    fields = {name: field for name, field in whole.fields.items() if name != "work_id"}
+    return replace(whole, fields=fields, refused={**whole.refused, "work_id": "is another one each time; leave it out"})
+
+
+class Schedules:
+    """The verbs of schedules, with items bounded by the log's limits."""
+
+    def __init__(self, submission: Submission) -> None:
+        self._submission = submission
+        span_s = SPAN_MAX_MS / 1000
+        self.body = Object(
+            {
+                "schedule_id": Field(Nullable(ID), "Its name; one is made when left out."),
+                "cron": Field(
+                    String(CRON_CHARS_MAX, 1, what="a cron expression"), "Five fields: `0 3 * * *`.", refers=True
+                ),
+                "every_s": Field(Number(EVERY_MIN_MS / 1000, span_s), "An interval, from now."),
+                "time_zone": Field(Nullable(NAME), "Of cron: Europe/Berlin; UTC when left out.", refers=True),
+                "overlap": Field(Nullable(Choice(OVERLAPS)), "While the item before is live; skip when left out."),
+                "catch_up_s": Field(Nullable(Number(0, span_s)), "How late a missed time still counts; 0."),
+                "item": Field(_item_object(submission.limits), "What is added.", required=True),
+            },
+            one_of=("cron", "every_s"),
+        )
+        self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body), _never, _as_is)
+        self._steer = {
+            name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, _never, _as_is)
+            for name in ("pause", "resume", "run", "delete")
+        }
+
+    async def create(self, call: Call) -> Reply:
+        """Make one."""
+        body, faults = call.body, list[Fault]()
+        item = self._submission.new_item(body["item"], "/item", faults)
+        if faults:
+            raise of_faults(faults)
+        every_s = body.get("every_s")
+        order = ScheduleOrder(
+            item,
+            body.get("cron", ""),
+            None if every_s is None else round(every_s * 1000),
+            body.get("time_zone") or "UTC",
+            body.get("overlap") or "skip",
+            round((body.get("catch_up_s") or 0) * 1000),
+        )
+        op = CreateSchedule(order, _next(call, order), body.get("schedule_id"))
+        return await self._decided(call, self._create, op, Passed("POST", "/schedules", {}, body))
+
+    async def steer(self, call: Call) -> Reply:
+        """Pause, resume, run or delete one."""
+        assert call.route is not None
+        name = "delete" if call.route.method == "DELETE" else call.route.path.rpartition("/")[2]
+        schedule_id = call.params["id"]
+        op: Op
+        if name == "resume":
+            record = _find(call, schedule_id)
+            op = ResumeSchedule(schedule_id, None if record is None else _next(call, record.order))
+        else:
+            op = STEERED[name](schedule_id)
+        call.body = {"schedule_id": schedule_id}
+        return await self._decided(call, self._steer[name], op, Passed(call.route.method, call.request.path, {}, None))
+
+    async def _decided(self, call: Call, verb: Verb, op: Op, passed: Passed) -> Reply:
+        outcome = await call.service.outcome(call, call.command(verb, op), passed, verb)
+        return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+def _never(*_: Any) -> Any:
+    raise AssertionError("a schedule's commands are made by its routes")
+
+
+def _as_is(value: Body, _items: object, _body: Body) -> Body:
+    return value
+
+
+def _next(call: Call, order: ScheduleOrder) -> int | None:
+    """Its first time from now on, by this node's clock: it enters the log with the command. Raises Problem."""
+    try:
+        check(order)
+        return next_after(order, call.node.clock.wall_ms())
+    except BadTimes as fault:
+        raise of_faults([Fault(fault.pointer, str(fault))]) from None
+
+
+def _find(call: Call, schedule_id: str) -> ScheduleRecord | None:
+    found: ScheduleRecord | None = call.node.replica.machine.tables.schedules.get(schedule_id.lower())
+    return found
+
+
+async def schedules(call: Call) -> Reply:
+    """A page of the schedules, by name."""
+    tables = call.node.replica.machine.tables
+    found, following = page_of(tables.schedules, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
+    return Reply({"items": [view(one) for one in found], "next_cursor": following})
+
+
+async def schedule(call: Call) -> Reply:
+    """One of them."""
+    found = _find(call, call.params["id"])
+    if found is None:
+        raise Problem("not_found", f"there is no schedule {call.params['id']}")
+    return Reply(view(found))
+
+
+def view(record: ScheduleRecord) -> Body:
+    """A schedule as the API shows it."""
+    order = record.order
+    new = order.item
+    return {
+        "schedule_id": record.schedule_id,
+        "cron": order.cron or None,
+        "every_s": None if order.every_ms is None else seconds(order.every_ms),
+        "time_zone": order.time_zone,
+        "overlap": order.overlap,
+        "catch_up_s": seconds(order.catch_up_ms),
+        "is_paused": record.is_paused,
+        "next_at": None if record.due_wall_ms is None or record.is_paused else text(record.due_wall_ms),
+        "last_at": None if record.last_wall_ms is None else text(record.last_wall_ms),
+        "last_work_id": record.last_work_id,
+        "counts": {name: getattr(record, name) for name in ("fired", "skipped", "missed", "refused")},
+        "why": record.why,
+        "item": {"work_type": new.work_type, "config": unpacked(new.config) or {}, "priority": new.priority},
+        "created_at": text(record.created_wall_ms),
+    }
+
+
+SCHEDULE = shape(
+    {
+        "schedule_id": TEXT, "cron": TEXT_OR_NULL, "every_s": ANY, "time_zone": TEXT, "overlap": word(*OVERLAPS),
+        "catch_up_s": ANY, "is_paused": FLAG, "next_at": TIME_OR_NULL, "last_at": TIME_OR_NULL,
+        "last_work_id": TEXT_OR_NULL, "counts": MAP, "why": TEXT, "item": MAP, "created_at": TIME,
+    }
+)  # fmt: skip
+AT = "2026-01-31T12:00:00.000Z"
+EXAMPLE: Body = {
+    "schedule_id": "nightly", "cron": "0 3 * * *", "every_s": None, "time_zone": "Europe/Berlin", "overlap": "skip",
+    "catch_up_s": 3600, "is_paused": False, "next_at": AT, "last_at": None, "last_work_id": None,
+    "counts": {"fired": 0, "skipped": 0, "missed": 0, "refused": 0}, "why": "",
+    "item": {"work_type": "sync", "config": {}, "priority": 50}, "created_at": AT,
+}  # fmt: skip
+
+
+def routes(submission: Submission) -> list[Route]:
+    """The rows of schedules."""
+    served = Schedules(submission)
+    keyed = ("idempotency_mismatch", "conflict", "queue_full")
+    named = {"schedule_id": TEXT}
+
+    def steer(method: str, path: str, told: str, summary: str, doc: str, **more: Any) -> Route:
+        words = told.split("|")
+        example = {"status": words[0], "schedule_id": "nightly"} | ({"work_id": "w2d-0"} if "fired" in words else {})
+        return Route(method, path, served.steer, (Role.SUBMITTER,), summary, "work",
+                     answers=[Answer(200, "It is so.", shape({"status": word(*words), **named},
+                                                            optional={"work_id": TEXT_OR_NULL}), example)],
+                     problems=("not_found", *keyed), path_fields=NAMED, writes=True, doc=doc, **more)  # fmt: skip
+
+    return [
+        Route("POST", "/schedules", served.create, (Role.SUBMITTER,), "Add an item again and again", "work",
+              answers=[Answer(200, "It is in the log.", shape({"status": word("created", "exists"), **named}),
+                              {"status": "created", "schedule_id": "nightly"})],
+              problems=(*keyed, "unknown_dependency", "unsatisfiable", "too_large", "work_id_taken"),
+              body=served.body, body_example={"schedule_id": "nightly", "every_s": 86400,
+                                              "item": {"work_type": "sync"}}, writes=True,
+              doc="Each time counts once, whoever leads when it comes. A time that does not exist because clocks go "
+                  "forward comes right after; `catch_up_s` says how late a time that was missed still counts."),
+        Route("GET", "/schedules", schedules, (Role.READER,), "The schedules", "work",
+              answers=[Answer(200, "A page, by name.", page(SCHEDULE), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(NAME, "`next_cursor` of the page before.", refers=True)},
+              consistency=Consistency.STALE),
+        Route("GET", "/schedules/{id}", schedule, (Role.READER,), "One schedule", "work",
+              answers=[Answer(200, "As it stands.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
+              consistency=Consistency.LINEARIZABLE),
+        steer("POST", "/schedules/{id}/pause", "paused", "Fire nothing of it", "What passes meanwhile is over."),
+        steer("POST", "/schedules/{id}/resume", "resumed", "Fire it again", "From its next time on."),
+        steer("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add its item now",
+              "As its overlap allows; its times stay as they are."),
+        steer("DELETE", "/schedules/{id}", "deleted", "Forget it", "What it has added stays."),
+    ]  # fmt: skip

@@ -1,0 +1,81 @@
+"""At a node without a log a stream is a pipe to a node that has one, with the client's credential."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import aiohttp
+from aiohttp import WSMsgType, web
+
+from ringraft.api.server.call import Call
+from ringraft.api.server.forward import CONNECT_S_MAX
+from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER, Acknowledged
+from ringraft.auth.problems import Problem
+from ringraft.telemetry.trace import passed_on
+
+PATH = "/work/stream"
+PING_S = 20.0
+CLOSE_RESTART = 1012
+"""The far end went away: connect again and send again, with the same keys."""
+
+
+async def pipe_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
+    """Carry frames both ways until one side ends."""
+    far = await _connect(call, protocol, frame_bytes_max)
+    near = web.WebSocketResponse(protocols=(protocol,), heartbeat=PING_S, max_msg_size=frame_bytes_max, compress=False)
+    try:
+        await near.prepare(call.request)
+        ends = [
+            asyncio.create_task(_carry(near, far), name="pipe-to-cluster"),
+            asyncio.create_task(_carry(far, near, call.service.acknowledged), name="pipe-to-client"),
+            asyncio.create_task(call.service.stopping.wait(), name="pipe-stopping"),
+        ]
+        try:
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in ends:
+                task.cancel()
+            await asyncio.gather(*ends, return_exceptions=True)
+        await near.close(code=CLOSE_RESTART, message=b"the cluster's end of this stream is gone")
+    finally:
+        await far.close()
+    return near
+
+
+async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.ClientWebSocketResponse:
+    authorization = call.request.headers.get("Authorization")
+    headers = {"Authorization": authorization} if authorization is not None else {}
+    headers |= passed_on(call.request_id) | {STREAM_INDEX_HEADER: "1"}
+    for url in call.node.cluster_addresses:
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                far: aiohttp.ClientWebSocketResponse = await call.node.client.ws_connect(
+                    url.rstrip("/") + PATH,
+                    protocols=(protocol,),
+                    headers=headers,
+                    max_msg_size=frame_bytes_max,
+                    heartbeat=PING_S,
+                    compress=0,
+                    **call.node.channel.towards(),
+                )
+                return far
+        except aiohttp.WSServerHandshakeError as error:
+            if error.status in (401, 403):
+                raise Problem("forbidden", "the cluster refuses this credential") from None
+        except (aiohttp.ClientError, OSError, TimeoutError):
+            continue
+    raise Problem("no_leader", "no node of the cluster takes a stream now")
+
+
+async def _carry(source: Any, sink: Any, acknowledged: Acknowledged | None = None) -> None:
+    try:
+        async for message in source:
+            if message.type is WSMsgType.BINARY:
+                await sink.send_bytes(message.data)
+            elif message.type is WSMsgType.TEXT and acknowledged is not None:
+                acknowledged.note(message.data)
+            else:
+                return
+    except (ConnectionResetError, aiohttp.ClientError):
+        return

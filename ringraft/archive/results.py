@@ -1,0 +1,350 @@
+"""The log of results of a voter: a table beside the archive, filled as items are archived, only ever longer.
+
+Every row is a function of one final item, keyed by it, so the table is a set that any order of arrival, any
+repeat and any restart leaves the same. A voter whose archive lacks items (it was away while they retired)
+takes the rows from the others: a union, which has one outcome whoever asks whom.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.archive.row import Sealed
+from ringraft.archive.store import Archive, parse_cursor
+from ringraft.training.ladder import Ladder
+from ringraft.training.ratings import ANCHORS, Rating, Result, ratings
+from ringraft.training.results import WORK_TYPES, GameResult, result_of
+
+log = logging.getLogger(__name__)
+
+VERSION: Final = 2
+"""Of how a result is read from an item; another one has the table made anew from the archive."""
+SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS result (
+    key TEXT PRIMARY KEY,
+    bucket INTEGER NOT NULL,
+    config TEXT NOT NULL,
+    players INTEGER NOT NULL,
+    at_wall_ms INTEGER NOT NULL,
+    is_rated INTEGER NOT NULL,
+    first TEXT,
+    second TEXT,
+    wins INTEGER,
+    draws INTEGER,
+    losses INTEGER,
+    body BLOB NOT NULL
+);
+CREATE INDEX IF NOT EXISTS result_by_end ON result (at_wall_ms, key);
+CREATE INDEX IF NOT EXISTS result_by_config ON result (config, at_wall_ms, key);
+CREATE INDEX IF NOT EXISTS result_by_bucket ON result (bucket, key);
+CREATE TABLE IF NOT EXISTS result_bucket (bucket INTEGER PRIMARY KEY, count INTEGER NOT NULL, digest TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER NOT NULL, replaced INTEGER NOT NULL);
+"""
+READ_ROWS: Final = 1000
+"""Items looked at in one statement when the table is made anew."""
+MATCHES_AT_ONCE: Final = 5000
+CONFIGS_KEPT: Final = 64
+"""Configurations whose ratings are kept until their results change."""
+DIGEST_MOD: Final = 1 << 256
+
+
+@dataclass(frozen=True, slots=True)
+class Bucket:
+    """How many results a part of the log holds, and the sum of their hashes."""
+
+    count: int
+    digest: str
+
+
+class ResultTable:
+    """What the archive keeps beside its items; see ``archive.Beside``."""
+
+    def __init__(self, unseal: Callable[[bytes], dict[str, Any]]) -> None:
+        self._unseal = unseal
+
+    def opened(self, connection: sqlite3.Connection) -> None:
+        connection.executescript(SCHEMA)
+        found = connection.execute("SELECT value FROM meta WHERE name = 'results_version'").fetchone()
+        if found is not None and found[0] == VERSION:
+            return
+        connection.execute("BEGIN IMMEDIATE")
+        try:
+            self._fill(connection)
+            connection.execute("INSERT OR REPLACE INTO meta VALUES ('results_version', ?)", (VERSION,))
+            connection.execute("COMMIT")
+        finally:
+            if connection.in_transaction:
+                connection.execute("ROLLBACK")
+
+    def _fill(self, connection: sqlite3.Connection) -> None:
+        """Read everything archived. Rows are kept whose items are not here: they came from other voters."""
+        after = 0
+        while True:
+            rows = connection.execute(
+                "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item "
+                "WHERE rowid > ? ORDER BY rowid LIMIT ?",
+                (after, READ_ROWS),
+            ).fetchall()
+            if not rows:
+                return
+            after = rows[-1][0]
+            self.stored(connection, [Sealed(*row[1:]) for row in rows])
+
+    def stored(self, connection: sqlite3.Connection, rows: Sequence[Sealed]) -> None:
+        found = [
+            result_of(self._unseal(row.body), row.finished_wall_ms)
+            for row in rows
+            if row.state == "COMPLETED" and row.work_type in WORK_TYPES
+        ]
+        add(connection, [result for result in found if result is not None])
+
+
+def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
+    """Put results in, each once; how many were new. Of two with one key the earlier is kept."""
+    new = 0
+    for result in results:
+        body = result.body()
+        known = _find(connection, result.key)
+        if known is not None and (known.at_wall_ms, known.body()) <= (result.at_wall_ms, body):
+            continue
+        if known is not None:
+            _note(connection, known.config, 0, 1)
+        pair = result.pair
+        first, second = result.agents if pair is not None else (None, None)
+        connection.execute(
+            "INSERT OR REPLACE INTO result VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            (result.key, result.bucket, result.config, result.players, result.at_wall_ms, int(result.is_rated),
+             first, second, *(pair or (None, None, None)), body),
+        )  # fmt: skip
+        _count(connection, result.bucket, body, None if known is None else known.body())
+        _note(connection, result.config, int(result.is_rated), 0)
+        new += 1
+    return new
+
+
+def _note(connection: sqlite3.Connection, config: str, rated: int, replaced: int) -> None:
+    """Raise the numbers by which a configuration's ratings are known to be of yesterday."""
+    connection.execute(
+        "INSERT INTO result_config VALUES (?, ?, ?) ON CONFLICT (config) DO UPDATE SET "
+        "rated = rated + excluded.rated, replaced = replaced + excluded.replaced",
+        (config, rated, replaced),
+    )
+
+
+def _find(connection: sqlite3.Connection, key: str) -> GameResult | None:
+    found = _results(connection.execute("SELECT body FROM result WHERE key = ?", (key,)))
+    return found[0] if found else None
+
+
+def _count(connection: sqlite3.Connection, bucket: int, body: bytes, replaced: bytes | None) -> None:
+    """Keep the sum of a bucket up: it hangs on what is there, and not on the order in which it came."""
+    found = connection.execute("SELECT count, digest FROM result_bucket WHERE bucket = ?", (bucket,)).fetchone()
+    count, digest = (found[0], int(found[1], 16)) if found else (0, 0)
+    digest += _hash(body) - (_hash(replaced) if replaced is not None else 0)
+    connection.execute(
+        "INSERT OR REPLACE INTO result_bucket VALUES (?, ?, ?)",
+        (bucket, count + (replaced is None), f"{digest % DIGEST_MOD:064x}"),
+    )
+
+
+def _hash(body: bytes) -> int:
+    return int.from_bytes(hashlib.sha256(body).digest(), "big")
+
+
+def digest_of(buckets: Mapping[int, Bucket]) -> str:
+    """One hash of the whole log; the same on two nodes that hold the same results."""
+    told = "".join(f"{number}:{each.digest}\n" for number, each in sorted(buckets.items()) if each.count)
+    return hashlib.sha256(told.encode()).hexdigest()
+
+
+class Results:
+    """The log of results as the API reads it, and the ratings that follow from it."""
+
+    def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
+        """``anchor_of`` names the agent whose rating is fixed in a config, where that is not ``random``."""
+        self._anchor_of = anchor_of
+        self._anchors: dict[str, Mapping[str, float]] = {}
+        self._archive = archive
+        # Ratings are arithmetic for seconds when much was played: they get a thread, and never more than one.
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
+        self._lock = asyncio.Lock()
+        self._known: dict[str, tuple[tuple[int, int], list[Rating]]] = {}
+        self._ladders: dict[str, tuple[int, Ladder]] = {}
+        self._seen: dict[str, tuple[tuple[int, int], dict[str, int]]] = {}
+        self._computing: dict[str, asyncio.Task[list[Rating]]] = {}
+        """By configuration: whoever asks waits for the one under way, and it ends whoever goes away."""
+
+    def close(self) -> None:
+        """Let the thread go; a computation under way ends by itself."""
+        for task in self._computing.values():
+            task.cancel()
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    async def buckets(self) -> dict[int, Bucket]:
+        """The parts of the log that hold anything. Raises ArchiveBusy."""
+        rows = await self._archive.read(
+            lambda connection: connection.execute("SELECT bucket, count, digest FROM result_bucket").fetchall()
+        )
+        return {number: Bucket(count, digest) for number, count, digest in rows}
+
+    async def page(self, bucket: int, after: str, limit: int) -> list[GameResult]:
+        """Results of one part behind key ``after``, by key. Raises ArchiveBusy."""
+        sql = "SELECT body FROM result WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?"
+        return await self._archive.read(lambda connection: _results(connection.execute(sql, (bucket, after, limit))))
+
+    async def add(self, results: Sequence[GameResult]) -> int:
+        """Take in what another voter holds; how many were new here. Raises ArchiveBusy, sqlite3.Error."""
+        return await self._archive.write(lambda connection: add(connection, results))
+
+    async def find(self, key: str) -> GameResult | None:
+        """The result of this key. Raises ArchiveBusy."""
+        return await self._archive.read(lambda connection: _find(connection, key))
+
+    async def history(self, config: str | None, cursor: str | None, limit: int) -> tuple[list[GameResult], str | None]:
+        """Results, the newest first, and the cursor of the next page. Raises ArchiveBusy, BadCursor."""
+        conditions: list[str] = []
+        values: list[Any] = []
+        if config is not None:
+            conditions.append("config = ?")
+            values.append(config)
+        if cursor is not None:
+            conditions.append("(at_wall_ms, key) < (?, ?)")
+            values += parse_cursor(cursor)
+        # The conditions are the fixed ones above, values only parameters.
+        where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
+        sql = f"SELECT body FROM result {where} ORDER BY at_wall_ms DESC, key DESC LIMIT ?"
+        found = await self._archive.read(lambda connection: _results(connection.execute(sql, (*values, limit + 1))))
+        page = found[:limit]
+        return page, f"{page[-1].at_wall_ms}~{page[-1].key}" if len(found) > limit else None
+
+    async def configs(self) -> list[str]:
+        """Configurations with rated results. Raises ArchiveBusy."""
+        # A rated result may have been replaced by an earlier one of its key that is not.
+        sql = (
+            "SELECT config FROM result_config WHERE rated > 0 AND EXISTS "
+            "(SELECT 1 FROM result WHERE result.config = result_config.config AND is_rated) ORDER BY config"
+        )
+        return await self._archive.read(lambda connection: [row[0] for row in connection.execute(sql)])
+
+    async def first_seen(self, config: str) -> dict[str, int]:
+        """When each agent had its first rated game of two in a configuration, on the wall clock. Raises ArchiveBusy."""
+        version = await self._archive.read(lambda connection: _version(connection, config))
+        if config in self._seen and self._seen[config][0] == version:
+            return self._seen[config][1]
+        sql = (
+            "SELECT agent, MIN(at) FROM ("
+            "SELECT first AS agent, MIN(at_wall_ms) AS at FROM result WHERE config = ? AND is_rated GROUP BY first "
+            "UNION ALL "
+            "SELECT second, MIN(at_wall_ms) FROM result WHERE config = ? AND is_rated GROUP BY second"
+            ") WHERE agent IS NOT NULL GROUP BY agent"
+        )
+        found = await self._archive.read(lambda connection: dict(connection.execute(sql, (config, config)).fetchall()))
+        if len(self._seen) >= CONFIGS_KEPT and config not in self._seen:
+            del self._seen[next(iter(self._seen))]
+        self._seen[config] = version, found
+        return found
+
+    async def leaderboard(self, config: str) -> list[Rating]:
+        """Everybody's strength in one configuration, the strongest first. Raises ArchiveBusy."""
+        if earlier := self._computing.get(config):
+            await asyncio.shield(
+                earlier
+            )  # It may have begun before the newest result, so the version is read after it.
+        version = await self._archive.read(lambda connection: _version(connection, config))
+        known = self._known.get(config)
+        if known is not None and known[0] == version and self._anchors[config] == self._anchors_of(config):
+            return known[1]
+        if version[0] == 0:
+            return []
+        task = self._computing.get(config)
+        if task is None:
+            task = self._computing[config] = asyncio.create_task(self._compute(config), name="elo-ratings")
+            task.add_done_callback(lambda done: self._computed(config, done))
+        return await asyncio.shield(task)
+
+    def _anchors_of(self, config: str) -> Mapping[str, float]:
+        anchor = self._anchor_of(config)
+        return ANCHORS if anchor is None else {anchor: ANCHORS["random"]}
+
+    def _computed(self, config: str, task: asyncio.Task[list[Rating]]) -> None:
+        del self._computing[config]
+        if not task.cancelled() and task.exception() is not None:
+            log.info("ratings not computed action=elo_not_computed config=%s fault=%r", config, task.exception())
+
+    async def _compute(self, config: str) -> list[Rating]:
+        async with self._lock:
+            version = await self._archive.read(lambda connection: _version(connection, config))
+            anchors = self._anchors_of(config)
+            if self._anchors.get(config) != anchors:
+                self._ladders.pop(config, None)
+            is_ladder = int(config[-2]) > 2
+            found = await (self._climb(config, version[1], anchors) if is_ladder else self._rate(config, anchors))
+            if len(self._known) >= CONFIGS_KEPT and config not in self._known:
+                forgotten = next(iter(self._known))
+                del self._known[forgotten], self._anchors[forgotten]
+                self._ladders.pop(forgotten, None)
+            self._known[config], self._anchors[config] = (version, found), anchors
+            return found
+
+    async def _rate(self, config: str, anchors: Mapping[str, float]) -> list[Rating]:
+        pairs = await self._archive.read(lambda connection: _pairs(connection, config))
+        return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
+
+    async def _climb(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
+        """Go on from the matches taken in before, or anew when an older one has come in between."""
+        # Half way through it says nothing: it is kept only once it has taken in everything.
+        of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))
+        last = ladder.last
+        folded = await self._archive.read(lambda connection: _before(connection, config, last))
+        if of_count != replaced or folded != ladder.folded:
+            ladder = Ladder(config, int(config[-2]), anchors)
+        loop = asyncio.get_running_loop()
+        while matches := await self._archive.read(_matches_behind(config, ladder.last)):
+            await loop.run_in_executor(self._thread, ladder.take, matches)
+        self._ladders[config] = replaced, ladder
+        return await loop.run_in_executor(self._thread, ladder.ratings)
+
+
+def _results(rows: Iterable[Sequence[Any]]) -> list[GameResult]:
+    found = [GameResult.of_body(bytes(row[0])) for row in rows]
+    return [result for result in found if result is not None]
+
+
+def _version(connection: sqlite3.Connection, config: str) -> tuple[int, int]:
+    """What rises with every rated result of ``config``, and with every one that takes another's place."""
+    found = connection.execute("SELECT rated, replaced FROM result_config WHERE config = ?", (config,)).fetchone()
+    return (found[0], found[1]) if found else (0, 0)
+
+
+def _pairs(connection: sqlite3.Connection, config: str) -> list[Result]:
+    """All games of each two agents as one result, which is all that a likelihood hangs on."""
+    rows = connection.execute(
+        "SELECT first, second, SUM(wins), SUM(draws), SUM(losses) FROM result "
+        "WHERE config = ? AND is_rated GROUP BY first, second",
+        (config,),
+    )
+    return [
+        Result(f"{first} {second}", config, first, second, wins, draws, losses)
+        for first, second, wins, draws, losses in rows
+    ]
+
+
+def _before(connection: sqlite3.Connection, config: str, last: tuple[int, str]) -> int:
+    sql = "SELECT COUNT(*) FROM result WHERE config = ? AND is_rated AND (at_wall_ms, key) <= (?, ?)"
+    (count,) = connection.execute(sql, (config, *last)).fetchone()
+    return int(count)
+
+
+def _matches_behind(config: str, last: tuple[int, str]) -> Callable[[sqlite3.Connection], list[GameResult]]:
+    sql = (
+        "SELECT body FROM result WHERE config = ? AND is_rated AND (at_wall_ms, key) > (?, ?) "
+        "ORDER BY at_wall_ms, key LIMIT ?"
+    )
+    return lambda connection: _results(connection.execute(sql, (config, *last, MATCHES_AT_ONCE)))

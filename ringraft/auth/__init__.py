@@ -1,0 +1,1 @@
+"""Authentication, roles, signed requests between nodes, and the error codes of the API."""

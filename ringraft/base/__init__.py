@@ -1,0 +1,1 @@
+"""Small building blocks that depend on no other package of ringraft."""

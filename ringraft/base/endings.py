@@ -1,0 +1,88 @@
+"""What each ending of a task function means for its item. ``ringraft-worker`` and ``client.Worker`` both ask here.
+
+Users' own interpreters import this module through ``ringraft.worker.task``: it needs only the standard library of
+Python 3.10.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.base.payload import NotStorable, storable
+
+BAD_ARGUMENTS: Final = 64
+"""The exit code (EX_USAGE) of a program whose arguments are wrong: the item is not tried again."""
+ERROR_CHARS_MAX: Final = 2000
+
+
+class ArgumentError(Exception):
+    """The item's ``config`` cannot be run anywhere: the item fails and is not tried again."""
+
+
+class WrongResult(ArgumentError):
+    """A program ended well but left the wrong files or result: the item fails and is not tried again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """What an entry point returns. A plain dict stands for a result without artifacts."""
+
+    result: Mapping[str, Any]
+    artifacts: tuple[Mapping[str, Any], ...] = ()
+    spawn: tuple[Mapping[str, Any], ...] = ()
+    """Items that are added in the same log entry as the completion."""
+    then: Mapping[str, Any] | None = None
+    """An item that waits for all the spawned."""
+
+
+@dataclass(frozen=True, slots=True)
+class Broken:
+    """A failed attempt. ``retryable`` is False when another attempt would end the same way."""
+
+    error: str
+    retryable: bool
+
+
+def completion(value: Any) -> dict[str, Any]:
+    """The fields of ``/work/complete`` for what a task returned. Raises NotStorable."""
+    if not isinstance(value, Outcome):
+        return {"result": storable(value, "result")}
+    fields: dict[str, Any] = {"result": value.result, "artifacts": list(value.artifacts)}
+    if value.spawn or value.then is not None:
+        fields |= {"spawn": list(value.spawn), "then": value.then}
+    return {name: storable(field, name) for name, field in fields.items()}
+
+
+def exit_code(error: SystemExit) -> int:
+    """The code that the interpreter would exit with."""
+    if error.code is None:
+        return 0
+    return error.code & 0xFF if isinstance(error.code, int) else 1
+
+
+def exited(code: int, last_line: str = "") -> Broken:
+    """The failure of a program that exited with ``code``, which is not 0."""
+    return _broken(f"exit code {code}: {last_line}" if last_line else f"exit code {code}", code != BAD_ARGUMENTS)
+
+
+def raised(error: BaseException) -> Broken:
+    """The failure of a task that raised ``error``."""
+    # The message of a task group's ExceptionGroup says only how many errors it holds. Python 3.10 lacks the class.
+    while type(error).__name__ in ("ExceptionGroup", "BaseExceptionGroup") and getattr(error, "exceptions", None):
+        error = error.exceptions[0]  # type: ignore[attr-defined]
+    if isinstance(error, SystemExit):
+        return exited(exit_code(error), "" if isinstance(error.code, int | None) else str(error.code))
+    # Unlike ``str(error)``, this survives an exception whose ``__str__`` is broken.
+    message = str(traceback.TracebackException(type(error), error, None, lookup_lines=False))
+    if isinstance(error, NotStorable | WrongResult):
+        return _broken(message, False)
+    if isinstance(error, ArgumentError):
+        return _broken(f"bad arguments: {message}", False)
+    return _broken(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)
+
+
+def _broken(error: str, retryable: bool) -> Broken:
+    return Broken(error[:ERROR_CHARS_MAX].encode(errors="replace").decode(), retryable)

@@ -1,0 +1,55 @@
+"""The optional dependencies ("extras"): which are missing, and the command that installs them.
+
+ringraft is not on a package index, so the command lists an extra's own requirements. A command that named ringraft
+would fetch a stranger's package wherever ringraft is not installed.
+"""
+
+from __future__ import annotations
+
+import importlib.metadata
+import importlib.util
+import re
+import shlex
+import shutil
+import sys
+import tomllib
+from pathlib import Path
+
+PYPROJECT = Path(__file__).resolve().parents[2] / "pyproject.toml"
+
+
+def missing_extra(extra: str, *modules: str) -> str | None:
+    """None when all ``modules`` can be imported; otherwise ``install_hint(extra)`` with the missing ones named."""
+    absent = [name for name in modules if importlib.util.find_spec(name) is None]
+    return f"{install_hint(extra)} (not found: {', '.join(absent)})" if absent else None
+
+
+def install_hint(extra: str) -> str:
+    """The end of a sentence such as "demo needs …": the extra's name and how to add it to this interpreter."""
+    needed = requirements(extra)
+    if not needed:
+        return f"the extra ringraft[{extra}]; run `pip install '.[{extra}]'` in a clone of ringraft"
+    return f"the extra ringraft[{extra}]; run `{shlex.join([*_installer(), *needed])}`"
+
+
+def requirements(extra: str) -> list[str]:
+    """The requirements of an extra, from the checkout or else from the installed metadata; empty without either."""
+    if PYPROJECT.is_file():
+        project = tomllib.loads(PYPROJECT.read_text("utf-8")).get("project", {})
+        if project.get("name") == "ringraft":
+            return list(project["optional-dependencies"][extra])
+    try:
+        declared = importlib.metadata.requires("ringraft") or []
+    except importlib.metadata.PackageNotFoundError:
+        return []
+    found = (re.fullmatch(rf"(.+?)\s*;\s*extra == ['\"]{extra}['\"]", line) for line in declared)
+    return [match[1] for match in found if match]
+
+
+def _installer() -> list[str]:
+    """Environments made by uv or pipx have no pip of their own."""
+    if importlib.util.find_spec("pip") is not None:
+        return [sys.executable, "-m", "pip", "install"]
+    if shutil.which("uv") is not None:
+        return ["uv", "pip", "install", "--python", sys.executable]
+    return ["pip", "--python", sys.executable, "install"]

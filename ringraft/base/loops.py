@@ -1,0 +1,178 @@
+"""Background loops: one owner that starts, counts and stops them, and says how they do.
+
+A loop's body is a coroutine. One that is *periodic* is called again and again, each time with a deadline; one
+that is *standing* runs until it is cancelled. After a fault that a body does not handle it is begun again, later
+each time: until it does well the fault shows in ``/status`` and ``/health``. When the loop is vital the node ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any
+
+from ringraft.base.clock import Clock
+
+log = logging.getLogger(__name__)
+
+STOP_S = 2.0
+"""How long cancelled loops may take to end."""
+
+DEADLINE_S = 60.0
+"""How long one run of a periodic loop may take that names no other time: what hangs is begun anew."""
+
+BACKOFF_BASE_S = 1.0
+BACKOFF_CAP_S = 300.0
+"""From a fault to the next try: doubling, so that what stays broken costs little and fills no log."""
+
+STEADY_S = 60.0
+"""A standing loop that has run so long since its last fault does well again."""
+
+
+@dataclass(slots=True)
+class LoopStats:
+    """How one loop does. Counted in place, by its own task only."""
+
+    name: str
+    every_s: float | None
+    deadline_s: float | None
+    vital: bool
+    state: str = "running"
+    """``running``, ``waiting`` for its next try after a fault, ``failed`` (a vital one), ``ended`` or ``stopped``."""
+    runs: int = 0
+    last_started_s: float | None = None
+    last_duration_s: float | None = None
+    longest_s: float = 0.0
+    failures: int = 0
+    """Since it last did well."""
+    fault: str | None = None
+    """The newest, until it does well."""
+    retry_at_s: float | None = None
+
+    def does_well(self) -> None:
+        self.failures, self.fault = 0, None
+
+
+class Loops:
+    """All background loops of a node."""
+
+    def __init__(self, clock: Clock, on_vital_fault: Callable[[str], None]) -> None:
+        self._clock = clock
+        self._on_vital_fault = on_vital_fault
+        self._stats: dict[str, LoopStats] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    def every(
+        self,
+        name: str,
+        every_s: float,
+        body: Callable[[], Awaitable[None]],
+        *,
+        deadline_s: float = DEADLINE_S,
+        vital: bool = False,
+    ) -> None:
+        """Call ``body`` now and ``every_s`` seconds after each end of it. Longer than ``deadline_s`` is a fault."""
+        self._begin(LoopStats(name, every_s, deadline_s, vital), body)
+
+    def standing(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
+        """Run ``body`` until the node stops."""
+        self._begin(LoopStats(name, None, None, vital), body)
+
+    async def stop(self, name: str | None = None) -> None:
+        """End one loop, or all; waits at most ``STOP_S`` seconds for them."""
+        names = list(self._tasks) if name is None else [name] if name in self._tasks else []
+        tasks = [self._tasks.pop(each) for each in names]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks, timeout=STOP_S)
+
+    def stats(self) -> dict[str, dict[str, Any]]:
+        """For ``/status``: by name."""
+        now_s = self._clock.monotonic_s()
+        return {
+            stats.name: {
+                "state": stats.state,
+                "every_s": stats.every_s,
+                "deadline_s": stats.deadline_s,
+                "runs": stats.runs,
+                "last_run_s": None if stats.last_started_s is None else round(now_s - stats.last_started_s, 3),
+                "last_duration_s": stats.last_duration_s,
+                "longest_s": stats.longest_s,
+                "failures": stats.failures,
+                "fault": stats.fault,
+                "retry_in_s": None if stats.retry_at_s is None else round(max(0.0, stats.retry_at_s - now_s), 3),
+            }
+            for stats in map(self._judged, self._stats.values())
+        }
+
+    def faults(self) -> list[str]:
+        """One sentence for each loop that does not do well."""
+        return [
+            f"loop {stats.name} failed {stats.failures} times in a row: {stats.fault}"
+            if stats.failures > 1
+            else f"loop {stats.name} failed: {stats.fault}"
+            for stats in map(self._judged, self._stats.values())
+            if stats.fault
+        ]
+
+    def _judged(self, stats: LoopStats) -> LoopStats:
+        """A standing loop comes to no end that would say that it does well, but time does."""
+        if stats.every_s is None and stats.state == "running" and stats.last_started_s is not None:
+            if self._clock.monotonic_s() - stats.last_started_s >= STEADY_S:
+                stats.does_well()
+        return stats
+
+    def _begin(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
+        assert stats.name not in self._tasks, f"loop {stats.name} runs already"
+        self._stats[stats.name] = stats
+        self._tasks[stats.name] = asyncio.create_task(self._run(stats, body), name=stats.name)
+
+    async def _run(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
+        try:
+            while True:
+                fault = await self._once(stats, body)
+                if fault is None and stats.every_s is None:
+                    stats.state = "ended"
+                    return
+                if fault is not None and stats.vital:
+                    stats.state = "failed"
+                    self._on_vital_fault(f"loop {stats.name} failed: {stats.fault}")
+                    return
+                if fault is None:
+                    await asyncio.sleep(stats.every_s or 0.0)
+                else:
+                    await self._back_off(stats)
+        except asyncio.CancelledError:
+            stats.state = "stopped"
+            raise
+
+    async def _once(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> Exception | None:
+        """Run it once; the fault that ended it, if one did."""
+        started_s = self._clock.monotonic_s()
+        stats.last_started_s = started_s
+        try:
+            async with asyncio.timeout(stats.deadline_s) as deadline:
+                await body()
+        except Exception as fault:
+            self._judged(stats)
+            is_late = isinstance(fault, TimeoutError) and deadline.expired()
+            stats.failures += 1
+            stats.fault = f"took longer than {stats.deadline_s:g} s" if is_late else f"{type(fault).__name__}: {fault}"
+            log.exception("loop failed action=loop_failed loop=%s vital=%s", stats.name, stats.vital)
+            return fault
+        stats.does_well()
+        stats.runs += 1
+        stats.last_duration_s = round(self._clock.monotonic_s() - started_s, 6)
+        stats.longest_s = max(stats.longest_s, stats.last_duration_s)
+        return None
+
+    async def _back_off(self, stats: LoopStats) -> None:
+        """Wait for the next try: never less than a periodic loop waits anyway."""
+        delay_s = min(BACKOFF_CAP_S, BACKOFF_BASE_S * 2.0 ** min(stats.failures - 1, 30))
+        delay_s = max(delay_s, stats.every_s or 0.0)
+        stats.state, stats.retry_at_s = "waiting", self._clock.monotonic_s() + delay_s
+        await asyncio.sleep(delay_s)
+        stats.state, stats.retry_at_s = "running", None

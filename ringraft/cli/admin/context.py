@@ -1,0 +1,95 @@
+"""``ringraft context``: clusters by name."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+from pathlib import Path
+
+import click
+
+from ringraft.cli.support import contexts
+from ringraft.cli.support.connect import credentials_in
+from ringraft.cli.support.contexts import NAME, Contexts, Place
+from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.support.form import formed
+from ringraft.cli.support.output import data_console, print_json, say, table
+from ringraft.client import base_url
+
+
+def known_contexts(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
+    """For completion."""
+    return [name for name in contexts.read().places if name.startswith(incomplete)]
+
+
+@click.group()
+def context() -> None:
+    """Clusters by name: ``ringraft --context NAME`` is not needed for the one in use.
+
+    --addr and RINGRAFT_ADDR go before the context in use.
+    """
+
+
+@context.command()
+@click.argument("name")
+@click.option("--addr", required=True, metavar="HOST:PORT,…", help="Its nodes.")
+@click.option("--token-file", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE",
+              help="File with the credential to show them; the path is kept, not the credential.")  # fmt: skip
+@click.option("--ca-file", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE",
+              help="The authority of its nodes' certificates.")  # fmt: skip
+def add(name: str, addr: str, token_file: Path | None, ca_file: Path | None) -> int:
+    """Name a cluster, or say anew where it is. The first one is in use at once."""
+    if not NAME.fullmatch(name):
+        raise click.UsageError(f"{name!r}: a name has letters, digits, . _ and -, at most 64")
+    try:
+        for address in addr.split(","):
+            base_url(address.strip())
+    except ValueError as error:
+        raise click.UsageError(f"--addr: {error}") from None
+    if token_file is not None and token_file.expanduser().is_file():
+        credentials_in("--token-file", token_file.expanduser())
+    files = (None if file is None else str(file.expanduser().absolute()) for file in (token_file, ca_file))
+    place = Place(addr, *files)
+    known = contexts.read()
+    contexts.write(Contexts({**known.places, name: place}, known.current or name))
+    say(f"{name} is {addr}" + ("" if known.current else ", and in use"))
+    return ExitCode.OK
+
+
+@context.command()
+@click.argument("name", shell_complete=known_contexts)
+def use(name: str) -> int:
+    """Ask this cluster from now on."""
+    known = contexts.read()
+    known.named(name)
+    contexts.write(replace(known, current=name))
+    say(f"{name} is in use")
+    return ExitCode.OK
+
+
+@context.command()
+@click.argument("name", shell_complete=known_contexts)
+def remove(name: str) -> int:
+    """Forget a name. The cluster and the credential's file stay as they are."""
+    known = contexts.read()
+    known.named(name)
+    left = {other: place for other, place in known.places.items() if other != name}
+    contexts.write(Contexts(left, None if known.current == name else known.current))
+    say(f"{name} is forgotten" + (", and none is in use" if known.current == name else ""))
+    return ExitCode.OK
+
+
+@context.command("list")
+@formed
+def list_contexts(as_json: bool) -> int:
+    """Show the names."""
+    known = contexts.read()
+    if as_json:
+        places = [{"name": name, **asdict(place)} for name, place in known.places.items()]
+        print_json({"current": known.current, "items": places})
+        return ExitCode.OK
+    rows = [
+        ("*" if name == known.current else "", name, place.addr, place.token_file, place.ca_file)
+        for name, place in known.places.items()
+    ]
+    data_console().print(table(("USE", "NAME", "ADDRESSES", "TOKEN FILE", "CA FILE"), rows))
+    return ExitCode.OK

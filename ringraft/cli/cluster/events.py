@@ -1,0 +1,187 @@
+"""``ringraft events``: what happened, and what happens."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import click
+from yarl import URL
+
+from ringraft.base.credentials import read_credentials
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import print_json, say, tell
+from ringraft.client import ApiError, Client, Unreachable
+from ringraft.client.webhook import NotWanted, Webhook, make_secret
+from ringraft.tls.authority import write
+
+PAGE = 1000
+LONG_POLL_S = 20.0
+AWAY_S = 5.0
+"""Between two tries while the cluster does not answer."""
+LOST = "lost"
+"""The type of what stands for events that no node has any more."""
+
+
+@click.group()
+def events() -> None:
+    """What happened, as the log has it."""
+
+
+@events.command()
+@click.option(
+    "-n", "count", type=click.IntRange(0, 100_000), default=20, show_default=True, help="How many, the newest."
+)
+@click.option("--since", type=click.IntRange(0), metavar="SEQ", help="All after this one instead.")
+@click.option("--without", metavar="WORD,…", help="Leave out types that begin so, such as WORK,LOCK.")
+@click.option("-f", "--follow", is_flag=True, help="Go on as more happens; Ctrl-C ends it.")
+@cluster_command
+async def tail(target: Target, count: int, since: int | None, without: str | None, follow: bool) -> int:
+    """Print the last events, the newest at the end."""
+    query = {"limit": str(PAGE)} | ({"without": without} if without else {})
+    async with target.client() as client:
+        newest: deque[dict[str, Any]] = deque(maxlen=count if since is None else None)
+        seq, items = await _page(client, query, since or 0, 0.0, is_first=since is None)
+        while True:
+            newest += items
+            before = seq
+            seq, items = await _page(client, query, seq, 0.0)
+            if seq == before:
+                break
+        for event in newest:
+            _print(target, event)
+        while follow:
+            seq, items = await _page(client, query, seq, LONG_POLL_S)
+            for event in items:
+                _print(target, event)
+    return ExitCode.OK
+
+
+def _web_address(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    try:
+        url = URL(value)
+    except ValueError:
+        url = URL()
+    if url.scheme not in ("http", "https") or not url.host:
+        raise click.BadParameter(f"{value} is no http:// or https:// address", context, parameter)
+    return value
+
+
+@events.command()
+@click.argument("url", callback=_web_address)
+@click.option(
+    "--secret-file",
+    type=click.Path(path_type=Path),
+    required=True,
+    metavar="FILE",
+    help="What the posts are signed with, a whsec_… a line; made when it is not there.",
+)
+@click.option(
+    "--position",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Keeps how far this has come, so that a restart leaves nothing out.",
+)
+@click.option("--type", "types", multiple=True, metavar="TYPE", help="Only these, such as WORK_FAILED; again for more.")
+@cluster_command
+async def post(target: Target, url: str, secret_file: Path, position: Path | None, types: tuple[str, ...]) -> int:
+    """Post events to URL as they happen: signed, in order, again until each is taken.
+
+    A receiver that answers 410 ends it. Have systemd run it, or one of several machines: ringraft lock run NAME -- …
+    """
+    wanted = frozenset((*types, LOST)) if types else None
+    async with target.client() as client, aiohttp.ClientSession() as session:
+        hook = _webhook(session, url, secret_file)
+        try:
+            async for page in _pages(client, _kept(position)):
+                for event in page["items"]:
+                    if wanted is None or event["type"] in wanted:
+                        await hook.post(event)
+                        _keep(position, event["seq"])
+                _keep(position, page["next"])
+        except NotWanted as end:
+            say(str(end))
+    return ExitCode.OK
+
+
+def _webhook(session: aiohttp.ClientSession, url: str, secret_file: Path) -> Webhook:
+    try:
+        if not secret_file.exists():
+            write(secret_file, f"{make_secret()}\n".encode(), is_secret=True)
+            say(f"made {secret_file}; the receiver needs it to check who posts")
+        return Webhook(session, url, "\n".join(read_credentials(secret_file)), tell=say)
+    except (OSError, ValueError) as error:
+        raise CommandFailed(ExitCode.USAGE, f"--secret-file {secret_file} cannot be used: {error}") from None
+
+
+def _kept(position: Path | None) -> int | None:
+    """The number of the last event that was dealt with; None at the first start."""
+    try:
+        return int(position.read_text("ascii")) if position is not None else None
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        why = f"--position {position} cannot be used: {error}; remove it to begin with what happens from now on"
+        raise CommandFailed(ExitCode.USAGE, why) from None
+
+
+def _keep(position: Path | None, seq: int) -> None:
+    if position is None:
+        return
+    try:
+        write(position, f"{seq}\n".encode(), is_secret=False)
+    except OSError as error:
+        why = f"--position {position} cannot be written: {error.strerror}; event {seq} may be posted again"
+        raise CommandFailed(ExitCode.ERROR, why) from None
+
+
+async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any]]:
+    """What came after ``seq``, or comes from now on; while nobody answers it goes on asking."""
+    page: dict[str, Any]
+    while True:
+        try:
+            if seq is None:
+                page = {"items": [], "next": await _newest(client)}
+            else:
+                query = {"since": str(seq), "wait_s": f"{LONG_POLL_S:g}"}
+                page = await client.get("/events", params=query, wait_s=LONG_POLL_S)
+        except (ApiError, Unreachable) as error:
+            if isinstance(error, ApiError) and not error.retryable:
+                raise
+            say(f"{error}; asking again")
+            await asyncio.sleep(AWAY_S)
+            continue
+        if page.get("lost"):
+            page["items"].insert(0, {"seq": seq, "type": LOST, "data": {}})
+        if page["next"] != seq:
+            yield page
+        seq = page["next"]
+
+
+async def _newest(client: Client) -> int:
+    before, seq = -1, 0
+    while seq != before:
+        before, seq = seq, (await _page(client, {"limit": str(PAGE)}, seq, 0.0, is_first=True))[0]
+    return seq
+
+
+async def _page(
+    client: Client, query: dict[str, str], seq: int, wait_s: float, *, is_first: bool = False
+) -> tuple[int, list[dict[str, Any]]]:
+    page = await client.get("/events", params=query | {"since": str(seq), "wait_s": f"{wait_s:g}"}, wait_s=wait_s)
+    if page.get("lost") and not is_first:
+        say("some events are missing here: the node has no older ones")
+    return page["next"], page["items"]
+
+
+def _print(target: Target, event: dict[str, Any]) -> None:
+    if target.as_json:
+        print_json(event)
+        return
+    about = "  ".join(f"{name}={value}" for name, value in event["data"].items() if value is not None)
+    tell(f"{event['at']}  {event['type']:<22} {about}")

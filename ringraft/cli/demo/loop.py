@@ -1,0 +1,287 @@
+"""``ringraft demo --loop``: self-play, training, judgement and promotion, with the leader and a worker killed."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
+from ringraft.cli.demo.verify import Audit, Kept, audit, kept
+from ringraft.cli.support import items
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import say, span
+from ringraft.cli.support.plot import Point, chart, page
+from ringraft.client import Client, ClientError
+
+BOARD = "hex5"
+CONFIG = "hex5_2p"
+"""What its ratings go by."""
+LOOK_S = 0.5
+SAMPLE_S = 5.0
+GENERATION_S = 600.0
+"""How long one generation may take before the demo gives up: far above what it needs on two slow cores."""
+RATED_S = 30.0
+"""How long the ratings may take to have the last games."""
+AGENTS_MAX = 1000
+REPORT_FILE = "loop.html"
+
+
+@dataclass(frozen=True, slots=True)
+class LoopPlan:
+    """What was asked of the demo."""
+
+    voters: int
+    workers: int
+    generations: int
+    games: int
+    """In each generation."""
+    kill: bool
+    more: Mapping[str, Any] = field(default_factory=dict)
+    """Further fields of the loop's start."""
+
+    def body(self) -> dict[str, Any]:
+        """What the loop is started with."""
+        return {"board_type": BOARD, "generations": self.generations, "num_games": self.games, **self.more}
+
+
+@dataclass(frozen=True, slots=True)
+class LoopReport:
+    """What came of it."""
+
+    status: Mapping[str, Any]
+    games: Audit
+    files: Kept
+    """Of games."""
+    models: Kept
+    judged: int
+    """Games between models."""
+    ratings: Sequence[Mapping[str, Any]]
+    """Of the models, as the cluster has them at the end."""
+    killed: Sequence[str]
+    took_s: float
+    page: str
+
+    @property
+    def rated(self) -> int:
+        """Games behind the ratings: each counts for both who played it."""
+        return int(sum(row["games"] for row in self.ratings)) // 2
+
+    @property
+    def is_whole(self) -> bool:
+        """Nothing is lost, and nothing is there twice."""
+        return self.games.is_right and self.files.is_right and self.models.is_right and self.rated == self.judged
+
+    @property
+    def is_right(self) -> bool:
+        """It is whole, and the last model is better than the first beyond doubt."""
+        final = self.status.get("final")
+        is_better = final is not None and final["score"]["low"] > 0.5
+        return self.status["state"] == "done" and self.is_whole and is_better
+
+    def rows(self) -> list[tuple[str, str]]:
+        """Label and value, a line each."""
+        status, final = self.status, self.status.get("final")
+        rows = [
+            ("generations", f"{status['generation']} of {status['generations']}"),
+            ("models promoted", str(sum(entry["promoted"] for entry in status["history"]))),
+            ("games asked", str(self.games.asked)),
+            ("games played", str(self.games.played)),
+            ("games lost", str(self.games.lost)),
+            ("games counted twice", str(self.games.twice)),
+            ("files of games lost", f"{self.files.lost} of {self.files.made}"),
+            ("files of games counted twice", str(self.files.twice)),
+            ("models lost", f"{self.models.lost} of {self.models.made}"),
+            ("models counted twice", str(self.models.twice)),
+            ("games between models, rated", f"{self.judged}, {self.rated}"),
+        ]
+        if final is not None:
+            score = final["score"]
+            won = f"{final['wins']}-{final['draws']}-{final['losses']}"
+            bounds = f"{score['low']:.0%} to {score['high']:.0%}"
+            rows.append(("last model against the first", f"{won}, {score['value']:.0%} ({bounds})"))
+            strength = final["elo"]
+            rows.append(("Elo gained", f"{strength['value']:+.0f} ({strength['low']:+.0f} to {strength['high']:+.0f})"))
+        rows.append(("killed with -9", ", ".join(self.killed) or "nobody"))
+        rows.append(("took", span(self.took_s) or "-"))
+        rows.append(("games a minute", f"{60 * (self.games.played + self.judged) / self.took_s:.0f}"))
+        rows.append(("report", self.page))
+        return rows
+
+    def to_json(self) -> dict[str, Any]:
+        """The same as JSON."""
+        return {
+            "ok": self.is_right,
+            "loop": dict(self.status),
+            "games": self.games.to_json(),
+            "files": asdict(self.files),
+            "models": asdict(self.models),
+            "judged": self.judged,
+            "rated": self.rated,
+            "ratings": list(self.ratings),
+            "killed": list(self.killed),
+            "took_s": round(self.took_s, 1),
+            "report": self.page,
+        }
+
+
+@dataclass(slots=True)
+class LoopRun:
+    """One loop on one cluster, from its start to its end."""
+
+    plan: LoopPlan
+    cluster: LocalCluster
+    client: Client
+    killed: list[str] = field(default_factory=list)
+    samples: list[tuple[float, int]] = field(default_factory=list)
+    """(seconds since the start, games completed, those between models included)."""
+    start_s: float = field(default_factory=time.monotonic)
+
+    async def run(self) -> tuple[dict[str, Any], list[items.Item]]:
+        """The loop's last report, and its items."""
+        started = await self.client.post("/loop/start", self.plan.body())
+        name = started["id"]
+        say(f"started {name}: {self.plan.generations} generations of {self.plan.games} games of {BOARD}")
+        try:
+            async with asyncio.timeout(GENERATION_S * self.plan.generations):
+                status = await self._follow(name)
+        except TimeoutError:
+            raise CommandFailed(ExitCode.UNKNOWN, f"{name} was not over in time") from None
+        query = {"group": name, "consistency": "linearizable"}
+        found = [item async for item in items.listed(self.client, query, None)]
+        self.samples.append((time.monotonic() - self.start_s, games_in(found)))
+        return status, found
+
+    async def ratings(self, judged: int) -> list[dict[str, Any]]:
+        """The cluster's ratings once they have so many games; as they are when that takes too long."""
+        rows: list[dict[str, Any]] = []
+        end_s = time.monotonic() + RATED_S
+        while sum(row["games"] for row in rows) != 2 * judged and time.monotonic() < end_s:
+            await asyncio.sleep(LOOK_S)
+            with suppress(ClientError):
+                rows = (await self.client.get(f"/elo/leaderboard?config={CONFIG}&limit={AGENTS_MAX}"))["items"]
+        return rows
+
+    async def _follow(self, name: str) -> dict[str, Any]:
+        shown = ""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                status = dict(await self.client.get(f"/loop/status?id={name}"))
+                await self._sample(name)
+            except ClientError:
+                continue
+            line = self._line(status)
+            if line != shown:
+                shown = line
+                say(line)
+            if status["state"] in ("done", "failed", "cancelled"):
+                return status
+            await self._strike(status)
+
+    async def _sample(self, name: str) -> None:
+        now_s = time.monotonic() - self.start_s
+        if self.samples and now_s - self.samples[-1][0] < SAMPLE_S:
+            return
+        query = {"group": name, "consistency": "stale", "state": "COMPLETED"}
+        self.samples.append((now_s, games_in([item async for item in items.listed(self.client, query, None)])))
+
+    def _line(self, status: Mapping[str, Any]) -> str:
+        counts = ", ".join(f"{count} {state.lower()}" for state, count in sorted(status.get("items", {}).items()))
+        history = status.get("history") or []
+        beaten = f"; the last candidate scored {history[-1]['score']:.0%}" if history and history[-1]["score"] else ""
+        generation = min(status.get("generation", 0) + 1, self.plan.generations)
+        at = f"generation {generation}: {WAITS_FOR.get(status.get('step', ''), 'begins')}"
+        return f"{at}{beaten}; items: {counts or '-'}"
+
+    async def _strike(self, status: Mapping[str, Any]) -> None:
+        """Kill the leader in the second generation, a worker in the third."""
+        if not self.plan.kill:
+            return
+        generation = status.get("generation", 0)
+        if generation >= 1 and not self.killed:
+            try:
+                leader_id = (await self.client.get("/status"))["leader_id"]
+            except ClientError:
+                return
+            if leader_id is not None:
+                await self._kill(self.cluster.nodes[leader_id], "the leader")
+        elif generation >= 2 and len(self.killed) == 1:
+            await self._kill(self.cluster.worker_nodes()[0], "a worker")
+
+    async def _kill(self, node: LocalNode, who: str) -> None:
+        node.kill()
+        self.killed.append(f"{who} {node.node_id}")
+        say(f"kill -9 {node.pid}: {who} {node.node_id} is dead")
+        if node.process is not None:
+            await node.process.wait()
+        await node.start()
+        say(f"{node.node_id} runs again")
+
+
+KINDS = ("selfplay", "training", "evaluation")
+WAITS_FOR = {"train": "playing", "judge": "training and playing on", "promote": "judging", "end": "the final match"}
+"""A plan's step says what follows; this is what it waits for."""
+
+
+async def play_loop(
+    plan: LoopPlan, directory: Path, first_leader: Callable[[LocalCluster, Client], Awaitable[str]]
+) -> LoopReport:
+    """Run the loop on a cluster below ``directory`` and count what is left of it."""
+    slots = max(1, usable_cpus() // plan.workers)
+    cluster = LocalCluster(directory, plan.voters, plan.workers, worker_assignments={"worker.slots": str(slots)})
+    say(f"starting {plan.voters} voters and {plan.workers} workers on this machine")
+    start_s = time.monotonic()
+    await cluster.start()
+    try:
+        async with Client(cluster.urls()) as client:
+            await first_leader(cluster, client)
+            run = LoopRun(plan, cluster, client)
+            status, found = await run.run()
+            by_type = {kind: [item for item in found if item["work_type"] == kind] for kind in KINDS}
+            judged = games_in(by_type["evaluation"])
+            ratings = await run.ratings(judged)
+    finally:
+        await cluster.stop()
+    where = directory / REPORT_FILE
+    report = LoopReport(
+        status,
+        audit(directory, by_type["selfplay"]),
+        kept(directory, by_type["selfplay"], "sha256"),
+        kept(directory, by_type["training"], "model"),
+        judged,
+        ratings,
+        run.killed,
+        time.monotonic() - start_s,
+        str(where),
+    )
+    where.write_text(as_page(report, run.samples), "utf-8")
+    return report
+
+
+def games_in(found: Iterable[items.Item]) -> int:
+    """Games that came to an end in completed items."""
+    return sum(item["result"].get("games", 0) for item in found if item["state"] == "COMPLETED" and item["result"])
+
+
+def as_page(report: LoopReport, samples: Sequence[tuple[float, int]]) -> str:
+    """The report with each generation's model as the cluster rates it, and the games over time."""
+    by_model = {row["model"]: row for row in report.ratings}
+    rated = [
+        Point(entry["generation"] + 1, row["elo"], row["elo"] - row["error"], row["elo"] + row["error"])
+        for entry in report.status.get("history", ())
+        if (row := by_model.get(entry["model"])) is not None
+    ]
+    played = [Point(second, games, games, games) for second, games in samples]
+    return page(
+        "A training loop on ringraft",
+        report.rows(),
+        [
+            chart("Strength of each generation's model", "generation", "Elo, with 95 % intervals", rated),
+            chart("Games played", "seconds", "games", played),
+        ],
+    )

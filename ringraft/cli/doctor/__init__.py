@@ -1,0 +1,1 @@
+"""Diagnostics: ``ringraft doctor`` and ``ringraft debug``."""

@@ -1,0 +1,190 @@
+"""``ringraft debug bundle``: what somebody who helps needs, in one file, without secrets."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import platform
+import re
+import sys
+import tarfile
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringraft import __version__
+from ringraft.cli.cluster.node import overrides
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.support.output import counted, print_json, say
+from ringraft.client import Client, ClientError
+from ringraft.config import ConfigError, Settings, default_files, load_settings
+
+ASK_S = 5.0
+LOG_BYTES_MAX = 4 * 1024 * 1024
+"""The tail of each log file that is taken."""
+LOGS_MAX = 10
+PATHS = (
+    "/health", "/status", "/peers", "/raft/status", "/election/status", "/work/status", "/metrics",
+    "/events?limit=1000", "/events?limit=1000&newest=true", "/gossip/peers", "/swim/status", "/admin/config",
+    "/raft/log?limit=200",
+)  # fmt: skip
+"""What each node is asked; work items themselves are not taken, for they are the user's."""
+
+HIDDEN = "***"
+SECRET_NAMES = re.compile(r"(secret|password|passwd|credential|authorization|private_key|api_key|(^|_)token$)", re.I)
+"""Members of a document whose text is hidden. A number is a fencing token, and stays."""
+SECRET_TEXTS = (
+    re.compile(r"(?i)\b(bearer|basic)\s+[^\s\"',;]+"),
+    re.compile(r"(?i)\b(\w*(?:secret|password|passwd|api_key|auth_token))(\"?\s*[=:]\s*\"?)[^\s\"',;&]+"),
+    re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.S),
+    re.compile(r"(?<=://)[^/\s@:]+:[^/\s@]+(?=@)"),
+)
+"""What looks like a secret in a line of a log."""
+
+
+@click.group()
+def debug() -> None:
+    """For when somebody else has to look at it."""
+
+
+@debug.command()
+@click.option(
+    "--out", type=click.Path(path_type=Path), metavar="FILE", help="ringraft-debug-TIME.tar.gz when left out."
+)
+@click.option("--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="This node's settings.")
+@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="A setting on top.")
+@cluster_command
+async def bundle(target: Target, out: Path | None, config_files: tuple[Path, ...], assignments: tuple[str, ...]) -> int:
+    """Write what each node says, this machine's settings and the ends of its logs to one file, secrets hidden."""
+    path = out or Path(f"ringraft-debug-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
+    settings: Settings | None = None
+    parts: dict[str, str] = {"machine.json": json.dumps(_machine(), indent=2)}
+    try:
+        settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
+        parts["settings.json"] = _json(settings.to_public())
+    except ConfigError as error:
+        parts["settings.txt"] = "\n".join(error.faults)
+    known = [target.token, *([] if settings is None else _secrets(settings))]
+    if settings is not None:
+        parts |= await asyncio.to_thread(_logs, settings)
+    async with target.client() as client:
+        parts |= await nodes(client)
+    cleaned = {name: hide(text, known) for name, text in parts.items()}
+    await asyncio.to_thread(_write, path, cleaned)
+    if target.as_json:
+        print_json({"file": str(path), "parts": sorted(cleaned)})
+    else:
+        print(path)
+        say(f"{counted(len(cleaned), 'part')}; secrets are hidden, names of nodes, files and work types are not")
+    return ExitCode.OK
+
+
+def hide(text: str, known: Iterable[str | None]) -> str:
+    """``text`` without the secrets that are known and without what looks like one."""
+    for secret in sorted({one for one in known if one}, key=len, reverse=True):
+        text = text.replace(secret, HIDDEN).replace(json.dumps(secret)[1:-1], HIDDEN)
+    for pattern in SECRET_TEXTS:
+        text = pattern.sub(lambda found: _named(found), text)
+    return text
+
+
+def _named(found: re.Match[str]) -> str:
+    if found.re.groups == 2:
+        return f"{found[1]}{found[2]}{HIDDEN}"
+    return f"{found[1]} {HIDDEN}" if found.re.groups == 1 else HIDDEN
+
+
+def _json(value: Any) -> str:
+    return json.dumps(_without_secrets(value), indent=2, ensure_ascii=False)
+
+
+def _without_secrets(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {
+            name: HIDDEN if SECRET_NAMES.search(str(name)) and isinstance(each, str) else _without_secrets(each)
+            for name, each in value.items()
+        }
+    return [_without_secrets(each) for each in value] if isinstance(value, list) else value
+
+
+def _secrets(settings: Settings) -> list[str]:
+    return [one.reveal() for one in (settings.auth.secret, settings.auth.token) if one is not None]
+
+
+def _machine() -> dict[str, Any]:
+    return {
+        "ringraft": __version__,
+        "python": sys.version,
+        "platform": platform.platform(),
+        "at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+    }
+
+
+def _logs(settings: Settings) -> dict[str, str]:
+    """The ends of the log files, and what lies in the data directory by name and size."""
+    found: dict[str, str] = {}
+    if settings.node.log_dir is not None and settings.node.log_dir.is_dir():
+        newest = sorted(settings.node.log_dir.glob("*.log*"), key=lambda path: -path.stat().st_mtime)[:LOGS_MAX]
+        for path in newest:
+            with path.open("rb") as file:
+                file.seek(max(0, path.stat().st_size - LOG_BYTES_MAX))
+                found[f"logs/{path.name}"] = file.read(LOG_BYTES_MAX).decode("utf-8", "replace")
+    directory = settings.node.data_dir
+    if directory.is_dir():
+        listed = sorted(path for path in directory.rglob("*") if path.is_file())
+        found["data_dir.txt"] = "".join(f"{path.stat().st_size:>14} {path.relative_to(directory)}\n" for path in listed)
+    return found
+
+
+async def nodes(client: Client) -> dict[str, str]:
+    """What every node that is known answers to each of ``PATHS``; a refusal is an answer too.
+
+    Voters are asked where the log says they are, the others through a voter: where a worker listens it says
+    itself, and nobody is shown a credential there.
+    """
+    asked = {_named_as(url): (url, "") for url in client.addresses}
+    try:
+        cluster = await client.get("/status", deadline_s=ASK_S)
+        voters = {row["node_id"]: row["url"] for row in cluster["voters"] if row["url"]}
+        client.trust(voters.values())
+        asked |= {_named_as(url): (url, "") for url in voters.values()}
+        peers = await client.get("/peers", deadline_s=ASK_S)
+        listed = peers["items"] if isinstance(peers, dict) else peers
+        holder = voters.get(cluster["leader_id"]) or next(iter(voters.values()), client.addresses[0])
+        others = [peer["node_id"] for peer in listed if peer["node_id"] not in voters and peer["state"] != "left"]
+        asked |= {node_id: (holder, f"/relay/to/{node_id}") for node_id in others}
+    except ClientError as error:
+        say(f"the cluster does not answer: {error}; the bundle has this machine only")
+    found: dict[str, str] = {}
+    for name, (url, before) in asked.items():
+        answers = await asyncio.gather(*(_asked(client, url, before + path) for path in PATHS))
+        for path, text in zip(PATHS, answers, strict=True):
+            found[f"nodes/{name}/{re.sub(r'[^a-z]+', '-', path).strip('-')}.txt"] = text
+    return found
+
+
+def _named_as(url: str) -> str:
+    return re.sub(r"[^\w.-]+", "_", url.partition("://")[2])
+
+
+async def _asked(client: Client, url: str, path: str) -> str:
+    try:
+        body = (await client.request("GET", path, address=url, deadline_s=ASK_S)).body
+    except ClientError as error:
+        return f"{type(error).__name__}: {error}\n"
+    return body if isinstance(body, str) else _json(body)
+
+
+def _write(path: Path, parts: Mapping[str, str]) -> None:
+    with tarfile.open(path, "w:gz") as archive:
+        for name, text in sorted(parts.items()):
+            content = text.encode()
+            entry = tarfile.TarInfo(f"ringraft-debug/{name}")
+            entry.size, entry.mtime, entry.mode = len(content), int(time.time()), 0o600
+            archive.addfile(entry, io.BytesIO(content))
+    path.chmod(0o600)

@@ -1,0 +1,102 @@
+"""``ringraft data put``, ``data get`` and ``work download``: files between this machine and the cluster."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+
+from ringraft.cli.support import completion, items
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import print_json, say, tell
+from ringraft.cli.support.progress import transfer_bar
+from ringraft.client import Queue, artifacts
+from ringraft.client.transfer import SHA256
+
+
+@contextmanager
+def _local_files() -> Iterator[None]:
+    """Report an error of this machine's disk as one line."""
+    try:
+        yield
+    except OSError as error:
+        where = error.filename2 or error.filename
+        raise CommandFailed(ExitCode.ERROR, f"{where}: {error.strerror}" if where else str(error)) from None
+
+
+@click.command()
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@cluster_command
+async def put(target: Target, file: Path) -> int:
+    """Upload a file and print its SHA-256, by which items name it.
+
+    It returns when other nodes have copies. Programs get the file under the name it has here. Run the command again
+    to resume a broken upload.
+    """
+    async with target.client() as client:
+        with _local_files(), transfer_bar(file.name) as progress:
+            sha256 = await Queue(client).put_file(file, progress=progress)
+            described = _described(sha256, file)
+    if target.as_json:
+        print_json(described)
+    else:
+        print(sha256)
+    return ExitCode.OK
+
+
+@click.command()
+@click.argument("sha256")
+@click.option("--to", default=".", metavar="FILE", help="Where to write it. In a directory it gets its original name.")
+@cluster_command
+async def get(target: Target, sha256: str, to: str) -> int:
+    """Download a file from whichever node has it, and verify it. Run the command again to resume."""
+    if not SHA256.match(sha256 := sha256.lower()):
+        raise click.UsageError(f"{sha256[:80]!r} is not a SHA-256: give all 64 hexadecimal digits")
+    async with target.client() as client:
+        with _local_files(), transfer_bar(sha256[:12]) as progress:
+            if to.endswith("/"):
+                os.makedirs(to, exist_ok=True)
+            path = await Queue(client).get_file(sha256, to, progress=progress)
+            described = _described(sha256, path)
+    if target.as_json:
+        print_json(described)
+    else:
+        tell(str(path))
+    return ExitCode.OK
+
+
+def _described(sha256: str, path: Path) -> dict[str, object]:
+    return {"sha256": sha256, "name": path.name, "path": str(path), "size_bytes": path.stat().st_size}
+
+
+@click.command()
+@click.argument("work_id", required=False, shell_complete=completion.work_ids)
+@click.option("--group", help="All completed items of this group, each into DIR/WORK_ID.")
+@click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", metavar="DIR",
+              help="The directory to write into; the current one by default.")  # fmt: skip
+@cluster_command
+async def download(target: Target, work_id: str | None, group: str | None, to: Path) -> int:
+    """Download the artifacts of an item under their names. Run the command again to resume."""
+    if (work_id is None) == (group is None):
+        raise click.UsageError("name one item, or a --group")
+    async with target.client() as client:
+        if work_id is not None:
+            found = [artifacts.completed(await items.read(client, work_id))]
+        else:
+            found = await artifacts.group_items(client, str(group))
+        with _local_files(), transfer_bar(work_id or str(group)) as progress:
+            saved = await artifacts.download(client, artifacts.plan(found, to, by_item=work_id is None), to, progress)
+    incomplete = [item["work_id"] for item in found if item["state"] != "COMPLETED"]
+    if target.as_json:
+        rows = [{"work_id": one.work_id, **_described(one.sha256, one.path), "name": one.name} for one in saved]
+        print_json({"items": rows, "not_completed": incomplete})
+        return ExitCode.OK
+    for artifact in saved:
+        tell(str(artifact.path))
+    left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""
+    say(f"{len(saved)} {'file' if len(saved) == 1 else 'files'} in {to}{left_out}")
+    return ExitCode.OK

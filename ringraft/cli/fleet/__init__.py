@@ -1,0 +1,1 @@
+"""``ringraft fleet``: deploys and updates machines over SSH."""

@@ -1,0 +1,48 @@
+"""``ringraft fleet local``: is the node on this machine well, in a few lines."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.support.output import print_json, span, tell
+from ringraft.client import ApiError
+
+
+@click.command()
+@click.option("-v", "--verbose", is_flag=True, help="Every check of the node, also those that pass.")
+@click.option("--issues-only", is_flag=True, help="Say nothing when all is well.")
+@cluster_command
+async def local(target: Target, verbose: bool, issues_only: bool) -> int:
+    """The node on this machine: its health, who leads, how many are alive, what there is to do. Exit 5: not well."""
+    async with target.client() as client:
+        try:
+            health = await client.get("/health", address=target.addresses[0])
+        except ApiError as error:
+            if not isinstance(error.body, dict) or "checks" not in error.body:
+                raise
+            health = error.body
+        status = await client.get("/status", address=target.addresses[0])
+    is_well = health["status"] == "ok" and status["leader_id"] is not None
+    if target.as_json:
+        print_json({"health": health, "status": status})
+    elif not (issues_only and is_well):
+        for line in lines(health, status, verbose=verbose):
+            tell(line)
+    return ExitCode.OK if is_well else ExitCode.UNHEALTHY
+
+
+def lines(health: dict[str, Any], status: dict[str, Any], *, verbose: bool) -> list[str]:
+    """What is printed."""
+    work = ", ".join(f"{count} {state.lower()}" for state, count in status["work"]["by_state"].items() if count)
+    found = [
+        f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {span(health['uptime_s'])}",
+        f"Leader: {status['leader_id'] or 'none'}",
+        f"Alive: {status['alive_peers']} nodes, {status['voters_alive']} of {len(status['voters'])} voters",
+        f"Work: {work or 'none'}",
+    ]
+    wrong = [check for check in health["checks"] if verbose or not check["ok"]]
+    return found + [f"{'ok' if c['ok'] else 'NOT OK'}: {c['name']} {c['detail'] or ''}".rstrip() for c in wrong]

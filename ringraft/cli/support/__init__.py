@@ -1,0 +1,1 @@
+"""Shared by all commands: connecting, output and exit codes."""

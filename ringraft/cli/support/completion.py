@@ -1,0 +1,68 @@
+"""``ringraft completion``, and completing ids and types by asking the cluster for them."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import click
+from click.shell_completion import get_completion_class
+
+from ringraft.cli.support.connect import target_of
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.client import ClientError
+
+DEADLINE_S = 1.0
+"""Somebody waits with a finger on the tab key."""
+SHELLS = ("bash", "zsh", "fish")
+
+Complete = Callable[[click.Context, click.Parameter, str], list[str]]
+
+
+def from_cluster(path: str, names: Callable[[Any], Iterable[str]]) -> Complete:
+    """Complete with those of ``names(answer)`` that begin so; with nothing when the cluster does not answer at once."""
+
+    async def ask(command: click.Context) -> Any:
+        async with target_of(command, timeout_s=DEADLINE_S).client() as client:
+            return await client.get(path)
+
+    def complete(command: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
+        try:
+            found = names(asyncio.run(ask(command)))
+        except (ClientError, CommandFailed, click.UsageError):
+            return []
+        return sorted({name for name in found if name.lower().startswith(incomplete.lower())})
+
+    return complete
+
+
+def _of_items(name: str) -> Callable[[Any], Iterable[str]]:
+    return lambda answer: [row[name] for row in (answer["items"] if isinstance(answer, dict) else answer)]
+
+
+work_ids = from_cluster("/work/items?limit=1000", _of_items("work_id"))
+work_types = from_cluster("/work/status", lambda answer: answer["by_type"])
+node_ids = from_cluster("/peers", _of_items("node_id"))
+campaign_ids = from_cluster("/campaigns?limit=1000", _of_items("campaign_id"))
+configs = from_cluster("/models", _of_items("config"))
+schedule_ids = from_cluster("/schedules?limit=1000", _of_items("schedule_id"))
+
+
+@click.command()
+@click.argument("shell", type=click.Choice(SHELLS))
+def completion(shell: str) -> int:
+    """Print what has a shell complete commands, options, ids and types.
+
+    \b
+    bash:  echo 'eval "$(ringraft completion bash)"' >> ~/.bashrc
+    zsh:   echo 'eval "$(ringraft completion zsh)"' >> ~/.zshrc
+    fish:  ringraft completion fish > ~/.config/fish/completions/ringraft.fish
+    """
+    if shell == "bash" and shutil.which("bash") is None:
+        raise CommandFailed(ExitCode.ERROR, "there is no bash here")
+    made = get_completion_class(shell)
+    assert made is not None, "click knows the shells of the choice"
+    click.echo(made(click.get_current_context().find_root().command, {}, "ringraft", "_RINGRAFT_COMPLETE").source())
+    return ExitCode.OK

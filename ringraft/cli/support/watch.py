@@ -1,0 +1,70 @@
+"""``--watch``: the same question again and again, its answer in place on a terminal."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import shutil
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext, redirect_stderr, redirect_stdout
+from functools import partial, wraps
+from typing import Any
+
+import click
+
+from ringraft.cli.support.connect import Target
+from ringraft.cli.support.output import data_console, is_terminal, say
+from ringraft.client import ClientError
+
+EVERY_S = 2.0
+HOME, CLEAR_LINE, CLEAR_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
+
+Body = Callable[..., Coroutine[Any, Any, int | None]]
+
+
+def watched(function: Body) -> Body:
+    """Offer ``--watch`` on a command that only reads. It goes on while nobody answers, and ends with Ctrl-C."""
+
+    @wraps(function)
+    async def run(target: Target, watch: bool, every: float, **given: Any) -> int | None:
+        look = partial(function, target, **given)
+        if not watch:
+            return await look()
+        in_place = is_terminal() and not target.as_json
+        with data_console().screen() if in_place else nullcontext():
+            while True:
+                if in_place:
+                    sys.stdout.write(await _frame(look))
+                    sys.stdout.flush()
+                else:
+                    await _look(look)
+                await asyncio.sleep(every)
+
+    every = click.option(
+        "--every", type=click.FloatRange(0.2, 3600), default=EVERY_S, show_default=True, metavar="S",
+        help="Seconds between two looks of --watch.",
+    )  # fmt: skip
+    return click.option("--watch", is_flag=True, help="Look again and again; Ctrl-C ends it.")(every(run))
+
+
+async def _look(look: Callable[[], Awaitable[int | None]]) -> None:
+    try:
+        await look()
+    except ClientError as error:
+        say(str(error))
+
+
+class _Frame(io.StringIO):
+    """What one look prints, as for the terminal that it will be shown on."""
+
+    def isatty(self) -> bool:
+        return True
+
+
+async def _frame(look: Callable[[], Awaitable[int | None]]) -> str:
+    frame = _Frame()
+    with redirect_stdout(frame), redirect_stderr(frame):
+        await _look(look)
+    lines = frame.getvalue().splitlines()[: shutil.get_terminal_size().lines]
+    return HOME + "\n".join(line + CLEAR_LINE for line in lines) + CLEAR_BELOW

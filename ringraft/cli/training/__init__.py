@@ -1,0 +1,1 @@
+"""Commands for games, models, ratings and plans."""

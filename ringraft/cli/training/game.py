@@ -1,0 +1,108 @@
+"""``ringraft game``: write a game to start from and try it here. ``game_registry`` has the other commands."""
+
+from __future__ import annotations
+
+import codecs
+import shlex
+import sys
+from dataclasses import asdict
+from importlib.resources import files
+from pathlib import Path
+
+import click
+
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.form import formed
+from ringraft.cli.support.output import counted, data_console, log_text, print_json, say, table, tell
+from ringraft.cli.training import game_registry
+from ringraft.games import check as checking
+from ringraft.games import manifest
+from ringraft.games.results import GAMES_MAX
+
+TEMPLATE_FILES = (manifest.FILE_NAME, "nim.py")
+
+
+@click.group(commands=game_registry.COMMANDS)
+def game() -> None:
+    """Your own games: a directory with your programs and a game.yaml that says how to call them."""
+
+
+@game.command()
+@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.option("--name", default="nim", show_default=True, help="The game's name, which is its board_type.")
+@formed
+def init(directory: Path, name: str, as_json: bool) -> int:
+    """Write a small working game into DIR: Nim, in plain Python, with every stage."""
+    if not manifest.NAME.fullmatch(name) or len(name) > manifest.NAME_CHARS_MAX:
+        rule = f"up to {manifest.NAME_CHARS_MAX} letters, digits, _ and -"
+        raise CommandFailed(ExitCode.USAGE, f"--name is {name!r}; use {rule}, as in my_game")
+    if taken := [each for each in TEMPLATE_FILES if (directory / each).exists()]:
+        raise CommandFailed(ExitCode.USAGE, f"{directory} already has {' and '.join(taken)}; name another directory")
+    scalar = f'"{name}"' if name.lower() == "null" else name
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        for each in TEMPLATE_FILES:
+            text = (files("ringraft.games") / "template" / each).read_text("utf-8")
+            (directory / each).write_text(text.replace("\nname: nim", f"\nname: {scalar}"), "utf-8")
+    except OSError as error:
+        raise CommandFailed(ExitCode.ERROR, f"cannot write to {directory}: {error.strerror}") from None
+    if as_json:
+        print_json({"name": name, "directory": str(directory), "files": list(TEMPLATE_FILES)})
+    else:
+        quoted = shlex.quote(str(directory))
+        tell(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}")
+        say(f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}")
+        say(f"  ringraft loop start board_type={name} --wait")
+    return ExitCode.OK
+
+
+@game.command()
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
+@click.option("--games", "num_games", type=click.IntRange(1, GAMES_MAX), metavar="N", default=checking.GAMES,
+              show_default=True, help="{num_games} of each run.")  # fmt: skip
+@click.option("--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override one of params; again for more.")
+@formed
+def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool) -> int:
+    """Run the setup and each stage of the game in DIR here, as a worker would, without a cluster.
+
+    The programs' output goes to stderr. Exit 1 when something breaks the contract.
+    """
+    decoder = codecs.getincrementaldecoder("utf-8")("replace")
+
+    def show(data: bytes) -> None:
+        print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
+
+    options = checking.Options(lambda name: say(f"== {name}"), show, num_games, _params(directory, pairs))
+    report = checking.check(directory, options)
+    if as_json:
+        print_json({"ok": report.ok, **asdict(report)})
+    else:
+        rows = [
+            (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
+        ]
+        data_console().print(table(("STEP", "STATE", "SECONDS#", "DETAIL"), dict.fromkeys(rows)))
+        for step in report.steps:
+            if step.state != "ok":
+                say(f"{step.state}: {step.name}: {step.detail}")
+        for warning in report.warnings:
+            say(f"warning: {warning}")
+    if not report.ok:
+        failed = sum(step.state == "failed" for step in report.steps)
+        raise CommandFailed(ExitCode.ERROR, f"{counted(failed, 'problem')} in {directory}")
+    return ExitCode.OK
+
+
+def _params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
+    """The values of ``--param``. Raises CommandFailed for a name that game.yaml does not have."""
+    try:
+        known = manifest.load(directory).params
+    except manifest.ManifestError:
+        return {}  # The check reports it.
+    params = {}
+    for pair in pairs:
+        name, equals, value = pair.partition("=")
+        params[name] = value
+        if not equals or name not in known:
+            fix = f"write NAME=VALUE for one of {', '.join(known)}" if known else "add it under params"
+            raise CommandFailed(ExitCode.USAGE, f"--param {pair!r} sets no parameter of {manifest.FILE_NAME}; {fix}")
+    return params

@@ -1,0 +1,123 @@
+"""``ringraft game add | list | show | remove``: the games of a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ringraft.cli.demo.dev import approved_bundles_of
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import ago, counted, print_json, say, tell
+from ringraft.cli.support.progress import transfer_bar
+from ringraft.cli.support.request import Rows, reads, show, writes
+from ringraft.cli.support.watch import watched
+from ringraft.client import Client, Queue
+from ringraft.data.bundle import Bundle, BundleError, pack, read_member
+from ringraft.games import approval, manifest
+
+REGISTER_S: Final = 120.0
+"""How long the leader may take to fetch and copy a large bundle."""
+PAGE: Final = 1000
+GAMES_SINCE: Final = 6
+"""The command version that brought registered games."""
+GAMES: Final = Rows(
+    "items",
+    {
+        "NAME": "name",
+        "SOURCE": "source",
+        "PLAYERS": lambda row: ",".join(map(str, row["players"])),
+        "STAGES": lambda row: ",".join(row["stages"]),
+        "VERSION#": "version",
+        "ADDED": lambda row: ago(row["added_at"]),
+        "+AGENTS": lambda row: ",".join(row["agents"]),
+        "+BUNDLE": "bundle",
+    },
+)
+
+
+@click.command()
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@cluster_command
+async def add(target: Target, directory: Path) -> int:
+    """Upload the game in DIR and register it. Run it again for a new version. Needs the role developer."""
+    with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
+        archive = Path(scratch) / "bundle.tar"
+        game, bundle = await asyncio.to_thread(_pack, directory, archive)
+        async with target.client() as client:
+            await _check_allowed(client)
+            approved = await asyncio.to_thread(approved_bundles_of, target.addresses)
+            if approved is not None:
+                approval.approve(approved, bundle.sha256)
+            with transfer_bar(game.name) as progress:
+                await Queue(client).put_file(archive, progress=progress)
+            deadline_s = max(REGISTER_S, target.timeout_s)
+            added = await client.post("/games", {"bundle": bundle.sha256}, key=client.new_key(), deadline_s=deadline_s)
+    for warning in added["warnings"]:
+        say(f"warning: {warning}")
+    if target.as_json:
+        print_json({**added, "files": bundle.files, "size_bytes": bundle.size_bytes})
+        return ExitCode.OK
+    change = "added" if added["status"] == "added" else "unchanged"
+    tell(f"{game.name} version {added['version']} {change} ({counted(bundle.files, 'file')})")
+    if {"selfplay", "train", "match"} <= game.stages.keys():
+        say(f"next: ringraft loop start board_type={game.name} --wait")
+    return ExitCode.OK
+
+
+def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
+    """Raises CommandFailed with everything that is wrong with the directory."""
+    try:
+        game = manifest.load(directory)
+        bundle = pack(directory, archive)
+        read_member(archive, manifest.FILE_NAME, manifest.BYTES_MAX)
+    except (manifest.ManifestError, BundleError) as error:
+        raise CommandFailed(ExitCode.USAGE, str(error)) from None
+    except OSError as error:
+        raise CommandFailed(ExitCode.ERROR, f"{directory} cannot be packed: {error}") from None
+    return game, bundle
+
+
+async def _check_allowed(client: Client) -> None:
+    """Fail before a long upload that would be in vain."""
+    role = (await client.get("/whoami"))["role"]
+    if role not in ("admin", "developer"):
+        told = f"adding a game needs the role developer or admin, and this credential has {role}"
+        raise CommandFailed(ExitCode.AUTH, f"{told}; an admin makes one with: ringraft token create developer")
+    members = (await client.get("/raft/members"))["items"]
+    old = [
+        member["node_id"]
+        for member in members
+        if member["role"] == "voter" and member["data_id"] and member["command_version"] < GAMES_SINCE
+    ]
+    if old:
+        told = f"games can be added once every voter is upgraded; upgrade {', '.join(old)}, then add the game again"
+        raise CommandFailed(ExitCode.ERROR, told)
+
+
+@click.command("list")
+@cluster_command
+@watched
+async def list_games(target: Target) -> int:
+    """Show the registered games, then the built-in ones."""
+    async with target.client() as client:
+        found: list[dict[str, Any]] = (await client.get("/games", params={"limit": PAGE}))["items"]
+    show({"items": sorted(found, key=lambda row: row["bundle"] is None)}, GAMES, as_json=target.as_json)
+    return ExitCode.OK
+
+
+COMMANDS: Final = (
+    add,
+    list_games,
+    reads("show", "/games/{name}", "Show a game's players, stages, agents, parameters and version."),
+    writes(
+        "remove",
+        "/games/{name}/remove",
+        "Remove a registered game. Its items finish; its models stay.",
+        "{name} removed",
+    ),
+)

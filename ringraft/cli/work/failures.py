@@ -1,0 +1,58 @@
+"""Finds the failures and stalls among a group's items, for a command that waits for the group."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import Final
+
+from ringraft.cli.support.items import Item
+from ringraft.client import Client, ClientError
+
+LOOK_EVERY_S: Final = 3.0
+REQUEST_S: Final = 3.0
+ITEMS_MAX: Final = 50
+"""Of each state, in one look."""
+WARNINGS_MAX: Final = 20
+
+
+class Troubles:
+    """Reports each error once, however many items have it."""
+
+    def __init__(self, client: Client, group: str) -> None:
+        self._client = client
+        self._group = group
+        self._told: set[str] = set()
+        self._unserved: str | None = None
+        """The item that no worker could run at the last look."""
+        self._next_s = 0.0
+
+    async def new(self) -> list[str]:
+        """The warnings that were not given yet. A request that fails leaves them for a later call."""
+        if time.monotonic() < self._next_s or len(self._told) >= WARNINGS_MAX:
+            return []
+        self._next_s = time.monotonic() + LOOK_EVERY_S
+        found: dict[str, str] = {}
+        with suppress(ClientError):
+            pending = await self._items("PENDING")
+            for item in [*await self._items("FAILED"), *pending]:
+                if lines := (item["error"] or "").splitlines():
+                    work_id, ending = item["work_id"], "failed" if item["state"] == "FAILED" else "will be tried again"
+                    found.setdefault(lines[0], f"{work_id} {ending}: {lines[0]} (ringraft work logs {work_id})")
+            if pending and await self._is_unserved(work_id := pending[0]["work_id"]):
+                told = f"no running worker can take {pending[0]['work_type']} items"
+                found[told] = f"{told} (ringraft work why {work_id})"
+        fresh = [cause for cause in found if cause not in self._told][: WARNINGS_MAX - len(self._told)]
+        self._told.update(fresh)
+        return [found[cause] for cause in fresh]
+
+    async def _items(self, state: str) -> list[Item]:
+        params = {"group": self._group, "state": state, "limit": ITEMS_MAX}
+        found: list[Item] = (await self._client.get("/work/items", params=params, deadline_s=REQUEST_S))["items"]
+        return found
+
+    async def _is_unserved(self, work_id: str) -> bool:
+        """Whether no worker could run the item at two looks in a row; one look may fall into a worker's restart."""
+        capable = (await self._client.get(f"/work/capable/{work_id}", deadline_s=REQUEST_S))["items"]
+        before, self._unserved = self._unserved, None if capable else work_id
+        return not capable and before == work_id

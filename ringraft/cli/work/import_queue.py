@@ -1,0 +1,279 @@
+"""``ringraft import``: the work that waits in the SQLite queue of an earlier installation.
+
+Its table ``work_items`` is read as it stands, never written. Ids are kept, so that a repeat adds nothing twice.
+What has ended stays there: only work to do is brought over.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import counted, data_console, print_json, say, table
+from ringraft.client import ApiError, Client
+
+WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
+UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress", "inprogress"})
+DONE = frozenset({"completed", "complete", "done", "succeeded", "success", "finished"})
+ENDED = DONE | {"failed", "error", "timeout", "timed_out", "timedout", "cancelled", "canceled"}
+NAMED_MAX = 100
+"""Ended rows of one status that the text names; ``--json`` has all."""
+PRIORITY, PRIORITY_MAX = 50, 100
+BATCH_ITEMS = 500
+BATCH_BYTES = 4 * 1024 * 1024
+"""Half of what an ``add_batch`` may have, for the escapes of its encoding."""
+ROWS_MAX = 2_000_000
+
+
+@dataclass(slots=True)
+class Found:
+    """What a queue holds: items to add in an order in which each comes after what it depends on, and the rest."""
+
+    by_status: dict[str, int] = field(default_factory=dict)
+    items: list[dict[str, Any]] = field(default_factory=list)
+    skipped: dict[str, str] = field(default_factory=dict)
+    """Why, by id."""
+    ended: dict[str, str] = field(default_factory=dict)
+    """The status of each row that needs no more work, by id."""
+    changed: list[str] = field(default_factory=list)
+    """Sentences about items that are not brought over to the letter."""
+
+
+@click.command("import")
+@click.argument("database", type=click.Path(path_type=Path))
+@click.option("--dry-run", is_flag=True, help="Only say what would be added.")
+@cluster_command
+async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
+    """Add the work that waits in DATABASE, the SQLite queue of an earlier installation (work_queue.db).
+
+    Stop what serves that queue first: work that is claimed there begins again here. May be repeated. Exit 1 when
+    some of it was not brought over.
+    """
+    found = read_queue(database)
+    count: Counter[str] = Counter()
+    if not dry_run:
+        async with target.client() as client:
+            for batch in batches(found.items):
+                count += await _add(client, batch, found)
+    added, existing = count["added"], count["exists"]
+    summary = {
+        "found": found.by_status, "to_add": len(found.items), "added": added, "existing": existing,
+        "skipped": found.skipped, "ended": found.ended, "changed": found.changed,
+    }  # fmt: skip
+    if target.as_json:
+        print_json(summary)
+    else:
+        _print(found, added, existing, dry_run=dry_run)
+    return ExitCode.ERROR if found.skipped else ExitCode.OK
+
+
+def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
+    data_console().print(table(("THERE", "ITEMS#"), sorted(found.by_status.items())))
+    for sentence in found.changed:
+        say(sentence)
+    for status in sorted(set(found.ended.values())):
+        names = [work_id for work_id, its in found.ended.items() if its == status]
+        more = f" and {len(names) - NAMED_MAX} more (--json names all)" if len(names) > NAMED_MAX else ""
+        say(f"not brought over, {status} already: {', '.join(names[:NAMED_MAX])}{more}")
+    for work_id, reason in found.skipped.items():
+        say(f"{work_id} is not brought over: {reason}")
+    ended = f", {len(found.ended)} had ended" if found.ended else ""
+    verb = "would be added" if dry_run else f"to add: {added} added, {existing} were here already"
+    say(f"{counted(len(found.items), 'item')} {verb}; {len(found.skipped)} left out{ended}")
+
+
+def read_queue(path: Path) -> Found:
+    """What is in a queue's file. CommandFailed when it is none."""
+    try:
+        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
+            (count,) = database.execute("SELECT count(*) FROM work_items").fetchone()
+            if count > ROWS_MAX:
+                raise CommandFailed(ExitCode.ERROR, f"{path}: {count} rows, at most {ROWS_MAX}")
+            cursor = database.execute("SELECT * FROM work_items ORDER BY created_at, work_id")
+            columns = [column[0].lower() for column in cursor.description]
+            rows = [dict(zip(columns, map(_decoded, row), strict=True)) for row in cursor]
+    except sqlite3.Error as error:
+        raise CommandFailed(ExitCode.ERROR, f"{path} is no queue of an earlier installation: {error}") from None
+    lacking = [name for name in ("work_id", "work_type", "status") if rows and name not in rows[0]]
+    if lacking:
+        raise CommandFailed(ExitCode.ERROR, f"{path}: its table work_items has no {', '.join(lacking)}")
+    return sort_out(rows)
+
+
+def _decoded(value: Any) -> Any:
+    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+
+
+def _status(row: Mapping[str, Any]) -> str:
+    """A row's status in lower case, also where Python stored an enum as ``WorkStatus.PENDING``."""
+    return re.sub(r"[\s-]+", "_", str(row["status"] or "").strip().rpartition(".")[2].lower()) or "(empty)"
+
+
+def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
+    """Rows of ``work_items``, oldest first, as items to add. Each row ends up in items, skipped or ended."""
+    found = Found(dict(Counter(map(_status, rows))))
+    status = {str(row["work_id"]): _status(row) for row in rows}
+    waiting: dict[str, dict[str, Any]] = {}
+    taken: dict[str, str] = {}
+    for number, row in enumerate(rows, 1):
+        work_id = str(row["work_id"])
+        if _status(row) in ENDED:
+            found.ended[work_id] = _status(row)
+        elif row["work_id"] in (None, ""):
+            found.skipped[f"row {number}"] = "it has no work_id"
+        elif work_id.lower() in taken:
+            found.skipped[f"{work_id} (row {number})"] = f"{taken[work_id.lower()]} has the same id; case is ignored"
+        else:
+            taken[work_id.lower()] = work_id
+            try:
+                item = _item(row, found)
+            except ValueError as error:
+                found.skipped[work_id] = str(error)
+                continue
+            item["depends_on"] = [other for other in item["depends_on"] if status.get(other) not in DONE]
+            waiting[work_id] = item
+    _order(waiting, status, found)
+    return found
+
+
+def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found: Found) -> None:
+    """Move what can run some day from ``waiting`` to the items, oldest first, after what it depends on."""
+    placed: set[str] = set()
+    dependents: dict[str, list[str]] = {}
+    open_count: dict[str, int] = {}
+    for work_id, item in waiting.items():
+        item["depends_on"] = list(dict.fromkeys(item["depends_on"]))
+        open_count[work_id] = len(item["depends_on"])
+        for other in item["depends_on"]:
+            dependents.setdefault(other, []).append(work_id)
+    ready = [work_id for work_id in waiting if not open_count[work_id]]
+    for work_id in ready:  # grows while it is walked
+        placed.add(work_id)
+        item = waiting[work_id]
+        if not item["depends_on"]:
+            del item["depends_on"]
+        found.items.append(item)
+        for dependent in dependents.get(work_id, ()):
+            open_count[dependent] -= 1
+            if not open_count[dependent]:
+                ready.append(dependent)
+    for work_id in waiting.keys() - placed:
+        others = [other for other in waiting[work_id]["depends_on"] if other not in placed]
+        told = ", ".join(f"{other} ({status.get(other, 'not there')})" for other in sorted(others))
+        found.skipped[work_id] = f"it depends on {told}"
+
+
+def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
+    """One row as the body of an add. ValueError says what cannot be read."""
+    work_id = str(row["work_id"])
+    if _status(row) not in WAITING | UNDER_WAY:
+        raise ValueError(f"its status {row['status']!r} is unknown; set it to pending, or to cancelled")
+    if not row["work_type"]:
+        raise ValueError("it has no work_type")
+    config = _parsed(row, "config", dict, {})
+    priority = int(_number(row, "priority", PRIORITY))
+    if not 0 <= priority <= PRIORITY_MAX:
+        found.changed.append(f"{work_id}: priority {priority} becomes {min(max(priority, 0), PRIORITY_MAX)}")
+        priority = min(max(priority, 0), PRIORITY_MAX)
+    item: dict[str, Any] = {
+        "work_id": work_id,
+        "work_type": str(row["work_type"]),
+        "config": config,
+        "priority": priority,
+        "depends_on": [str(other) for other in _parsed(row, "depends_on", list, [])],
+    }
+    excluded = config.pop("_excluded_nodes", None)
+    if excluded:
+        item["excluded_nodes"] = [str(node) for node in (excluded if isinstance(excluded, list) else [excluded])]
+    if config.pop("requires_gpu", False):
+        item["requirements"] = {"gpu": {"count": 1}}
+    if timeout_s := _number(row, "timeout_seconds", 0):
+        item["timeout_s"] = timeout_s
+    # A claim spent an attempt there, also one whose run is given up by coming here.
+    spent = int(_number(row, "attempts", 0)) - (_status(row) in UNDER_WAY)
+    item["max_attempts"] = max(1, int(_number(row, "max_attempts", 0) or 3) - max(0, spent))
+    return item
+
+
+def _number(row: Mapping[str, Any], name: str, default: float) -> float:
+    raw = row.get(name)
+    with suppress(ValueError):
+        if math.isfinite(value := default if raw is None or raw == "" else float(raw)):
+            return value
+    raise ValueError(f"its {name} {raw!r} is not a number")
+
+
+def _refuse_constant(name: str) -> None:
+    raise ValueError(name)
+
+
+def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
+    raw = row.get(name)
+    if raw in (None, ""):
+        return default
+    try:
+        value = json.loads(raw, parse_constant=_refuse_constant) if isinstance(raw, str | bytes) else raw
+    except ValueError:
+        raise ValueError(f"its {name} is no JSON") from None
+    if value is None:
+        return default
+    if not isinstance(value, kind):
+        raise ValueError(f"its {name} is no {kind.__name__}")
+    return value
+
+
+def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """In order, each as large as one ``add_batch`` may be."""
+    batch: list[dict[str, Any]] = []
+    size = 0
+    for item in items:
+        weight = len(json.dumps(item))
+        if batch and (len(batch) == BATCH_ITEMS or size + weight > BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(item)
+        size += weight
+    if batch:
+        yield batch
+
+
+async def _add(client: Client, batch: Sequence[dict[str, Any]], found: Found) -> Counter[str]:
+    """How many were ``added`` and how many ``exists``; what is refused is noted as skipped.
+
+    A batch that is refused is taken apart: one item spoils all of it, and only one by one they can be told apart.
+    """
+    able = []
+    for item in batch:
+        lost = sorted(set(item.get("depends_on", ())) & found.skipped.keys())
+        if lost:
+            found.skipped[item["work_id"]] = f"it depends on {', '.join(lost)}"
+        else:
+            able.append(item)
+    if not able:
+        return Counter()
+    try:
+        answer = await client.post("/work/add_batch", {"items": able}, key=client.new_key())
+    except ApiError as error:
+        if error.status not in (409, 413, 422):
+            raise
+        if len(able) == 1:
+            found.skipped[able[0]["work_id"]] = str(error)
+            return Counter()
+    else:
+        return Counter(told["status"] for told in answer["items"])
+    count: Counter[str] = Counter()
+    for item in able:
+        count += await _add(client, [item], found)
+    return count

@@ -1,0 +1,1 @@
+"""Leadership policies for the modes raft, bully and hybrid."""

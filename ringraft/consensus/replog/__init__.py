@@ -1,1 +1,0 @@
-"""PySyncObj made fit to be trusted: the only place that imports it."""

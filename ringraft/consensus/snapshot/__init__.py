@@ -1,0 +1,1 @@
+"""Creating, storing, sending and installing snapshots."""

@@ -1,0 +1,1 @@
+"""The write-ahead log (WAL) and a voter's other persistent state."""

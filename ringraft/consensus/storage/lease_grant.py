@@ -1,0 +1,48 @@
+"""A voter's grant of the leader's lease: the small file ``grant`` beside the vote.
+
+Replaced durably before anybody hears of it. A directory without the file has granted nothing; one whose file
+cannot be read must not start, since a voter that forgot could let two hold one epoch.
+"""
+
+from __future__ import annotations
+
+import struct
+from pathlib import Path
+from zlib import crc32
+
+from ringraft.consensus.modes.lease_voter import Kept
+from ringraft.consensus.storage.disk import Disk, create_durably, disk_failure, read_whole
+from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.segment import CRC
+
+GRANT_NAME = "grant"
+FORMAT_VERSION = 1
+GRANT = struct.Struct("<8sHHQqQQ")
+"""magic, format version, bytes of the holder's id, epoch, priority, lease in ms, ask; then the id and a checksum."""
+GRANT_MAGIC = b"ringgrnt"
+
+
+def read_grant(disk: Disk, directory: Path) -> Kept:
+    """What the directory's voter has granted. Raises JournalDamaged, DiskFailed."""
+    with disk_failure(directory, "list"):
+        if GRANT_NAME not in disk.names(directory):
+            return Kept()
+    path = directory / GRANT_NAME
+    data = read_whole(disk, path)
+    body, crc = data[: -CRC.size], data[-CRC.size :]
+    if len(body) < GRANT.size or crc != CRC.pack(crc32(body)):
+        raise JournalDamaged(path, 0, "the grant's checksum is wrong, and this voter must not forget what it granted")
+    magic, version, name_bytes, epoch, priority, lease_ms, number = GRANT.unpack_from(body)
+    name = body[GRANT.size :]
+    if magic != GRANT_MAGIC or version != FORMAT_VERSION or len(name) != name_bytes:
+        raise JournalDamaged(path, 0, f"the grant has format {version}; this version reads {FORMAT_VERSION}")
+    return Kept(epoch, name.decode(), priority, lease_ms, number)
+
+
+def write_grant(disk: Disk, directory: Path, kept: Kept) -> None:
+    """Durable when this returns. Raises DiskFailed."""
+    name = kept.holder.encode()
+    parts = (len(name), kept.epoch, kept.priority, kept.lease_ms, kept.number)
+    body = GRANT.pack(GRANT_MAGIC, FORMAT_VERSION, *parts) + name
+    with disk_failure(directory / GRANT_NAME, "write the grant"):
+        create_durably(disk, directory / GRANT_NAME, body + CRC.pack(crc32(body))).close()

@@ -1,0 +1,1 @@
+"""Background work that only the leader does."""

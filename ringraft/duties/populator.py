@@ -1,0 +1,248 @@
+"""The queue populator: keeps what campaigns make in its mix and within bounds, as one duty of the leader.
+
+It makes no items, claims do. It says through the log when campaigns are to give way because enough waits without
+them, how types and configs share the grants, and when a stop rule is met.
+"""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol
+
+from ringraft.archive.results import Results
+from ringraft.archive.store import ArchiveBusy
+from ringraft.base.clock import Clock
+from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.duties import weights as factors
+from ringraft.duties.gpu_throughput import vram_gb
+from ringraft.settings.tree import CampaignSettings
+from ringraft.state.commands import Op
+from ringraft.state.decide.control import WEIGHTS_MAX
+from ringraft.state.model import Command, Rejected
+from ringraft.state.records import ShapeKey
+from ringraft.state.scheduling.campaigns import shape_of
+from ringraft.state.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
+from ringraft.state.scheduling.unmet_demand import runnable_items
+from ringraft.state.standing import ACTIVE, CampaignRecord
+from ringraft.state.standing_commands import EndCampaign, HoldCampaigns, SetFactors
+from ringraft.state.tables import Tables
+from ringraft.training.boards import players_of
+from ringraft.training.ratings import Rating
+from ringraft.training.verdict import Decision, Sprt, Tally
+
+log = logging.getLogger(__name__)
+
+PROPOSE_S: Final = 5.0
+DAY_S: Final = 86_400.0
+CURRICULUM_UNSAID: Final = 0.5
+POINTS_NOISE: Final = 20
+"""Thousandths that a factor may move before it is worth an entry of the log."""
+MILLION: Final = 1_000_000
+CONFIGS_MAX: Final = WEIGHTS_MAX // 2
+"""Configs that are weighed: the log takes so many weights, those of types among them."""
+
+Rated = tuple[list[Rating], Mapping[str, int]]
+"""The ratings of a config, and when each agent was seen first."""
+Points = tuple[tuple[str, int], ...]
+Factors = tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...]
+
+
+class StateHolder(Protocol):
+    """What it reads of the replica."""
+
+    @property
+    def machine(self) -> StateView: ...
+
+
+class StateView(Protocol):
+    """The state, to be read only."""
+
+    @property
+    def tables(self) -> Tables: ...
+
+
+class Populator:
+    """Of one voter; does something only while that leads."""
+
+    def __init__(
+        self,
+        *,
+        replica: StateHolder,
+        consensus: Consensus,
+        results: Results,
+        settings: CampaignSettings,
+        clock: Clock,
+        leads: Callable[[], bool],
+    ) -> None:
+        self._replica = replica
+        self._consensus = consensus
+        self._results = results
+        self._settings = settings
+        self._clock = clock
+        self._leads = leads
+
+    async def run(self) -> None:
+        """Look once, and say what has changed."""
+        if not self._leads():
+            return
+        tables = self._replica.machine.tables
+        has_campaigns = any(record.state == ACTIVE for record in tables.campaigns.values())
+        if has_campaigns or tables.held:
+            await self._hold(tables)
+        configs = sorted({key[1] for key in tables.classes} - {""})[:CONFIGS_MAX]
+        if configs or any(of != "curriculum" for of, _ in tables.factors):
+            ratings = await self._rated(configs)
+            await self._weigh(tables, configs, ratings, has_campaigns)
+            await self._stop(tables, ratings)
+
+    async def _hold(self, tables: Tables) -> None:
+        """Two bounds, so that what is between them changes nothing.
+
+        Only what the cluster itself asked for counts, as campaigns do: what others add has a share of its own, and
+        would keep campaigns from theirs for as long as it waits.
+        """
+        pending, is_held = runnable_items(tables, ""), bool(tables.held)
+        if is_held and pending <= self._settings.pending_low:
+            await self._say(HoldCampaigns(False, pending))
+        elif not is_held and pending >= self._settings.pending_high:
+            await self._say(HoldCampaigns(True, pending))
+
+    async def _rated(self, configs: Sequence[str]) -> dict[str, Rated]:
+        """(ratings, when each agent was seen first) of configs, as far as they can be read."""
+        found: dict[str, Rated] = {}
+        for config in configs:
+            try:
+                found[config] = await self._results.leaderboard(config), await self._results.first_seen(config)
+            except (ArchiveBusy, sqlite3.Error) as fault:
+                log.info("ratings are not known now action=populator_waits config=%s fault=%s", config, fault)
+        return found
+
+    async def _weigh(
+        self, tables: Tables, configs: Sequence[str], ratings: Mapping[str, Rated], has_campaigns: bool
+    ) -> None:
+        """Say what configs weigh, whoever asked for their work; and types, which only campaigns keep in a mix."""
+        weighed = tuple(self._weighed(tables, config, ratings.get(config)) for config in configs)
+        types = tuple(self._mix(tables, weighed).items()) if has_campaigns else ()
+        if differs(tables, types, weighed):
+            await self._say(SetFactors(types, weighed))
+
+    def _weighed(
+        self, tables: Tables, config: str, rated: Rated | None
+    ) -> tuple[str, int, tuple[tuple[str, int], ...]]:
+        place = tables.factors.get(("curriculum", config))
+        known = tables.configs.get(config)
+        newest_ms = None if known is None else known.games_wall_ms
+        age_s = None if newest_ms is None else (self._clock.wall_ms() - newest_ms) / 1000
+        found = factors.points(
+            {
+                "curriculum": CURRICULUM_UNSAID if place is None else place.weight / 1000,
+                "velocity": factors.velocity(None if rated is None else elo_a_day(*rated, self._clock.wall_ms())),
+                "freshness": factors.staleness(age_s),
+                "gpu": gpu_share(tables, config),
+            }
+        )
+        return config, factors.weight(found), found
+
+    def _mix(self, tables: Tables, configs: Factors) -> dict[str, int]:
+        settings, weights = self._settings, {config: weight for config, weight, _ in configs}
+        loads: dict[str, float] = {}
+        for work_type, class_key in dict.fromkeys(key[:2] for key in tables.classes):
+            said = tables.weights.get(("config", class_key))
+            weight = said.weight if said is not None else weights.get(class_key, WEIGHT_DEFAULT)
+            loads[work_type] = loads.get(work_type, 0) + weight / WEIGHT_DEFAULT
+        shares = {
+            "selfplay": settings.mix_selfplay,
+            "training": settings.mix_training,
+            "tournament": settings.mix_tournament,
+        }
+        return factors.mix(shares, loads)
+
+    async def _stop(self, tables: Tables, ratings: Mapping[str, Rated]) -> None:
+        for record in list(tables.campaigns.values()):
+            if not record.has_ended and (why := self._met(tables, record, ratings.get(record.order.class_key))):
+                await self._say(EndCampaign(record.campaign_id, why, record.born))
+
+    def _met(self, tables: Tables, record: CampaignRecord, rated: Rated | None) -> str:
+        """Which stop rule is met, in words; empty when none is."""
+        order, tally = record.order, tables.tallies[record.campaign_id.lower()]
+        if order.sprt is not None:
+            elo0, elo1, alpha, beta = order.sprt
+            test = Sprt(elo0, elo1, alpha / MILLION, beta / MILLION, players_of(order.class_key))
+            decision = test.decide(Tally(tally.wins, tally.draws, tally.losses))
+            if decision is not Decision.UNDECIDED:
+                return f"its test is decided: {decision.value}, +{tally.wins} ={tally.draws} -{tally.losses}"
+        if order.target_elo is not None and rated is not None:
+            best = max((one.elo for one in rated[0] if not one.is_pinned), default=None)
+            if best is not None and best >= order.target_elo:
+                return f"its best model is rated {best:.0f}, {order.target_elo} was wanted"
+        return ""
+
+    async def _say(self, op: Op) -> None:
+        """Propose it; what is not done now is seen again next time."""
+        try:
+            outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
+        except ProposalError as fault:
+            log.info("the populator was not heard action=populator_failed op=%s fault=%s", type(op).__name__, fault)
+            return
+        if isinstance(outcome, Rejected):
+            log.info("the populator was refused action=populator_refused op=%s %s", type(op).__name__, outcome.detail)
+        else:
+            log.info("the populator said action=populator op=%s", type(op).__name__)
+
+
+def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors) -> bool:
+    """Whether these weights are worth an entry: small moves of a factor that leave the weights are not."""
+    known = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
+    said: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
+    said |= {("config", name): (weight, points) for name, weight, points in configs}
+    if known.keys() != said.keys():
+        return True
+    for key, (weight, points) in said.items():
+        before = dict(known[key].points)
+        moved = max((abs(count - before.get(name, 0)) for name, count in points), default=0)
+        if known[key].weight != weight or moved > POINTS_NOISE:
+            return True
+    return False
+
+
+def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_ms: int) -> float | None:
+    """How much better the best model is than the best that was known a day ago; None without one of then.
+
+    All ratings are of now: they are on one scale, and only who was there then is a question of time.
+    """
+    since_ms = now_wall_ms - DAY_S * 1000
+    models = [one for one in ratings if not one.is_pinned]
+    before = [one.elo for one in models if seen_wall_ms.get(one.model, now_wall_ms) <= since_ms]
+    if not before:
+        # Of a config younger than a day: from its first model on.
+        first = min(models, key=lambda one: (seen_wall_ms.get(one.model, now_wall_ms), one.model), default=None)
+        if first is None or len(models) < 2:
+            return None
+        before = [first.elo]
+    return max(one.elo for one in models) - max(before)
+
+
+def gpu_share(tables: Tables, config: str) -> float:
+    """Which part of the GPU memory of the workers that are up can run something of a config; of all
+    workers where none has a GPU."""
+    shapes: set[ShapeKey] = {
+        shape_of(tables, record.order)
+        for record in tables.campaigns.values()
+        if record.order.class_key == config and not record.has_ended
+    }
+    for (_, class_key, _), of_class in tables.indexes.classes.items():
+        if class_key == config:
+            shapes.update(of_class.shapes)
+    workers = [node for node in tables.nodes.values() if node.is_worker and node.is_up]
+    sizes = {node.node_id: vram_gb(node) for node in workers}
+    if not any(sizes.values()):
+        sizes = dict.fromkeys(sizes, 1.0)
+    whole = sum(sizes.values())
+    fitting = sum(
+        sizes[node.node_id]
+        for node in workers
+        if any(worker_refused_because(tables, shape, node) is None for shape in shapes)
+    )
+    return fitting / whole if whole else 0.0

@@ -1,0 +1,73 @@
+"""Says to the log, at the leader, that the time of a schedule has come.
+
+Two leaders may say it; the log hears one, since each names the time that the schedule waits for. So nothing
+is remembered here, and whoever leads next looks at the same records.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from ringraft.base.clock import Clock
+from ringraft.base.cron import BadTimes, next_after
+from ringraft.consensus.base import Consensus, ProposalError
+from ringraft.duties.populator import StateHolder
+from ringraft.state.decide.schedule import GRACE_MS
+from ringraft.state.model import Command, Rejected
+from ringraft.state.standing import ScheduleRecord
+from ringraft.state.standing_commands import FireSchedule
+
+log = logging.getLogger(__name__)
+
+LOOK_S: Final = 1.0
+"""How often the schedules are looked at; a time comes at most this late."""
+FIRES_MAX: Final = 64
+"""Said in one look, each an entry of its own: the rest follows in the next."""
+PROPOSE_S: Final = 5.0
+
+
+class Timetable:
+    """Of one voter; says something only while that leads."""
+
+    def __init__(self, *, replica: StateHolder, consensus: Consensus, clock: Clock, leads: Callable[[], bool]) -> None:
+        self._replica = replica
+        self._consensus = consensus
+        self._clock = clock
+        self._leads = leads
+
+    async def run(self) -> None:
+        """Look once, and fire what is due."""
+        if not self._leads():
+            return
+        now_ms = self._clock.wall_ms()
+        records = self._replica.machine.tables.schedules.values()
+        due = sorted(
+            (one.due_wall_ms, one.schedule_id, one)
+            for one in records
+            if one.due_wall_ms is not None and one.due_wall_ms <= now_ms and not one.is_paused
+        )
+        for _, _, record in due[:FIRES_MAX]:
+            await self._fire(record, now_ms)
+
+    async def _fire(self, record: ScheduleRecord, now_ms: int) -> None:
+        due_ms = record.due_wall_ms
+        assert due_ms is not None
+        # What nobody will catch up on is passed over in one step.
+        after_ms = max(due_ms, now_ms - record.order.catch_up_ms - GRACE_MS)
+        try:
+            next_ms = next_after(record.order, after_ms, from_wall_ms=due_ms)
+        except BadTimes as fault:
+            log.warning("a schedule cannot be read here action=schedule_bad schedule=%s %s", record.schedule_id, fault)
+            return
+        op = FireSchedule(record.schedule_id, record.born, due_ms, next_ms)
+        try:
+            outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
+        except ProposalError as fault:
+            log.info("a schedule was not fired action=schedule_wait schedule=%s fault=%s", record.schedule_id, fault)
+            return
+        if isinstance(outcome, Rejected):
+            log.info("a schedule was not fired action=schedule_refused %s", outcome.detail)
+        else:
+            log.info("a schedule came action=schedule schedule=%s %s", record.schedule_id, outcome.value["status"])

@@ -1,0 +1,220 @@
+"""A node's gossip put together: how it travels, what the node says of itself, what it keeps for a restart."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import json
+import logging
+import random
+import re
+import secrets
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import aiohttp
+import psutil
+
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Principal, Role
+from ringraft.base.address import split_address
+from ringraft.base.atomic_file import write_durably
+from ringraft.base.clock import Clock
+from ringraft.base.schema import ID_PATTERN
+from ringraft.gossip.core import Gossip
+from ringraft.gossip.driver import Gossiper, Kept, Unanswered
+from ringraft.gossip.wire import NODES_MAX, Model
+from ringraft.reach.addresses import is_tailnet
+from ringraft.reach.backoff import retry_after_s
+from ringraft.reach.book import Book
+from ringraft.settings.tree import Settings
+from ringraft.tls.channel import CLEAR, Channel
+
+if TYPE_CHECKING:
+    from ringraft.node.app import Node
+
+log = logging.getLogger(__name__)
+
+PATH: Final = "/gossip"
+ASK_S: Final = 5.0
+"""How long a peer may take to answer."""
+PEERS_FILE: Final = "peers.json"
+PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
+MODELS_SAID_MAX: Final = 32
+"""With them, the files still fit into what a node may say."""
+NAMED: Final = re.compile(ID_PATTERN)
+"""A config of another name, such as one with spaces, is not told of."""
+
+
+class HttpGossip:
+    """Messages as POST /gossip, vouched for like every request between nodes: no credential leaves this node
+    for an address that another one named. A node that has only a token of its own shows that to voters."""
+
+    def __init__(
+        self, settings: Settings, client: aiohttp.ClientSession, book: Book, clock: Clock, channel: Channel = CLEAR
+    ) -> None:
+        auth = settings.auth
+        self._node_id: str = settings.node.node_id
+        self._signer = HopSigner(*auth.keys())
+        self._token = auth.token if auth.secret is None else None
+        self._trusted = frozenset((*settings.cluster.join, *settings.cluster.voters.values()))
+        self._bytes_max = settings.http.body_bytes_max
+        self._client = client
+        self._book = book
+        self._clock = clock
+        self._channel = channel
+
+    async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
+        """Deliver to ``node_id`` at ``host:port``; the answer's body. Raises Unanswered."""
+        headers = {"Content-Type": "application/json", **self._credential(node_id, address, raw)}
+        begun_s = self._clock.monotonic_s()
+        try:
+            async with self._client.post(
+                self._channel.url(address) + PATH,
+                data=raw,
+                headers=headers,
+                timeout=aiohttp.ClientTimeout(total=ASK_S),
+                allow_redirects=False,
+                **self._channel.towards(node_id),
+            ) as answer:
+                content = bytearray()
+                async for piece in answer.content.iter_any():
+                    content += piece
+                    if len(content) > self._bytes_max:
+                        raise Unanswered(f"{address} answered with more than {self._bytes_max} bytes")
+                self._book.succeeded(address, self._clock.monotonic_s() - begun_s)
+                if answer.status != 200:
+                    raise Unanswered(f"{address} answered {answer.status}", retry_after_s(answer.headers))
+        except (aiohttp.ClientError, OSError, TimeoutError) as fault:
+            self._book.failed(address)
+            raise Unanswered(f"{address}: {fault!r}") from fault
+        return bytes(content)
+
+    def _credential(self, node_id: str, address: str, raw: bytes) -> dict[str, str]:
+        if self._token is not None:
+            return {"Authorization": f"Bearer {self._token.reveal()}"} if address in self._trusted else {}
+        signature = self._signer.sign(
+            Principal(self._node_id, Role.PEER, self._node_id),
+            sender=self._node_id,
+            to=node_id,
+            request_id=secrets.token_hex(8),
+            method="POST",
+            target=PATH,
+            body=raw,
+        )
+        return {HOP_HEADER: signature}
+
+
+class PeersFile:
+    """Where the peers were, kept in the data directory: a node finds its cluster although all it was told is gone."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / PEERS_FILE
+        self.kept = self._load()
+        """As of the start."""
+
+    def _load(self) -> Kept:
+        """What was kept; nothing when there is none, or none that can be read: it is only a hint."""
+        try:
+            if self._path.stat().st_size > PEERS_BYTES_MAX:
+                raise ValueError(f"it has more than {PEERS_BYTES_MAX} bytes")
+            found = json.loads(self._path.read_bytes())
+            kept = {
+                str(node_id): {
+                    "addresses": [address for address in peer["addresses"] if split_address(address)[1] != 0],
+                    "votes": peer["votes"] is True,
+                }
+                for node_id, peer in found.items()
+            }
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError, KeyError, TypeError, AttributeError) as fault:
+            log.warning("kept peers are not used action=peers_unreadable path=%s fault=%s", self._path, fault)
+            return {}
+        return dict(list(kept.items())[:NODES_MAX])
+
+    async def store(self, kept: Kept) -> None:
+        """Replace what is kept, durably."""
+        raw = json.dumps(dict(list(kept.items())[:NODES_MAX]), separators=(",", ":")).encode()
+        try:
+            await asyncio.to_thread(write_durably, self._path, raw)
+        except OSError as fault:
+            log.warning("peers were not kept action=peers_not_kept path=%s fault=%s", self._path, fault)
+
+
+def doors(join: Sequence[str], kept: Kept) -> Sequence[str]:
+    """Where a node that was told ``join`` may meet its cluster: there, and where the voters were before."""
+    met = [address for peer in kept.values() if peer["votes"] for address in peer["addresses"]]
+    return list(dict.fromkeys((*join, *met))) if join else join
+
+
+def open_book(clock: Clock, advertised: tuple[str, ...], kept: Kept) -> Book:
+    """The node's memory of addresses, with those that were kept; a tailnet counts when this machine is in one."""
+    local = [one.address for found in psutil.net_if_addrs().values() for one in found]
+    here = [*advertised, *(f"[{ip}]:1" if ":" in ip else f"{ip}:1" for ip in local if _is_ip(ip))]
+    book = Book(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))
+    for node_id, peer in kept.items():
+        book.learn(node_id, peer["addresses"])
+    return book
+
+
+def _is_ip(text: str) -> bool:
+    return "." in text or text.count(":") > 1
+
+
+def _models(node: Node) -> dict[str, str]:
+    """The promoted models whose files lie here, those promoted last before others."""
+    if node.replica is None:
+        promoted = node.gossip.promoted()
+    else:
+        known = (
+            one for one in node.replica.machine.tables.configs.values() if one.model and NAMED.match(one.class_key)
+        )
+        newest = heapq.nlargest(MODELS_SAID_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
+        promoted = [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]
+    return {one.config: one.said() for one in promoted if node.announcer.has(one.sha256)}
+
+
+def build_gossip(node: Node, peers: PeersFile, advertised: tuple[str, ...]) -> Gossiper:
+    """This node's gossip, not started."""
+    whole, settings = node.settings, node.settings.gossip
+    if settings.trace:
+        for name in ("ringraft.gossip", __name__):
+            logging.getLogger(name).setLevel(logging.DEBUG)
+    core = Gossip(
+        node_id=node.identity.node_id,
+        incarnation=node.identity.incarnation,
+        # Only to choose whom to tell: nothing in it needs to be repeatable or secret.
+        rng=random.Random(),
+        interval_s=settings.interval_s,
+        fanout=settings.fanout,
+        message_bytes_max=min(settings.message_bytes_max, whole.http.body_bytes_max),
+    )
+
+    def say() -> dict[str, Any]:
+        load = dict(node.resources())
+        gpus = load.pop("gpus", [])
+        speeds = node.worker.speeds() if node.worker is not None else {}
+        files = node.files.newest()
+        return {
+            "resources": load,
+            "gpus": list(gpus),
+            "addresses": list(advertised),
+            "files": files,
+            "models": _models(node),
+            "speeds": dict(speeds),
+        }
+
+    return Gossiper(
+        core,
+        transport=HttpGossip(whole, node.client, node.book, node.clock, node.channel),
+        book=node.book,
+        clock=node.clock,
+        members=node.membership.members,
+        voters=node.voter_addresses,
+        say=say,
+        cluster_id=lambda: node.identity.cluster_id,
+        keep=peers.store,
+        is_guest=whole.auth.secret is None and whole.auth.token is not None,
+    )

@@ -1,0 +1,65 @@
+"""This voter's part in the leader's lease, as other nodes and people ask for it over REST."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringraft.consensus.modes.bully import Bully, Grant
+
+
+class VoterLease:
+    """``api.served.LeaderLease`` of one voter. The voters themselves use the log's links; both reach one grant."""
+
+    def __init__(self, bully: Bully, voter_id: str) -> None:
+        self._bully = bully
+        self._voter_id = voter_id
+
+    async def request(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """``{holder, ttl_s, priority?}``: this voter's grant under the three rules, durable when it answers."""
+        grant = await self._bully.ask(
+            body["holder"], priority=body.get("priority"), epoch=0, lease_ms=round(body["ttl_s"] * 1000)
+        )
+        return self._said(grant)
+
+    async def renew(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """``{holder?, token, ttl_s?}``, the token being the epoch: it stands for that long from now, durably."""
+        holder, ttl_s = body.get("holder") or self._bully.grant.holder, body.get("ttl_s")
+        lease_ms = None if ttl_s is None else round(ttl_s * 1000)
+        return self._said(await self._bully.renew(holder, epoch=body["token"], lease_ms=lease_ms))
+
+    async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """``{holder, token}``: nobody has this voter's grant, if that one had it."""
+        present = self._bully.grant
+        holder = body.get("holder") or present.holder
+        if present.is_granted and (holder != present.holder or body["token"] != present.epoch):
+            return self._said(Grant(False, present.holder, present.epoch, present.left_ms))
+        await self._bully.release(holder)
+        return {"status": "released", "holder": None, "token": body["token"], "expires_in_s": 0.0}
+
+    def left_s(self) -> float:
+        """How long the lease lasts without a renewal: as the holder counts it, or as this voter granted it."""
+        lease = self._bully.lease
+        return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
+
+    def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """``{holder, epoch, priority}``: another holds the lease. ``accepted`` False: a newer epoch is known."""
+        accepted = self._bully.announced(body["holder"], epoch=body["epoch"], priority=body["priority"])
+        return {"accepted": accepted, **self.greeted({})}
+
+    def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """``{node_id, priority}``: another is there. What this node would say in turn."""
+        if "node_id" in body:
+            self._bully.greeted(body["node_id"], priority=body["priority"])
+        lease, own = self._bully.lease, self._bully.priorities[self._voter_id]
+        epoch = None if lease is None else lease.epoch
+        return {"node_id": self._voter_id, "priority": own, "epoch": epoch, "leader_id": self._bully.leader_id()}
+
+    def _said(self, grant: Grant) -> Mapping[str, Any]:
+        return {
+            "granted": grant.is_granted,
+            "holder": grant.holder or None,
+            "epoch": grant.epoch,
+            "expires_in_s": grant.left_ms / 1000,
+            "voter_id": self._voter_id,
+        }

@@ -1,0 +1,170 @@
+"""Which membership a node has, by its settings."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import aiohttp
+
+from ringraft.base.address import PORT_MAX, is_loopback, split_address
+from ringraft.base.clock import Clock
+from ringraft.base.datadir import Identity, StartRefused
+from ringraft.consensus.base import Consensus
+from ringraft.membership.guest import GuestMembership
+from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
+from ringraft.membership.http import HttpTransport
+from ringraft.membership.swim import Swim, SwimPlace, SwimRefused, SwimTimers, swim_key
+from ringraft.membership.table import Report, Timers
+from ringraft.node.detection import Detection
+from ringraft.reach.book import Book
+from ringraft.settings.derive import SWIM_PORT_OFFSET
+from ringraft.settings.tree import NodeEntry, Settings
+from ringraft.tls.channel import CLEAR, Channel
+
+log = logging.getLogger(__name__)
+
+ANY_HOSTS = ("0.0.0.0", "[::]")
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What a membership needs of its node. ``consensus`` is None where no log is kept."""
+
+    settings: Settings
+    own: Report
+    identity: Identity
+    voters: Mapping[str, str]
+    client: aiohttp.ClientSession
+    book: Book
+    join: Sequence[str]
+    """Where the cluster may be met."""
+    clock: Clock
+    resources: Callable[[], Mapping[str, Any]]
+    leader: Callable[[], Leader]
+    raise_incarnation: Callable[[int], Awaitable[int]]
+    learn_cluster: Callable[[str, str | None], Awaitable[None]]
+    learn_mode: Callable[[str], Awaitable[None]]
+    """At a worker: in which mode the cluster that it met judges."""
+    consensus: Consensus | None
+    channel: Channel = CLEAR
+    registered: Callable[[str], Registered] = lambda node_id: Registered()
+    on_id_in_use: Callable[[str], None] = lambda reason: None
+
+
+def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
+    """What hears and sends heartbeats, which every mode has, not started. Raises StartRefused."""
+    settings = at.settings.membership
+    if settings.trace:
+        logging.getLogger("ringraft.membership").setLevel(logging.DEBUG)
+    timers = _timers(at.settings)
+    credential = at.settings.auth.credential()
+    token = credential.reveal if credential is not None else lambda: None
+    transport = HttpTransport(at.client, token, at.book, at.channel)
+    consensus = at.consensus
+    if consensus is None:
+        return GuestMembership(
+            own=at.own,
+            cluster_id=at.identity.cluster_id,
+            founding_id=at.identity.founding_id,
+            join=at.join,
+            timers=timers,
+            transport=transport,
+            clock=at.clock,
+            raise_incarnation=at.raise_incarnation,
+            learn_cluster=at.learn_cluster,
+            resources=at.resources,
+            learn_mode=at.learn_mode,
+            on_id_in_use=at.on_id_in_use,
+        )
+    assert at.identity.cluster_id is not None
+    return HeartbeatMembership(
+        own=at.own,
+        cluster_id=at.identity.cluster_id,
+        voters=at.voters,
+        timers=timers,
+        transport=transport,
+        clock=at.clock,
+        leader=at.leader,
+        raise_incarnation=at.raise_incarnation,
+        resources=at.resources,
+        applied_index=lambda: consensus.status().applied_index,
+        registered=at.registered,
+    )
+
+
+def build_detection(
+    at: Surroundings, membership: HeartbeatMembership | GuestMembership, *, on_failure: Callable[[str], None]
+) -> Detection:
+    """Who judges in ``membership``, following no mode yet. Raises StartRefused for timers out of order."""
+    timers = _timers(at.settings)
+    try:
+        swim_timers = SwimTimers.derive(heartbeat_s=timers.heartbeat_s, dead_s=timers.dead_s)
+    except ValueError as fault:
+        raise StartRefused(str(fault)) from fault
+
+    def seeds() -> Mapping[str, str]:
+        return {**_presumed_seeds(at.voters, at.settings.cluster.nodes), **membership.swim_seeds()}
+
+    def make() -> Swim | None:
+        place = _place(at.settings, at.own.addresses[0])
+        if place is None:
+            log.warning("takes no part in SWIM, its heartbeats speak for it action=swim_without_secret")
+            return None
+        return Swim(
+            place=place,
+            timers=swim_timers,
+            clock=at.clock,
+            own=membership.own,
+            seeds=seeds,
+            on_change=membership.look,
+            on_failure=on_failure,
+        )
+
+    return Detection(membership=membership, make_swim=make, grace_s=timers.grace_s, clock=at.clock)
+
+
+def _timers(settings: Settings) -> Timers:
+    member = settings.membership
+    try:
+        return Timers.derive(
+            heartbeat_s=member.heartbeat_s,
+            peer_timeout_s=member.peer_timeout_s,
+            startup_grace_s=member.startup_grace_s,
+        )
+    except ValueError as fault:
+        raise StartRefused(str(fault)) from fault
+
+
+def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry]) -> Mapping[str, str]:
+    """Where a voter's SWIM listens that said nothing yet: at its REST port + 1000.
+
+    Nothing is presumed behind a port mapping, where that port may belong to another customer of the provider.
+    """
+    split = {node_id: split_address(address) for node_id, address in voters.items()}
+    return {
+        node_id: f"{host}:{port + SWIM_PORT_OFFSET}"
+        for node_id, (host, port) in split.items()
+        if 0 < port <= PORT_MAX - SWIM_PORT_OFFSET and (node_id not in entries or entries[node_id].api_port == port)
+    }
+
+
+def _place(settings: Settings, address: str) -> SwimPlace | None:
+    """Where SWIM listens; None at a node that has a token and not the secret. Raises SwimRefused."""
+    member, secret = settings.membership, settings.auth.secret
+    bind = member.swim_bind
+    if bind is None:
+        raise SwimRefused(
+            f"node.bind {settings.node.bind} leaves no room for its port + 1000; set membership.swim_bind"
+        )
+    if secret is None and settings.auth.token is not None:
+        return None
+    if secret is None and not is_loopback(bind):
+        raise SwimRefused(f"membership.swim_bind {bind} needs the cluster secret; set auth.secret_file")
+    host, port = split_address(bind)
+    advertise = member.swim_advertise
+    if advertise is None and host in ANY_HOSTS:
+        advertise = f"{split_address(address)[0]}:{port}"
+    return SwimPlace(bind, advertise, tuple(map(swim_key, secret.keys())) if secret is not None else ())

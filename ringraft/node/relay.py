@@ -1,0 +1,120 @@
+"""How a node is reached and reaches others: its own relay connection, and the way to each member."""
+
+from __future__ import annotations
+
+import random
+import secrets
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Principal, Role
+from ringraft.base.address import ANY_HOSTS, split_address
+from ringraft.membership.base import MemberState
+from ringraft.membership.guest import GuestMembership
+from ringraft.reach.book import bare
+from ringraft.relay.answering import Answering
+from ringraft.relay.outgoing import Door, Outgoing
+from ringraft.relay.way import Way
+from ringraft.relay.wire import Head
+from ringraft.settings.choices import RelayMode
+
+if TYPE_CHECKING:
+    from ringraft.node.app import Node
+
+PREFIX = "/relay/to/"
+LOCALHOST = "127.0.0.1"
+
+
+def way_to(node: Node, node_id: str) -> Way | None:
+    """How to ask ``node_id``; None when nobody knows."""
+    member = node.membership.members().get(node_id)
+    holder = member.relay if member is not None and node_id != node.identity.node_id else ""
+    asked = holder or node_id
+    url = node.peer_url(asked)
+    return Way(asked, url, f"{PREFIX}{node_id}" if holder else "") if url is not None else None
+
+
+def cluster_addresses(node: Node) -> Sequence[str]:
+    """URLs of nodes that may be asked for the cluster, the likeliest first."""
+    known = [node.leader_url()]
+    known += [node.channel.url(address) for address in (*node.settings.cluster.join, *node.voter_addresses().values())]
+    for member in node.membership.members().values():
+        if "voter" in member.roles and member.addresses:
+            known.append(node.channel.url(member.addresses[0]))
+    return [url for url in dict.fromkeys(known) if url is not None and url != node.url]
+
+
+def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing | None:
+    """The relay connection of a node without a log; None where there is none to keep.
+
+    ``signer`` is that of this node's port, ``listens_at`` is ``host:port`` where this process listens.
+    """
+    settings, membership = node.settings, node.membership
+    if settings.relay.mode is RelayMode.NEVER or not isinstance(membership, GuestMembership):
+        return None
+    own_id, config = node.identity.node_id, settings.relay
+    secret, token = settings.auth.secret, settings.auth.token
+
+    def sign(principal: Principal, to: str, method: str, target: str, body: bytes) -> Mapping[str, str]:
+        request_id = secrets.token_hex(8)
+        value = signer.sign(
+            principal, sender=own_id, to=to, request_id=request_id, method=method, target=target, body=body
+        )
+        return {HOP_HEADER: value}
+
+    def credential(door: Door, target: str) -> Mapping[str, str]:
+        if token is not None and secret is None:
+            return {"Authorization": f"Bearer {token.reveal()}"}
+        return sign(Principal(own_id, Role.PEER, own_id), door.node_id, "GET", target, b"")
+
+    def vouch(head: Head, body: bytes) -> Mapping[str, str]:
+        # The holder's signature is checked by this node's own port. One that does not have the cluster's secret
+        # cannot check it: it believes the connection that it made itself to a voter.
+        if secret is not None:
+            return {HOP_HEADER: str(head["headers"].get(HOP_HEADER, ""))}
+        name, role, node_id = head["principal"]
+        return sign(Principal(name, Role(role), node_id), own_id, head["method"], head["target"], body)
+
+    def doors() -> Sequence[Door]:
+        leader_id = node.leader().node_id
+        found = [
+            (name, node.peer_url(name))
+            for name, member in membership.members().items()
+            if "voter" in member.roles and member.state in (MemberState.ALIVE, MemberState.SUSPECT)
+        ]
+        return [Door(name, bare(url), name == leader_id) for name, url in found if url is not None]
+
+    def query() -> Mapping[str, str]:
+        always = {"always": "true"} if config.mode is RelayMode.ALWAYS else {}
+        return {"node_id": own_id, "incarnation": str(membership.own().incarnation), **always}
+
+    return Outgoing(
+        node.client,
+        doors=doors,
+        query=query,
+        credential=credential,
+        serve=Answering(
+            node.client,
+            own_url=node.channel.url(listens_at),
+            options=lambda: node.channel.towards(own_id),
+            vouch=vouch,
+            body_bytes_max=settings.http.batch_body_bytes_max,
+            idle_s=config.idle_s,
+            request_s=config.request_s,
+        ).serve,
+        told=membership.announce_relay,
+        book=node.book,
+        channel=node.channel,
+        # Only to spread when nodes come back: nothing in it needs to be secret.
+        rng=random.Random(),
+        streams_max=config.streams_max,
+        ping_s=config.ping_s,
+        look_s=config.look_s,
+    )
+
+
+def listening_at(bind: str, port: int) -> str:
+    """``host:port`` at which this process reaches itself."""
+    host = split_address(bind)[0]
+    return f"{LOCALHOST if host in ANY_HOSTS else host}:{port}"

@@ -1,0 +1,133 @@
+"""What a node says about itself, beside what the log and the membership say."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from ringraft.membership.base import UNWELL, MemberState, unwell
+from ringraft.membership.guest import GuestMembership
+from ringraft.state.scheduling.explain import pending_by_reason
+from ringraft.state.standing import ACTIVE
+from ringraft.state.tables import Tables
+from ringraft.state.view import unpacked
+from ringraft.telemetry.metrics import Snapshot
+
+if TYPE_CHECKING:
+    from ringraft.node.app import Node
+
+FAULT_CHARS_MAX = 200
+"""Of what is wrong with a machine, as its heartbeats say it; its own ``/status`` has the whole."""
+
+
+def machine_report(node: Node) -> dict[str, Any]:
+    """What heartbeats say of this machine: how busy it is, and why it claims nothing, if something is wrong with it."""
+    faults = [] if node.worker is None else node.worker.faults
+    return {**node.load.resources(), **({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})}
+
+
+def status_fields(node: Node) -> dict[str, Any]:
+    """The parts of ``/status`` that only the node knows."""
+    settings = node.settings
+    fields: dict[str, Any] = {
+        "cluster_id": node.identity.cluster_id,
+        "data_id": node.identity.data_id,
+        "incarnation": node.identity.incarnation,
+        "url": node.url,
+        "background_loops": node.loops.stats(),
+        "membership": {
+            "mode": (node.detection.mode or settings.membership.mode).value,
+            "heartbeat_s": settings.membership.heartbeat_s,
+            "peer_timeout_s": settings.membership.peer_timeout_s,
+            "members": _members_by_state(node),
+        },
+        "uptime_s": round(node.clock.monotonic_s() - node.started_s, 3),
+        "loop_lag_s": round(node.load.lag_s, 4),
+    }
+    if node.voter is not None:
+        fields["archive"] = {
+            "archived_index": node.voter.archive.archived_index,
+            "backlog": len(node.voter.backlog),
+            "scanning": node.voter.backlog.is_scanning,
+        }
+        fields["waiting_requests"] = node.voter.replica.waiting
+    if isinstance(node.membership, GuestMembership):
+        leader = node.membership.leader()
+        fields |= {"leader_id": leader.node_id, "has_quorum": leader.node_id is not None, "term": leader.term}
+    if node.worker is not None:
+        fields["worker"] = node.worker.status()
+    return fields
+
+
+def metrics_snapshot(node: Node) -> Snapshot:
+    """What the gauges of ``/metrics`` show."""
+    gauges = {
+        "uptime_seconds": node.clock.monotonic_s() - node.started_s,
+        # Beside the time of the scrape it shows a clock that is wrong.
+        "time_seconds": node.clock.wall_ms() / 1000,
+        "loop_lag_seconds": node.load.lag_s,
+        "background_loops_failed": float(len(node.loops.faults())),
+        **{f"gossip_{name}": float(value) for name, value in node.gossip.figures().items()},
+        "http_connections": float(node.connections),
+        "tasks": float(len(asyncio.all_tasks())),
+    }
+    if node.worker is not None:
+        worker = node.worker.status()
+        gauges |= {
+            "worker_slots": float(worker["slots"]),
+            "worker_running": float(len(worker["running"])),
+            "worker_spooled_reports": float(worker["spooled"]),
+            "worker_held_reports": float(len(worker["held_reports"])),
+        }
+    synced = node.announcer.courier.synced_bytes
+    if node.detection.swim is not None:
+        gauges["local_health_score"] = float(node.detection.swim.status()["counters"].get("local_health", 0))
+    none = {state.value: 0 for state in MemberState}
+    members, workers = none | _members_by_state(node), none | _members_by_state(node, role="worker")
+    if node.voter is None:
+        return Snapshot(None, None, members, workers, gpus=_gpus(node), synced_bytes=synced, gauges=gauges)
+    replica = node.voter.replica
+    gauges["archive_backlog_items"] = float(len(node.voter.backlog))
+    gauges["waiting_requests"] = float(replica.waiting)
+    gauges["raft_pending_commands"] = float(replica.pending)
+    status, work = node.voter.consensus.status(), replica.machine.work_status()
+    waiting = pending_by_reason(replica.machine.tables, unwell(node.membership.members()))
+    gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
+    gauges["locks"] = float(len(replica.machine.tables.locks))
+    if node.voter.keeper.leads():
+        gauges["data_files_lacking"] = float(node.voter.keeper.last.lacking)
+    gauges["local_adds"] = float(len(node.voter.local_adds))
+    wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
+    return Snapshot(status, work, members, workers, replica.failures, _gpus(node), waiting, wanted, synced, gauges)
+
+
+def unpromoted_s(tables: Tables) -> float:
+    """How long a campaign's trainings have ended without a model of their config being promoted, from the last
+    promotion to the newest training; of several the longest."""
+    found = [0.0]
+    for name, campaign in tables.campaigns.items():
+        order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
+        if order.games is None or campaign.state != ACTIVE or newest_wall_ms is None:
+            continue
+        # One that says null for ``judge`` wants nobody promoted.
+        if unpacked(order.config).get("judge", {}) is not None:
+            config = tables.configs.get(order.class_key)
+            promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0
+            found.append((newest_wall_ms - max(campaign.created_wall_ms, promoted_wall_ms)) / 1000)
+    return max(found)
+
+
+def _members_by_state(node: Node, role: str | None = None) -> dict[str, int]:
+    members = node.membership.members().values()
+    return dict(Counter(member.state.value for member in members if role is None or role in member.roles))
+
+
+def _gpus(node: Node) -> dict[tuple[str, str], int]:
+    """By (model, state of the node that has them)."""
+    found: Counter[tuple[str, str]] = Counter()
+    for member in node.membership.members().values():
+        names = [str(gpu.get("name")) if isinstance(gpu, Mapping) else str(gpu) for gpu in member.gpus]
+        found.update((name, member.state.value) for name in names)
+    return found

@@ -1,0 +1,1 @@
+"""Data structures for millions of records."""

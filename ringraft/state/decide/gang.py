@@ -1,0 +1,250 @@
+"""Gang scheduling: offers, the grant to all members, and timeouts. See ``state/scheduling/gang.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+from ringraft.state import commands as ops
+from ringraft.state.decide.item import news_of
+from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
+from ringraft.state.records import (
+    GatheringRecord,
+    Grant,
+    Item,
+    KeyRecord,
+    Member,
+    Offer,
+    RestRecord,
+    Vain,
+    class_of_shape,
+)
+from ringraft.state.scheduling.games import with_late_game
+from ringraft.state.scheduling.gang import (
+    OFFER_MS,
+    has_offered,
+    is_free,
+    member_on,
+    size_of,
+    standing_offers,
+)
+from ringraft.state.scheduling.policy import (
+    Spare,
+    after_grant,
+    can_come,
+    has_leases,
+    lets_others_first,
+    rests_until,
+    vain_of,
+)
+from ringraft.state.tables import At, Decision, News, RecordId, Tables
+
+RESTS_SINCE = 5
+"""The version of the rules since which all gangs rest after a gathering in vain, which counts as a turn of its class.
+Before, two gangs that never came together took turns, and nobody else had any."""
+
+GATHER_MS_MAX = 900_000
+"""The longest that workers are gathered for a gang that asked for less: most items are made to take ten minutes."""
+
+OTHERS_TIMES = 2
+"""After a rest, gangs whose workers were in vain let others go first for so many times as long."""
+
+VAIN_MAX = 64
+"""Shapes that are known to have been in vain; the oldest counts as one that comes."""
+
+
+def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int, at: At) -> Decision:
+    """The node that claims is one of those that the item needs; with the last of them it is granted to all.
+
+    A gathering for another item, which binds nobody, gives way.
+    """
+    record, records = begun(tables, item, at)
+    own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
+    others = [one for one in standing_offers(tables, record, at.log_ms) if one[0].lower() != op.node_id.lower()]
+    size = size_of(item.spec.shape)
+    free = [one for one in others if is_free(tables, one[0], item)]
+    may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
+    if may_have and spare.has(item.spec.shape) and len(free) + 1 >= size:
+        return _granted_to_all(tables, with_late_game(tables, item), (*free, own)[-size:], op, spare, at)
+    busy = [one for one in others if one not in free]
+    if busy and len(others) >= size:
+        # Who is free takes the place of the newest that is not.
+        others.remove(busy[-1])
+    # Who is free has nothing left to promise; that something was ended for the gang is kept in mind.
+    is_busy = not spare.has(item.spec.shape)
+    promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
+    records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
+    answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
+    return Decision(answer, news=begun_news(tables, item, (*others, own)), records=records)
+
+
+def begun(tables: Tables, item: Item, at: At) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
+    """The gathering for an item, which begins now unless it is under way; and what becomes of the others: they bind
+    nobody, and give way."""
+    found = tables.gatherings.get(item.spec.id)
+    if found is not None:
+        return found, {}
+    until_log_ms = max(at.log_ms, rests_until(tables)) + gather_ms(tables, item)
+    return GatheringRecord(item.spec.id, until_log_ms, ()), {("gathering", name): None for name in tables.gatherings}
+
+
+def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[News, ...]:
+    """What is told of a gathering that begins now, with these offers; nothing of one that is under way."""
+    if item.spec.id in tables.gatherings:
+        return ()
+    size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
+    return (("GANG_GATHERING", {**news_of(item.spec), "size": size, "nodes": nodes}),)
+
+
+def _granted_to_all(
+    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: Spare, at: At
+) -> Decision:
+    first_token = at.index * TOKENS_PER_ENTRY + at.grants
+    members = tuple(
+        Member(
+            node_id,
+            first_token + rank,
+            lease_ms,
+            at.log_ms + lease_ms,
+            at.wall_ms + lease_ms,
+            is_told=node_id.lower() == op.node_id.lower(),
+        )
+        for rank, (node_id, lease_ms, _) in enumerate(offers)
+    )
+    shared_gpus: tuple[int, ...] = ()
+    for member in members:
+        name = member.node_id.lower()
+        node = tables.nodes.get(name)
+        left = spare if member.is_told else Spare(tables, name, b"" if node is None else node.capabilities)
+        shared_gpus += left.take(item.spec.shape, member.token)
+    granted = with_members(
+        item._replace(state=WorkState.ASSIGNED, shared_gpus=shared_gpus), members, Grant("", 0, 0, 0, 0)
+    )
+    [token] = [member.token for member in members if member.is_told]
+    data = {**news_of(item.spec), "nodes": [member.node_id for member in members]}
+    news: list[News] = [("GANG_FORMED", data)]
+    for member in members:
+        news.append(("WORK_CLAIMED", {**news_of(item.spec), "node_id": member.node_id, "token": member.token}))
+    turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))
+    records: dict[RecordId, Any] = {} if submitter is None else {("submitter", submitter.name): submitter}
+    if vain_of(tables, item.spec.shape) is not None:
+        [rest] = tables.rests.values()
+        records["rest", ""] = replace(rest, vain=_others(rest.vain, item))
+    return Decision(
+        Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
+        {item.spec.id: granted},
+        news,
+        {turn.key: turn},
+        grants=len(members),
+        clock=clock,
+        records=records,
+        remembered=remembered_grant(tables, item, token, at),
+    )
+
+
+def with_members(item: Item, members: tuple[Member, ...], grant: Grant) -> Item:
+    """The item with these members: its grant is rank 0's, and lasts until the first of them is over."""
+    first = members[0]
+    live = [member for member in members if not member.is_done]
+    return item._replace(
+        grant=grant._replace(
+            node_id=first.node_id,
+            token=first.token,
+            lease_ms=first.lease_ms,
+            expires_log_ms=min(member.expires_log_ms for member in live),
+            expires_wall_ms=min(member.expires_wall_ms for member in live),
+        ),
+        members=members,
+    )
+
+
+def renewed(item: Item, token: int, at: At, *, is_done: bool = False) -> tuple[Item, Member]:
+    """The item with one member's lease extended from now; or ended, as far as that member goes."""
+    assert item.grant is not None
+    members = tuple(
+        member
+        if member.token != token
+        else member._replace(
+            expires_log_ms=at.log_ms + member.lease_ms,
+            expires_wall_ms=at.wall_ms + member.lease_ms,
+            is_told=True,
+            is_done=is_done,
+        )
+        for member in item.members
+    )
+    return with_members(item, members, item.grant), next(member for member in members if member.token == token)
+
+
+def collect(tables: Tables, op: ops.Claim, at: At) -> Decision | None:
+    """What was granted to the node that claims while it waited; its lease begins anew. None when nothing was."""
+    node_id = op.node_id.lower()
+    untold = [tables.items[work_id] for work_id in tables.indexes.untold.get(node_id, ())]
+    # Oldest first: the index has them in another order after a restore.
+    for item in sorted(untold, key=lambda one: one.spec.seq):
+        if op.work_types is not None and item.spec.shape[0] not in op.work_types:
+            continue
+        member = member_on(item, node_id)
+        assert member is not None
+        told, _ = renewed(item, member.token, at)
+        answer = Done({"claimed": [item.spec.work_id], "tokens": [member.token], "reasons": {}})
+        return Decision(answer, {item.spec.id: told}, remembered=remembered_grant(tables, item, member.token, at))
+    return None
+
+
+def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | None]:
+    """A node (lower-case id) was granted something else: its offer is gone."""
+    for work_id, record in tables.gatherings.items():
+        if has_offered(record, node_id):
+            left = tuple(one for one in record.offers if one[0].lower() != node_id)
+            is_over = not left and not record.promises
+            return {("gathering", work_id): None if is_over else replace(record, offers=left)}
+    return {}
+
+
+def over(tables: Tables, work_id: str, at: At) -> Decision:
+    """The gathering's time is over, and the item steps back. If workers were held back for it, its class has had its
+    turn, and they are let be for as long."""
+    item, record = tables.items[work_id], tables.gatherings[work_id]
+    gathered_ms, shape = gather_ms(tables, item), item.spec.shape
+    nodes = [one[0] for one in standing_offers(tables, record, at.log_ms)]
+    news = (("GANG_TIMED_OUT", {**news_of(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
+    records: dict[RecordId, Any] = {("gathering", work_id): None}
+    if tables.version < RESTS_SINCE or not can_come(tables, shape) or lets_others_first(tables, shape):
+        back = _back(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
+        return Decision(Done({}), {work_id: back}, news, records=records)
+    turn, clock, submitter = after_grant(tables, class_of_shape(shape))
+    if submitter is not None:
+        records["submitter", submitter.name] = submitter
+    before = [one for rest in tables.rests.values() for one in _others(rest.vain, item)]
+    vain = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, gathered_ms))[-VAIN_MAX:]
+    records["rest", ""] = RestRecord(at.log_ms + gathered_ms, at.log_ms + (1 + OTHERS_TIMES) * gathered_ms, vain)
+    return Decision(
+        Done({}), {work_id: _back(item, gathered_ms, at)}, news, {turn.key: turn}, clock=clock, records=records
+    )
+
+
+def gather_ms(tables: Tables, item: Item) -> int:
+    """For how long workers are gathered for the item: twice as long as for the last of its shape, if that was in vain.
+    Who runs long items is free some time."""
+    vain, first_ms = vain_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
+    return first_ms if vain is None else max(first_ms, min(2 * vain[2], GATHER_MS_MAX))
+
+
+def _others(vain: tuple[Vain, ...], item: Item) -> tuple[Vain, ...]:
+    return tuple(one for one in vain if one[0] != item.spec.shape)
+
+
+def _back(item: Item, pause_ms: int, at: At) -> Item:
+    return item._replace(wake_log_ms=at.log_ms + pause_ms, wake_wall_ms=at.wall_ms + pause_ms)
+
+
+def in_vain(tables: Tables) -> list[str]:
+    """The ids of items that are gathered for and cannot be granted, whatever became of them."""
+    return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
+
+
+def remembered_grant(tables: Tables, item: Item, token: int, at: At) -> KeyRecord:
+    """How long a repeat of the claim is to find the one lease that it was granted."""
+    until_log_ms = at.log_ms + tables.limits.key_grace_ms
+    return KeyRecord("", "", b"", b"", until_log_ms=until_log_ms, leases=((item.spec.id, token),))

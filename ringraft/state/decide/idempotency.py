@@ -1,0 +1,32 @@
+"""What an idempotency key stands for, and what a repeat with it finds."""
+
+from __future__ import annotations
+
+from ringraft.state.decide import lock, time
+from ringraft.state.encoding.codec import pack_value, unpack
+from ringraft.state.model import Done, Key, Outcome, Rejected
+from ringraft.state.records import KeyRecord
+from ringraft.state.tables import At, Decision, Tables
+
+
+def again(tables: Tables, known: KeyRecord, key: Key, at: At) -> Outcome:
+    """The first outcome again; of a claim what is still leased so, of a lock the grant as it stands."""
+    if known.body != key.body:
+        return Rejected("idempotency_mismatch", f"the key {key.key} was used for another request: use a new one")
+    if known.lock is not None:
+        return lock.again(tables, *known.lock, at)
+    if not known.leases:
+        return Done(unpack(known.answer, "the kept outcome"))
+    held = [(name, token) for name, token in known.leases if time.is_leased_as(tables, name, token)]
+    claimed = [tables.items[name].spec.work_id for name, _ in held]
+    return Done({"claimed": claimed, "tokens": [token for _, token in held], "reasons": {}})
+
+
+def kept(decision: Decision, key: Key) -> KeyRecord:
+    """What to keep of a command for its repeats."""
+    life = decision.remembered
+    assert life is not None
+    assert isinstance(decision.outcome, Done)
+    # The repeat of a claim or a lock is answered from what is still held, so its first answer need not be kept.
+    answer = b"" if life.leases or life.lock else pack_value(decision.outcome.value)
+    return KeyRecord(key.principal, key.key, key.body, answer, life.until_log_ms, life.births, life.leases, life.lock)

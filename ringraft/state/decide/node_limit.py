@@ -1,0 +1,40 @@
+"""How many items of a work type a node holds at once, counted by leases and not by what a node reports."""
+
+from __future__ import annotations
+
+from ringraft.state import commands as ops
+from ringraft.state.decide.control import remembered
+from ringraft.state.model import Done, Rejected
+from ringraft.state.records import NodeLimitRecord
+from ringraft.state.scheduling.policy import EVERY_NODE
+from ringraft.state.tables import At, Decision, Tables
+
+NODE_LIMIT_MAX = 4096
+"""Of one node and type; a limit of 0 keeps the type away from the node."""
+
+NODE_LIMITS_MAX = 4096
+"""Limits at once. Part of what apply does: another value needs another version of commands."""
+
+
+def set_limits(tables: Tables, op: ops.SetNodeLimits, at: At) -> Decision | Rejected:
+    faults = []
+    said: dict[tuple[str, str], NodeLimitRecord | None] = {}
+    for number, (node_id, work_type, limit) in enumerate(op.limits):
+        if limit is not None and not 0 <= limit <= NODE_LIMIT_MAX:
+            faults.append((f"/limits/{number}/limit", f"{limit} is not from 0 to {NODE_LIMIT_MAX}"))
+        name = node_id.lower()
+        said[name, work_type] = None if limit is None else NodeLimitRecord(name, work_type, limit)
+    if faults:
+        return Rejected("invalid_field", f"the limit {faults[0][1]}", tuple(faults))
+    changed = {key: record for key, record in said.items() if tables.node_limits.get(key) != record}
+    gone = {key for key, record in changed.items() if record is None}
+    if len((tables.node_limits.keys() | changed.keys()) - gone) > NODE_LIMITS_MAX:
+        return Rejected("conflict", f"there would be more than {NODE_LIMITS_MAX} limits: set some to null first")
+    told = [
+        {"node_id": key[0], "work_type": key[1], "limit": None if record is None else record.limit}
+        for key, record in changed.items()
+    ]
+    news = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": told}),) if changed else ()
+    records = {("node_limit", key): record for key, record in changed.items()}
+    answer = Done({"status": "set", "count": len(changed)})
+    return Decision(answer, news=news, records=records, remembered=remembered(tables, at))

@@ -1,0 +1,316 @@
+"""Entries, commands and records as versioned msgpack.
+
+Commands and their parts are maps that leave out what has its default value, so that an entry stays
+short and a reader that meets a field it does not know says which. Records, which are encoded at
+every step for the digest, are lists whose layout belongs to the snapshot's version. Decoding
+checks every type and raises ``CodecError``, nothing else, whatever the bytes are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import MISSING
+from typing import Any, get_type_hints
+
+import msgpack
+
+from ringraft.state.encoding.fields import (
+    CodecError,
+    Coding,
+    Form,
+    Place,
+    Reader,
+    coding_of,
+    optional,
+    plain_coding,
+    read_parts,
+    sequence,
+    told,
+)
+from ringraft.state.encoding.opcodes import OPS, TAGS
+from ringraft.state.model import Command, Entry, Epoch, HistoryEntry, Key, Limits, WorkState
+from ringraft.state.records import (
+    AgendaRecord,
+    AuditRecord,
+    ClassRecord,
+    ConfiguredRecord,
+    DrainedRecord,
+    End,
+    FaultRecord,
+    GatheringRecord,
+    Grant,
+    Item,
+    ItemSpec,
+    KeyRecord,
+    LineageRecord,
+    LockRecord,
+    Member,
+    NodeLimitRecord,
+    NodeRecord,
+    PausedRecord,
+    PinRecord,
+    PlaceRecord,
+    RestRecord,
+    ShareRecord,
+    SubmitterRecord,
+    TokenRecord,
+    VoterRecord,
+    WeightRecord,
+)
+from ringraft.state.standing import (
+    CampaignRecord,
+    ConfigRecord,
+    FactorRecord,
+    GameRecord,
+    HeldRecord,
+    PaceRecord,
+    ScheduleRecord,
+    TallyRecord,
+)  # fmt: skip
+
+ENTRY_VERSION = 1
+
+_OP_FORMS = {tag: Form(kind) for tag, kind in OPS.items()}
+_KEY = Form(Key)
+_INT = plain_coding(int)
+_pack: Callable[[Any], bytes] = msgpack.Packer().pack
+
+
+def unpack(data: bytes, what: str) -> Any:
+    """One msgpack value and nothing after it."""
+    try:
+        return msgpack.unpackb(data, strict_map_key=False)
+    except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as error:
+        raise CodecError(f"{what} is not msgpack: {error or type(error).__name__}") from error
+
+
+def encode_entry(entry: Entry) -> bytes:
+    """The entry as it travels in the log. CodecError, or UnicodeEncodeError for half a surrogate pair.
+
+    Whatever this writes ``decode_entry`` reads, as an equal entry: each type is checked on its way out.
+    """
+    commands = [_command_to_list(command) for command in entry.commands]
+    times = _INT.encode(entry.log_ms), _INT.encode(entry.wall_ms)
+    return _pack([ENTRY_VERSION, *times, _EPOCH.encode(entry.epoch), commands])
+
+
+def encode_command(command: Command) -> bytes:
+    """One command alone: its share of an entry's size."""
+    return _pack(_command_to_list(command))
+
+
+def _command_to_list(command: Command) -> list[Any]:
+    tag = TAGS.get(type(command.op))
+    if tag is None:
+        raise CodecError(f"{type(command.op).__name__} is no command")
+    parts = _OP_FORMS[tag].to_map(command.op)
+    return [tag, parts] if command.key is None else [tag, parts, _KEY.to_list(command.key)]
+
+
+def decode_entry(data: bytes) -> Entry:
+    """The reverse of ``encode_entry``; CodecError names what is unknown or wrong."""
+    parts = unpack(data, "the entry")
+    if type(parts) is not list or not parts:
+        raise CodecError("the entry is not a list")
+    if type(parts[0]) is not int or parts[0] != ENTRY_VERSION:
+        raise CodecError(f"the entry has version {parts[0]!r}; this program reads version {ENTRY_VERSION}")
+    if len(parts) != 5 or type(parts[4]) is not list:
+        raise CodecError("the entry is not a list of version, log_ms, wall_ms, epoch and commands")
+    epoch = _EPOCH.decode(parts[3], "entry.epoch")
+    commands = tuple([_command_from_list(one, ("entry.commands", number)) for number, one in enumerate(parts[4])])
+    return Entry(_INT.decode(parts[1], "entry.log_ms"), _INT.decode(parts[2], "entry.wall_ms"), epoch, commands)
+
+
+def decode_command(data: bytes) -> Command:
+    """The reverse of ``encode_command``."""
+    return _command_from_list(unpack(data, "the command"), "command")
+
+
+def _command_from_list(value: Any, where: Place) -> Command:
+    if type(value) is not list or len(value) not in (2, 3):
+        raise CodecError(f"{told(where)} is not a list of verb, fields and key")
+    form = _OP_FORMS.get(value[0]) if type(value[0]) is str else None
+    if form is None:
+        raise CodecError(f"{told(where)} has the unknown verb {value[0]!r}: it is from a newer version, or damaged")
+    key = _KEY.from_list(value[2], (where, "key")) if len(value) == 3 else None
+    return Command(form.from_map(value[1], (where, value[0])), key)
+
+
+# -- records -----------------------------------------------------------------------------------------------------
+
+_EPOCH = coding_of(Epoch)
+_SPEC, _ITEM, _NEW = Form(ItemSpec), Form(Item), coding_of(get_type_hints(ItemSpec)["new"])
+KINDS: dict[str, type[Any]] = {
+    "class": ClassRecord,
+    "key": KeyRecord,
+    "node": NodeRecord,
+    "agenda": AgendaRecord,
+    "lock": LockRecord,
+    "paused": PausedRecord,
+    "weight": WeightRecord,
+    "drained": DrainedRecord,
+    "node_limit": NodeLimitRecord,
+    "fault": FaultRecord,
+    "submitter": SubmitterRecord,
+    "share": ShareRecord,
+    "token": TokenRecord,
+    "audit": AuditRecord,
+    "pin": PinRecord,
+    "lineage": LineageRecord,
+    "gathering": GatheringRecord,
+    "rest": RestRecord,
+    "place": PlaceRecord,
+    "voter": VoterRecord,
+    "limits": Limits,
+    "campaign": CampaignRecord,
+    "tally": TallyRecord,
+    "pace": PaceRecord,
+    "held": HeldRecord,
+    "factor": FactorRecord,
+    "config": ConfigRecord,
+    "schedule": ScheduleRecord,
+    "configured": ConfiguredRecord,
+    "game": GameRecord,
+}
+"""Every record but an item's two, by the word that its encoding begins with."""
+NESTED = frozenset({"campaign", "schedule"})
+"""Records with a record inside."""
+_OTHERS = {tag: Form(kind) for tag, kind in KINDS.items()}
+_OTHER_TAGS = {kind: tag for tag, kind in KINDS.items()}
+Record = (
+    ClassRecord | KeyRecord | NodeRecord | AgendaRecord | LockRecord | PausedRecord | WeightRecord
+    | DrainedRecord | NodeLimitRecord | FaultRecord | SubmitterRecord | ShareRecord | TokenRecord | AuditRecord
+    | PinRecord | LineageRecord | GatheringRecord | VoterRecord | Limits | CampaignRecord | TallyRecord
+    | PaceRecord | HeldRecord | FactorRecord | ConfigRecord | ScheduleRecord | ConfiguredRecord | RestRecord
+    | PlaceRecord | GameRecord
+)  # fmt: skip
+
+SPEC_PARTS_MIN = 5
+"""What ``pack_spec`` always writes of an item's fixed part."""
+ITEM_PARTS_MIN = 9
+"""What ``pack_item`` always writes; what follows in ``Item`` is left out of the end while it has its default."""
+UNTOUCHED = [WorkState.PENDING.value, 0, None, None, None, None, None, [], None]
+"""These parts of an item that nothing has happened to since it was added, as they are read."""
+_HISTORY, _GRANT, _END, _MEMBER = Form(HistoryEntry), Form(Grant), Form(End), Form(Member)
+
+
+def pack_spec(spec: ItemSpec) -> bytes:
+    """The canonical form of what is fixed about an item."""
+    parts = ["spec", spec.work_id, spec.seq, _NEW.encode(spec.new), spec.parent, spec.created_wall_ms]
+    # Only what a campaign made, or a submitter with a name, or what is traced, says so.
+    if spec.trace:
+        return _pack([*parts, spec.minted, spec.submitter, spec.trace])
+    if spec.submitter:
+        return _pack([*parts, spec.minted, spec.submitter])
+    return _pack(parts if spec.minted is None else [*parts, spec.minted])
+
+
+def pack_item(item: Item) -> bytes:
+    """The canonical form of what changes about an item. Written out, because this is most of an apply."""
+    grant, end = item.grant, item.end
+    parts = (
+        "item",
+        item.spec.seq,
+        item.state,
+        item.attempt,
+        item.wake_log_ms,
+        item.wake_wall_ms,
+        None
+        if grant is None
+        else (
+            grant.node_id,
+            grant.token,
+            grant.lease_ms,
+            grant.expires_log_ms,
+            grant.expires_wall_ms,
+            grant.started_log_ms,
+            grant.started_wall_ms,
+            grant.verdict,
+            grant.verdict_wall_ms,
+        ),
+        item.progress,
+        item.error,
+        [(h.attempt, h.node_id, h.token, h.outcome, h.reason, h.at_wall_ms) for h in item.history],
+        None
+        if end is None
+        else (
+            end.wall_ms,
+            end.retire_log_ms,
+            end.verb,
+            end.token,
+            end.result,
+            end.artifacts,
+            end.spawned,
+            end.then,
+        ),
+    )
+    # Few items ever get another priority, fewer are a gang's, and the others need not say so.
+    if item.shared_gpus:
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus))
+    if item.members:
+        return _pack((*parts, item.set_priority, item.members))
+    return _pack(parts if item.set_priority is None else (*parts, item.set_priority))
+
+
+def pack_record(record: Record) -> bytes:
+    """The canonical form of any other record."""
+    tag = _OTHER_TAGS[type(record)]
+    if tag in NESTED:
+        return _pack((tag, *_OTHERS[tag].to_list(record)))
+    # All parts of the others are plain values and tuples of such, which are written as they are.
+    return _pack((tag, *_OTHERS[tag].listed(record)))
+
+
+def pack_value(value: Any) -> bytes:
+    """A plain value, such as an outcome to keep."""
+    return _pack(value)
+
+
+def spec_from_list(value: list[Any], where: Place) -> ItemSpec:
+    """What ``pack_spec`` wrote."""
+    parts = value[1:]
+    if len(parts) == SPEC_PARTS_MIN:
+        parts.append(None)  # ``minted``, which most items are not
+    spec: ItemSpec = _SPEC.from_list(parts, where)
+    return spec
+
+
+def item_from_list(value: list[Any], spec: ItemSpec, where: Place) -> Item:
+    """What ``pack_item`` wrote, with the spec that came before it."""
+    if not ITEM_PARTS_MIN <= len(value) - 2 <= len(_ITEM_PARTS) or value[1] != spec.seq:
+        raise CodecError(f"{told(where)} is not the item that belongs to {spec.work_id}")
+    # Most of a large state just waits.
+    if value[2:] == UNTOUCHED:
+        return Item(spec, WorkState.PENDING)
+    return Item(spec, *read_parts(value[2:], _ITEM_PARTS, where))
+
+
+def record_from_list(value: list[Any], where: Place) -> Record:
+    """What ``pack_record`` wrote."""
+    form = _OTHERS.get(value[0])
+    if form is None:
+        raise CodecError(f"{told(where)} is of the unknown kind {value[0]!r}: it is from a newer version, or damaged")
+    record: Record = form.from_list(value[1:], where)
+    return record
+
+
+def epoch_from_list(value: Any, where: Place) -> Epoch:
+    epoch: Epoch = _EPOCH.decode(value, where)
+    return epoch
+
+
+def _listed(form: Form) -> Coding:
+    return Coding(form.to_list, form.from_list)
+
+
+def _item_parts() -> list[Reader]:
+    hints = get_type_hints(Item)
+    listed = {"grant": optional(_listed(_GRANT)), "end": optional(_listed(_END))}
+    listed["history"] = sequence(_listed(_HISTORY))
+    listed["members"] = sequence(_listed(_MEMBER))
+    codings = {name: listed.get(name) or coding_of(hints[name]) for name in Item._fields if name != "spec"}
+    defaults = Item._field_defaults
+    return [(name, defaults.get(name, MISSING), one.plain, one.decode) for name, one in codings.items()]
+
+
+_ITEM_PARTS = _item_parts()

@@ -1,0 +1,338 @@
+"""The snapshot's bytes: a header, every record in canonical encoding, and the digest at the end.
+
+The records are immutable, so an image that has begun stays as it is while apply goes on: it is
+encoded slice by slice, and ``Frozen`` keeps what changes before it is written. Reading one back goes
+in steps as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import heappop, heappush
+from itertools import islice
+from typing import Any
+
+import msgpack
+
+from ringraft.state.digest import Digest
+from ringraft.state.encoding.codec import (
+    Record,
+    epoch_from_list,
+    item_from_list,
+    pack_item,
+    pack_record,
+    pack_spec,
+    pack_value,
+    record_from_list,
+    spec_from_list,
+)
+from ringraft.state.encoding.fields import CodecError, Place, told
+from ringraft.state.encoding.opcodes import COMMAND_VERSION
+from ringraft.state.model import FINAL, LEASED, Limits
+from ringraft.state.record import BASELINE
+from ringraft.state.records import (
+    AgendaRecord,
+    ClassRecord,
+    Item,
+    KeyId,
+    KeyRecord,
+    LockRecord,
+    NodeRecord,
+    VoterRecord,
+)
+from ringraft.state.tables import KEPT, Tables
+
+MAGIC = "ringraft state"
+SLICE_BYTES = 64 * 1024
+"""About 210 items of 200-byte configs, 1 ms of encoding. Also what travels to a follower in one piece, and
+nothing overtakes a piece: at 10 Mbit/s one takes 50 ms, less than a heartbeat."""
+PAGE_ITEMS = 64
+STEP_VALUES = 64
+"""About a millisecond of reading."""
+
+
+def pack_clock(tables: Tables) -> bytes:
+    """What is no record and not in the digest's own head; most of it changes with every entry."""
+    later = [tables.version] if tables.version > BASELINE else []
+    return pack_value(
+        [
+            *("clock", list(tables.epoch), tables.clock, tables.wall_ms, tables.is_configured),
+            *(tables.begun_index, tables.voters_index, tables.formation_id, tables.begun_by, tables.mode),
+            *(tables.membership, *later),
+        ]
+    )
+
+
+class Frozen:
+    """The records as they are when it is made, however long after that they are written.
+
+    Nothing is copied: it walks the records in order of age and is told what changes meanwhile
+    (``keep``), of which it keeps the old version if it has not come to it yet. So making it takes the
+    same short time whatever the number of items; two lists of a million references would take 50 ms.
+    """
+
+    def __init__(self, tables: Tables, digest: str) -> None:
+        self.digest = digest
+        self.head = [
+            *(MAGIC, tables.version, tables.index, tables.log_ms, tables.wall_ms),
+            *(list(tables.epoch), tables.clock, tables.is_configured, len(tables.items)),
+            *(tables.begun_index, tables.voters_index, tables.formation_id, tables.begun_by, tables.mode),
+            tables.membership,
+        ]
+        self.others: list[Record] = [tables.limits, *tables.nodes.values(), *tables.voters.values()]
+        self.others += tables.classes.values()
+        self.others += tables.agenda.values()
+        self.others += tables.locks.values()
+        for kept in tables.kept.values():
+            self.others += kept.values()
+        self._tables = tables
+        self._last = tables.items.newest_seq
+        self._at = -1
+        """Items up to this age are written."""
+        self._items: dict[int, Item] = {}
+        """As they were, by age: changed since, and not written yet."""
+        self._gone: list[int] = []
+        """A heap of those of them that are no longer there."""
+        self._keys: dict[KeyId, KeyRecord | None] = {}
+        """As they were, of those changed since; None for a new one."""
+        self._are_keys_taken = False
+
+    def keep(self, digest: Digest) -> None:
+        """Take note of what an entry has just changed."""
+        for seq, (old_item, new_item) in digest.touched_items():
+            if old_item is not None and self._at < seq <= self._last:
+                self._items.setdefault(seq, old_item)
+                if new_item is None:
+                    heappush(self._gone, seq)
+        if not self._are_keys_taken:
+            for old, new in digest.touched_records():
+                record = old or new
+                if isinstance(record, KeyRecord):
+                    assert old is None or isinstance(old, KeyRecord)
+                    self._keys.setdefault((record.principal, record.key), old)
+
+    def page(self) -> list[Item]:
+        """The next items, oldest first; none at the end."""
+        page: list[Item] = []
+        gone, kept = self._gone, self._items
+        walk = self._tables.items.after(self._at)
+        item = next(walk, None)
+        while len(page) < PAGE_ITEMS:
+            seq = self._last + 1 if item is None else item.spec.seq
+            if gone and gone[0] < seq:
+                self._at = heappop(gone)
+                page.append(kept.pop(self._at))
+            elif item is not None and seq <= self._last:
+                self._at = seq
+                page.append(kept.pop(seq, item))
+                item = next(walk, None)
+            else:
+                break
+        return page
+
+    def keys(self) -> Iterator[KeyRecord]:
+        """All keys; to be asked for after the items. They have no order of age to walk, so their references
+        are listed, 25 ns each."""
+        self._are_keys_taken = True
+        kept = self._keys
+        for record in list(self._tables.keys.values()):
+            key_id = (record.principal, record.key)
+            was = kept.pop(key_id) if key_id in kept else record
+            if was is not None:
+                yield was
+        yield from (was for was in kept.values() if was is not None)
+
+
+def slices(frozen: Frozen) -> Iterator[bytes]:
+    """The image, in slices; ``frozen`` is told of every entry that is applied between them."""
+    buffer = bytearray(pack_value(frozen.head))
+    while page := frozen.page():
+        for item in page:
+            buffer += pack_spec(item.spec)
+            buffer += pack_item(item)
+        yield from _full_slices(buffer)
+    for record in frozen.others:
+        buffer += pack_record(record)
+    yield from _full_slices(buffer)
+    for record in frozen.keys():
+        buffer += pack_record(record)
+        if len(buffer) >= SLICE_BYTES:
+            yield from _full_slices(buffer)
+    buffer += pack_value(["end", frozen.digest])
+    yield from _full_slices(buffer)
+    if buffer:
+        yield bytes(buffer)
+
+
+def _full_slices(buffer: bytearray) -> Iterator[bytes]:
+    while len(buffer) >= SLICE_BYTES:
+        yield bytes(buffer[:SLICE_BYTES])
+        del buffer[:SLICE_BYTES]
+
+
+def join_one(version: int, spec: bytes, item: bytes) -> bytes:
+    """One packed item by itself, for whoever keeps it beyond the state; ``version`` is the agreed one."""
+    return pack_value(version) + spec + item
+
+
+def unpack_one(data: bytes) -> Item:
+    """What ``join_one`` wrote. CodecError for anything else."""
+    where = "the kept item"
+    unpacker = msgpack.Unpacker(strict_map_key=False)
+    unpacker.feed(data)
+    try:
+        values = list(unpacker)
+    except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as error:
+        raise CodecError(f"{where} is not msgpack: {error or type(error).__name__}") from error
+    if unpacker.tell() != len(data) or len(values) != 3:
+        raise CodecError(f"{where} is not whole")
+    _check_version(values[0], where)
+    return item_from_list(values[2], spec_from_list(values[1], where), where)
+
+
+class Reader:
+    """Fills fresh ``tables`` from an image, chunk by chunk, so that whoever drives it can do else in between."""
+
+    def __init__(self, tables: Tables) -> None:
+        self.digest = Digest()
+        self._tables = tables
+        self._unpacker = msgpack.Unpacker(strict_map_key=False)
+        self._fed = 0
+        self._number = 0
+        """Of the next value."""
+        self._count = 0
+        """How many items there are to be."""
+        self._halves: list[tuple[Place, list[Any]]] = []
+        """Specs and their items, in turns, that are still to be taken."""
+        self._newest = -1
+        self._taken_with: str | None = None
+
+    def take(self, chunk: bytes) -> Iterator[None]:
+        """Take the next bytes; a step is ``STEP_VALUES`` of their values. Raises CodecError."""
+        values = self._values(chunk)
+        while page := list(islice(values, STEP_VALUES)):
+            for value in page:
+                self._take(value)
+                self._number += 1
+            self._take_items()
+            yield
+
+    def end(self) -> None:
+        """Nothing follows. Raises CodecError unless it was one whole image."""
+        if self._unpacker.tell() != self._fed:
+            raise CodecError("the snapshot breaks off inside a value")
+        if self._taken_with is None:
+            raise CodecError("the snapshot breaks off before its end")
+        tables = self._tables
+        self.digest.add(pack_record(tables.limits))
+        self.digest.fold(pack_clock(tables))
+        if self.digest.hexdigest(tables.index, tables.log_ms) != self._taken_with:
+            why = f"the snapshot's records do not have the digest {self._taken_with} that it was taken with"
+            raise CodecError(why)
+        tables.indexes.changed_classes.clear()
+
+    def _values(self, chunk: bytes) -> Iterator[Any]:
+        try:
+            self._unpacker.feed(chunk)
+            self._fed += len(chunk)
+            yield from self._unpacker
+        except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as error:
+            raise CodecError(f"the snapshot is not msgpack: {error or type(error).__name__}") from error
+
+    def _take(self, value: Any) -> None:
+        tables, where = self._tables, ("the snapshot", self._number)
+        if self._number == 0:
+            self._count = _load_header(tables, value)
+            return
+        if self._taken_with is not None:
+            raise CodecError("the snapshot goes on after its end")
+        if type(value) is not list or not value or type(value[0]) is not str:
+            raise CodecError(f"{told(where)} is not a record")
+        kind = value[0]
+        if kind == ("item" if len(self._halves) % 2 else "spec"):
+            self._halves.append((where, value))
+            return
+        if kind in ("spec", "item") or len(self._halves) % 2:
+            raise CodecError(f"{told(where)} is not what follows there: each spec has its item after it")
+        self._take_items()
+        if kind == "end":
+            if len(value) != 2 or type(value[1]) is not str or len(tables.items) != self._count:
+                raise CodecError(f"the snapshot has {len(tables.items)} items where {self._count} were taken")
+            self._taken_with = value[1]
+        else:
+            self._take_record(record_from_list(value, where))
+
+    def _take_items(self) -> None:
+        """Take those that are whole. One thing is done for all of them after the other, which takes half the time
+        of all things for each: the processor has the code at hand."""
+        halves, self._halves = self._halves, []
+        if len(halves) % 2:
+            self._halves.append(halves.pop())
+        specs = [spec_from_list(value, where) for where, value in halves[::2]]
+        items = [item_from_list(value, spec, where) for spec, (where, value) in zip(specs, halves[1::2], strict=True)]
+        tables = self._tables
+        for item, (where, _) in zip(items, halves[::2], strict=True):
+            spec = item.spec
+            if spec.id in tables.items or spec.seq <= self._newest:
+                raise CodecError(f"{told(where)}: {spec.work_id} is out of order")
+            if (item.state in LEASED and item.grant is None) or (item.state in FINAL) != (item.end is not None):
+                raise CodecError(f"{told(where)}: {spec.work_id} is not whole")
+            self._newest = spec.seq
+            tables.items.put(item)
+        # Of what was decoded, not the bytes that came: so the codec's two directions check each other.
+        for encoded in (*map(pack_spec, specs), *map(pack_item, items)):
+            self.digest.add(encoded)
+        for item in items:
+            tables.indexes.replace(None, item)
+
+    def _take_record(self, record: Record) -> None:
+        tables = self._tables
+        if isinstance(record, Limits):
+            tables.limits = record
+            return
+        self.digest.add(pack_record(record))
+        match record:
+            case NodeRecord():
+                tables.nodes[record.node_id.lower()] = record
+                tables.indexes.replace_node(record.node_id.lower(), record)
+            case VoterRecord():
+                tables.voters[record.node_id.lower()] = record
+            case ClassRecord():
+                tables.classes[record.key] = record
+            case AgendaRecord():
+                tables.agenda[record.order] = record
+            case LockRecord():
+                tables.locks[record.name] = record
+                tables.indexes.replace_lock(record.name, record)
+            case KeyRecord():
+                tables.keys[record.principal, record.key] = record
+                tables.indexes.replace_key(None, record)
+            case _:
+                kind, name = KEPT[type(record)](record)
+                tables.kept[kind][name] = record
+                tables.indexes.follow(kind, name, None, record)
+
+
+def _check_version(version: Any, what: str) -> None:
+    """Images of all versions since ``BASELINE`` are read: records have only grown since, at their ends."""
+    if type(version) is int and version > COMMAND_VERSION:
+        told = f"{what} has version {version}, and this program knows {COMMAND_VERSION} at most"
+        raise CodecError(f"{told}: start a release at least as new as the one that wrote it")
+    if type(version) is not int or version < BASELINE:
+        raise CodecError(f"{what} has version {version!r}; this program reads {BASELINE} to {COMMAND_VERSION}")
+
+
+def _load_header(tables: Tables, head: Any) -> int:
+    if type(head) is not list or len(head) < 2 or head[0] != MAGIC:
+        raise CodecError("this is not a snapshot of ringraft's state")
+    _check_version(head[1], "the snapshot")
+    if len(head) != 15 or type(head[7]) is not bool or any(type(text) is not str for text in head[11:]):
+        raise CodecError("the snapshot's header is damaged")
+    if any(type(number) is not int for number in (*head[2:5], head[6], *head[8:11])) or min(head[2], head[3]) < 0:
+        raise CodecError("the snapshot's header is damaged")
+    tables.version, tables.index, tables.log_ms, tables.wall_ms = head[1:5]
+    tables.epoch = epoch_from_list(head[5], "the snapshot's epoch")
+    tables.clock, tables.is_configured = head[6:8]
+    tables.begun_index, tables.voters_index, tables.formation_id, tables.begun_by, tables.mode = head[9:14]
+    tables.membership = head[14]
+    return int(head[8])

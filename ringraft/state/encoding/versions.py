@@ -1,0 +1,86 @@
+"""The version that all voters have agreed on, and what has to wait for it.
+
+Voters announce through the log what their programs know. The agreed version is part of the state and never falls.
+A command with a part that is newer is not proposed, and a rule that has changed asks ``Tables.version`` which of its
+two forms holds: so programs of different age apply every entry alike, and write images that the older ones read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import fields, is_dataclass, replace
+from typing import Any
+
+from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
+from ringraft.state.model import Command, Rejected
+from ringraft.state.record import later_fields
+from ringraft.state.records import VoterRecord, VoterTable
+from ringraft.state.scheduling.load import need_of
+from ringraft.state.scheduling.matching import GPU_FRACTIONS_SINCE, requirements_fault
+
+
+def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
+    """What all voters have announced, ``before`` at least: one that was never there has no say."""
+    said = [one.command_version for one in voters if one.is_voter and one.data_id]
+    return max(before, min(said, default=before))
+
+
+def fitted(command: Command, table: VoterTable) -> Command | Rejected:
+    """The command as every voter reads it: without hints that one of them does not know. Rejected: it has to wait."""
+    if table.version >= COMMAND_VERSION:
+        return command
+    op = _without_hints(command.op, table.version)
+    newer = dict(_newer_parts(op, table.version))
+    if not newer:
+        return command if op is command.op else Command(op, command.key)
+    since = max(newer.values())
+    rows = table.voters.values()
+    behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)
+    told = f"{', '.join(newer)} came with version {since}, and the voters have agreed on {table.version}"
+    if not behind:
+        return Rejected("starting", f"{told}: the cluster is being formed")
+    return Rejected("upgrading", f"{told}: upgrade {', '.join(behind)}, then send it again")
+
+
+def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:
+    """(name, since when) of what a program of ``version`` would not know."""
+    if type(value) is tuple:
+        for part in value:
+            yield from _newer_parts(part, version)
+    elif is_dataclass(value):
+        kind: Any = type(value)
+        if SINCE.get(kind, 0) > version:
+            yield kind.__name__, SINCE[kind]
+            return
+        later = later_fields(kind)
+        for field in fields(value):
+            part = getattr(value, field.name)
+            if field.name in later and later[field.name].version > version:
+                if part != field.default:
+                    yield f"{kind.__name__}.{field.name}", later[field.name].version
+            elif field.name == "requirements" and version < GPU_FRACTIONS_SINCE and _has_gpu_fraction(part):
+                yield "a fraction in requirements.gpu.count", GPU_FRACTIONS_SINCE
+            else:
+                yield from _newer_parts(part, version)
+
+
+def _has_gpu_fraction(requirements: bytes) -> bool:
+    return requirements_fault(requirements) is None and need_of(requirements).fraction > 0
+
+
+def _without_hints(value: Any, version: int) -> Any:
+    """The same without hints newer than ``version``; the very value when it has none."""
+    if type(value) is tuple:
+        parts = tuple([_without_hints(part, version) for part in value])
+        return value if all(new is old for new, old in zip(parts, value, strict=True)) else parts
+    if not is_dataclass(value) or isinstance(value, type):
+        return value
+    kind: Any = type(value)
+    later, changes = later_fields(kind), {}
+    for field in fields(value):
+        part, mark = getattr(value, field.name), later.get(field.name)
+        is_unknown = mark is not None and mark.is_hint and mark.version > version
+        told = field.default if is_unknown else _without_hints(part, version)
+        if told is not part and field.init:
+            changes[field.name] = told
+    return replace(value, **changes) if changes else value

@@ -1,0 +1,481 @@
+"""Why an item is where it is: GET /work/why."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from ringraft.state.decide.drain import DRAINING, is_drained
+from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, place_of
+from ringraft.state.model import FINAL, LEASED, WorkState
+from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
+from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
+from ringraft.state.scheduling.games import NO_CODE, NO_GAME
+from ringraft.state.scheduling.gang import has_place, may_offer, size_of, standing_offers, standing_promises
+from ringraft.state.scheduling.policy import (
+    OPERATOR,
+    Spare,
+    cost_of,
+    cost_of_submitter,
+    due_at,
+    gathering,
+    has_leases,
+    has_room,
+    is_firm,
+    is_quarantined,
+    leases_left,
+    lets_others_first,
+    limit_of,
+    offered_classes,
+    rests_until,
+    room_for,
+    share_of,
+    unsatisfiable_because,
+    worker_refused_because,
+)
+from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
+
+POSITION_LOOKS_MAX = 10_000
+"""Ready items that are counted to find an item's place; beyond it the place is not told."""
+
+PAIR_LOOKS_MAX = 10_000
+"""Pairs of worker and shape that one answer compares to find what competes for the same workers."""
+
+NAMES_SHOWN = 3
+"""Of nodes and classes; a sentence counts the others."""
+
+DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
+FOR_NOW = frozenset({DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
+"""Why a worker that fits gets nothing now; the other rejections are those of ``worker_refused_because``."""
+
+UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
+"""Why a worker has no executor for an item."""
+
+Reason = tuple[str, str]
+"""(code, detail)."""
+
+Unwell = Mapping[str, str]
+"""Workers (lower-case ids) that claim nothing because something is wrong with their machines, and what."""
+NOBODY: Unwell = {}
+
+
+LADDER = (
+    *("Deactivated", "Held", "QueuePaused", "NotBefore", "DependencyWait", "DependencyFailed", "Unsatisfiable"),
+    *("NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded", "FairShare", "GangWait"),
+    *("LowerPriority", "RetryBackoff", "Ready"),
+)
+"""Every reason, the one that decides first in front."""
+
+NODE_LOOKS_MAX = 2_000
+"""Pairs of worker and shape that one count by reason looks at, about 2 µs each."""
+
+
+def pending_by_reason(tables: Tables, unwell: Unwell = NOBODY) -> dict[str, int]:
+    """How many items that are not leased wait, by the reason that decides first as far as indexes know it. A
+    campaign that no worker can do anything for counts as one.
+
+    Of what a worker could take now, the class whose turn it is has one that is Ready; the others go after it.
+    Where ``NODE_LOOKS_MAX`` is not enough, the remaining shapes count as if workers were free.
+    """
+    found = dict.fromkeys(LADDER[1:], 0)
+    standings = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
+    for (work_type, standing), count in tables.indexes.counts.items():
+        if work_type in tables.paused and (standing in standings or standing == READY):
+            found["QueuePaused"] += count
+        elif standing in standings:
+            found[standings[standing]] += count
+    looks_left, free = NODE_LOOKS_MAX, Counter[ClassKey]()
+    for key, shape in tables.indexes.shapes.items():
+        if not shape.ready or key[0] in tables.paused:
+            continue
+        code = "Held" if tables.faults and is_quarantined(tables, key) else None
+        if code is None and looks_left > 0:
+            code, looks = _blocked_by(tables, key, unwell)
+            looks_left -= looks
+        if code is None and not has_leases(tables, key):
+            code = "QuotaExceeded"
+        if code is None and size_of(key):
+            code = "GangWait"
+        if code is None:
+            free[class_of_shape(key)] += len(shape.ready)
+        else:
+            found[code] += len(shape.ready)
+    if free:
+        first = min(free, key=lambda key: due_at(tables, key))
+        found["Ready"] += 1
+        found["LowerPriority"] += free.pop(first) - 1
+        found["FairShare"] += free.total()
+    found["NoMatchingWorker"] += len(unmet_campaigns(tables))
+    return found
+
+
+def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | None, int]:
+    """The reason why no worker takes items of this shape now, None if one does; and how many were asked."""
+    codes: set[str] = set()
+    held = _held_for_a_gang(tables, None) if tables.gatherings and not size_of(shape) else None
+    looks = 0
+    for node in tables.nodes.values():
+        if node.is_worker:
+            looks += 1
+            code = _rejection(tables, shape, node, held, unwell)
+            if code is None:
+                return None, looks
+            codes.add(code)
+    if codes <= UNOFFERED:
+        return "NoMatchingWorker", looks
+    if not codes & FOR_NOW:
+        return "Unsatisfiable", looks
+    if codes & {BUSY, GANG}:
+        return "WorkersBusy" if BUSY in codes else "GangWait", looks
+    return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", looks
+
+
+def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -> dict[str, Any]:
+    """The reasons in the order of the ladder, the one that decides first; each worker that would be refused.
+
+    The ladder is ``LADDER``. Who is leased has no reason; Ready stands alone.
+
+    ``grants_per_s`` is how fast items are granted at present, as measured: the estimate is how long it takes at
+    that speed until its turn comes. None where nothing was measured, or where more than turns stands in its way.
+    """
+    is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
+    rejections = _rejections(tables, one, unwell) if is_waiting else {}
+    fitting = [
+        node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *FOR_NOW)
+    ]
+    position = _position(tables, one, fitting) if one.is_ready else None
+    reasons = list(_reasons(tables, one, rejections, unwell))
+    estimate_s = None
+    if one.is_ready:
+        rivals = _rivals(tables, one, fitting)
+        if not reasons and not size_of(one.spec.shape) and position is not None and grants_per_s:
+            estimate_s = round(_grants_ahead(tables, one, fitting, position, len(rivals)) / grants_per_s, 1)
+        reasons += [*_turn_reasons(one, rivals), *_gang_reasons(tables, one), *_order_reasons(position)]
+        reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
+    if one.wake_log_ms is not None:
+        spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are spent"
+        if size_of(one.spec.shape) and not one.attempt:
+            spent = f"its {size_of(one.spec.shape)} workers have not come together"
+        reasons.append(("RetryBackoff", f"{spent}, the next may begin at {rfc3339(one.wake_wall_ms)}"))
+    if not reasons and is_waiting:
+        reasons.append(("Ready", "it is next: the first worker that fits and asks for work gets it"))
+    return {
+        "work_id": one.spec.work_id,
+        "state": one.state.value,
+        "reasons": [{"code": code, "detail": detail} for code, detail in reasons],
+        "rejections": rejections,
+        "position": position,
+        "estimate_s": estimate_s,
+    }
+
+
+def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
+    """What holds it back whatever else is waiting."""
+    if one.state in FINAL:
+        yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
+    if one.state in FINAL or one.state in LEASED:
+        return
+    fault = tables.faults.get(one.spec.shape[:2])
+    if fault is not None and fault.since_wall_ms is not None:
+        told = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
+        told += f": it failed fast on {_listed(fault.nodes)} ({fault.error})"
+        yield "Held", f"{told}; mend it and lift the quarantine"
+    paused = tables.paused.get(one.spec.new.work_type)
+    if paused is not None:
+        told = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
+        yield "QueuePaused", f"{told}: resume it"
+    held_until_ms = _held_until_wall_ms(tables, one)
+    if held_until_ms is not None:
+        yield "NotBefore", f"it waits until {rfc3339(held_until_ms)}"
+    if one.state is WorkState.BLOCKED:
+        yield from _dependency_reasons(tables, one)
+    of_workers = list(_worker_reasons(tables, one, rejections, unwell))
+    if has_leases(tables, one.spec.shape):
+        yield from of_workers
+        return
+    yield from (reason for reason in of_workers if reason[0] not in ("QuotaExceeded", "GangWait"))
+    yield "QuotaExceeded", _lease_reason(tables, one)
+
+
+def _lease_reason(tables: Tables, one: Item) -> str:
+    """That its submitter has too few leases left for it."""
+    shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
+    most, size = share_of(tables, one.spec.submitter, "leases") or 0, size_of(shape)
+    told = f"{whose} may have {most} leases at once"
+    if size > most:
+        return f"{told}, and it needs {size}: raise that"
+    if size > 1:
+        left = max(0, leases_left(tables, one.spec.submitter, shape))
+        return f"{told} and {left} more now, and it needs {size}: wait for others to end, or raise it"
+    is_kept = any(tables.items[name].spec.submitter == shape[6] for name in tables.gatherings)
+    how = "and has them, or they are kept for its gang" if is_kept else "and has them"
+    return f"{told}, {how}: wait for one to end, or raise it"
+
+
+def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
+    """The ``not_before`` that still lies ahead. A waiting item is held until an entry brings the time."""
+    if one.wake_wall_ms is not None and one.wake_log_ms is None:
+        return one.wake_wall_ms
+    not_before_ms = one.spec.new.not_before_wall_ms
+    return not_before_ms if not_before_ms is not None and not_before_ms > tables.wall_ms else None
+
+
+def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
+    waits: list[str] = []
+    broken: list[str] = []
+    for name in one.spec.dependencies:
+        dependency = tables.dependency(one.spec, name)
+        if dependency is None or dependency.state is WorkState.COMPLETED:
+            continue
+        told = f"{dependency.spec.work_id} ({dependency.state.value})"
+        if dependency.state not in FINAL:
+            waits.append(told)
+        elif one.spec.new.on_dependency_failure != "run":
+            broken.append(told)
+    if waits:
+        yield "DependencyWait", f"it waits for {', '.join(waits)}"
+    if broken:
+        yield "DependencyFailed", f"{', '.join(broken)}: retry what failed, or cancel this one"
+    if not waits and not broken:
+        yield "DependencyWait", "what it waited for is over: one of the next log entries lets it go on"
+
+
+def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
+    """Why no registered worker could take it now, if none could."""
+    workers = [node for node in tables.nodes.values() if node.is_worker]
+    if any(node.node_id not in rejections for node in workers):
+        if size_of(one.spec.shape) and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
+            yield "Unsatisfiable", f"{why}: start more of them"
+        return
+    new, codes = one.spec.new, set(rejections.values())
+    if not workers:
+        yield "NoMatchingWorker", "no worker is registered yet: start one"
+    elif codes == {"work_type"}:
+        told = f"none of the {len(workers)} registered workers offers {new.work_type}"
+        yield "NoMatchingWorker", f"{told}: start one that has an executor for it"
+    elif codes <= UNOFFERED:
+        mend = "set worker.allow_code: true on one" if NO_CODE in codes else "add the game, or declare an executor"
+        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {mend}"
+    elif codes <= {"work_type", "target_node"}:
+        told = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
+        yield "Unsatisfiable", f"{told}: start that one, or add the item for another"
+    elif not codes & FOR_NOW:
+        told = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
+        yield "Unsatisfiable", f"{told}: start a worker that can, or add the item so that one of these can"
+    elif BUSY in codes:
+        busy = [node_id for node_id, code in rejections.items() if code == BUSY]
+        told = f"every worker that fits and is up ({_listed(busy)}) runs items that leave too little of what it needs"
+        yield "WorkersBusy", f"{told}: wait for one to end, or start another worker"
+    elif GANG in codes:
+        held = [node_id for node_id, code in rejections.items() if code == GANG]
+        yield (
+            "GangWait",
+            f"every worker that fits and is free ({_listed(held)}) is held back while a gang comes together",
+        )
+    elif LEASES in codes:
+        limit = tables.limits.node_leases_max
+        told = f"every worker that fits and is up holds all the leases it may have (node_leases_max of {limit})"
+        yield "QuotaExceeded", f"{told}: start another"
+    elif NODE_LIMIT in codes:
+        full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
+        told = f"every worker that fits and is up ({_listed(full)}) holds all the {new.work_type} it may hold at once"
+        most = limit_of(tables, full[0].lower(), new.work_type)
+        yield "QuotaExceeded", f"{told} ({most} at {full[0]}): raise the limit, or start another"
+    else:
+        states = [
+            f"{word} ({_listed(names)})"
+            for word, of in (("down", DOWN), ("drained", DRAINING))
+            if (names := [node_id for node_id, code in rejections.items() if code == of])
+        ]
+        sick = [f"{name} ({unwell[name.lower()]})" for name, of in rejections.items() if of == UNWELL]
+        states += [f"not well: {_listed(sick)}"] if sick else []
+        mend = "undrain one" if DRAINING in codes else "mend one" if sick else "bring one back"
+        yield "WorkersUnhealthy", f"every worker that fits is {' or '.join(states)}: {mend}, or start another"
+
+
+def _turn_reasons(one: Item, rivals: Sequence[ClassKey]) -> Iterator[Reason]:
+    """Whose turn comes first where a worker could take both."""
+    others = [key[2] or OPERATOR for key in rivals if key[2] != one.spec.submitter]
+    if others:
+        yield "FairShare", f"submitters take turns, and it is the turn of {_listed(others)}"
+    elif rivals:
+        names = _listed(["/".join(part for part in key[:2] if part) for key in rivals])
+        yield "FairShare", f"classes take turns, and it is the turn of {names}"
+
+
+def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
+    """How far its workers have come together, if it needs several."""
+    size = size_of(one.spec.shape)
+    if not size:
+        return
+    record = tables.gatherings.get(one.spec.id)
+    offers = [] if record is None else [offer[0] for offer in standing_offers(tables, record, tables.log_ms)]
+    told = f"it needs {size} workers at once, {len(offers)} of them wait for it"
+    if record is not None:
+        left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
+        told += f" ({_listed(offers)})" if offers else ""
+        promises = sum(1 for *_, is_done in standing_promises(tables, record, tables.log_ms) if not is_done)
+        told += f", {promises} would end lower work for it" if promises else ""
+        yield "GangWait", f"{told}; they are gathered for {left_s:g} s more"
+        return
+    others = [tables.items[name].spec.work_id for name in tables.gatherings]
+    rest_ms = rests_until(tables) - tables.log_ms
+    if others:
+        told += f": those of {others[0]} come together first"
+    elif rest_ms > 0:
+        told += f": workers were held back for a gang in vain, and the next are in {rest_ms / 1000:g} s"
+    elif lets_others_first(tables, one.spec.shape):
+        told += ": they were held back in vain before, and another gang has its time first"
+    yield "GangWait", told
+
+
+def _order_reasons(position: int | None) -> Iterator[Reason]:
+    """What goes before it in its class."""
+    if position is None:
+        yield "LowerPriority", f"more than {POSITION_LOOKS_MAX} items of its class go first"
+    elif position == 1:
+        yield "LowerPriority", "1 item of its class goes first"
+    elif position > 1:
+        yield "LowerPriority", f"{position} items of its class go first"
+
+
+def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> Iterator[Reason]:
+    """A campaign of its class whose items, though younger, go before it."""
+    for campaign in competing(tables):
+        order = campaign.order
+        if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
+            if _can_take(tables, shape_of(tables, order), fitting):
+                yield "LowerPriority", f"items of the campaign {campaign.campaign_id} have priority {order.priority}"
+                return
+
+
+def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
+    """The classes whose turn comes before its own at a worker that fits, the earliest first; of each other submitter
+    the first."""
+    own = class_of_shape(one.spec.shape)
+    own_due = due_at(tables, own)
+    standing: dict[ClassKey, list[ShapeKey]] = {}
+    for campaign in competing(tables):
+        standing.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
+    offered = {key: of_class.shapes for key, of_class in offered_classes(tables, None)}
+    earlier = sorted(due for key in offered.keys() | standing.keys() if (due := due_at(tables, key)) < own_due)
+    rivals: list[ClassKey] = []
+    others: set[str] = set()
+    looks_left = PAIR_LOOKS_MAX
+    for *_, key in earlier:
+        if key[2] in others:
+            continue
+        shapes = [*offered.get(key, ()), *standing.get(key, ())]
+        looks_left -= len(shapes) * len(fitting)
+        if looks_left < 0:
+            break
+        if any(_can_take(tables, shape, fitting) for shape in shapes):
+            rivals.append(key)
+            others |= {key[2]} - {own[2]}
+    return rivals
+
+
+def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, rivals: int) -> float:
+    """How many grants to workers that fit come first: those of its class, and the turns of others meanwhile."""
+    own = class_of_shape(one.spec.shape)
+    own_cost, turns = cost_of(tables, own), 0.0
+    ready_of: dict[str, int] = {}
+    looks_left = PAIR_LOOKS_MAX
+    for key, of_class in offered_classes(tables, None):
+        looks_left -= len(of_class.shapes) * len(fitting)
+        if looks_left < 0:
+            break
+        if key != own and any(_can_take(tables, shape, fitting) for shape in of_class.shapes):
+            if key[2] == own[2]:
+                turns += min(of_class.ready, position * own_cost / cost_of(tables, key))
+            else:
+                ready_of[key[2]] = ready_of.get(key[2], 0) + of_class.ready
+    account_cost, of_own = cost_of_submitter(tables, own[2]), position + turns
+    for submitter, ready in ready_of.items():
+        turns += min(ready, of_own * account_cost / cost_of_submitter(tables, submitter))
+    return position + max(turns, rivals)
+
+
+def _can_take(tables: Tables, shape: ShapeKey, nodes: Sequence[NodeRecord]) -> bool:
+    return any(worker_refused_because(tables, shape, node) is None for node in nodes)
+
+
+def _listed(names: Sequence[str]) -> str:
+    """``a, b, c and 4 more``."""
+    shown = ", ".join(names[:NAMES_SHOWN])
+    return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
+
+
+def capable_workers(tables: Tables, one: Item, unwell: Unwell) -> list[dict[str, Any]]:
+    """The workers that could be granted the item now or when their work ends, with the number of leases of each."""
+    return [
+        {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
+        for name, node in sorted(tables.nodes.items())
+        if node.is_worker and _rejection(tables, one.spec.shape, node, None, unwell) in (None, LEASES, NODE_LIMIT, BUSY)
+    ]
+
+
+def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
+    """node -> the first reason why it would not get the item, for the workers with one."""
+    held = _held_for_a_gang(tables, one) if tables.gatherings else None
+    workers = [node for node in tables.nodes.values() if node.is_worker]
+    codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unwell) for node in workers}
+    return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
+
+
+def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unwell: Unwell) -> str | None:
+    """The first reason why a worker would not get an item of this shape; ``held``: those that a gang holds back."""
+    name = node.node_id.lower()
+    code = worker_refused_because(tables, shape, node)
+    if code is not None:
+        return code
+    if not node.is_up:
+        return DOWN
+    if is_drained(tables, node.node_id):
+        return DRAINING
+    if name in unwell:
+        return UNWELL
+    if room_for(tables, node.node_id) < 1:
+        return LEASES
+    if not has_room(tables, name, shape[0]):
+        return NODE_LIMIT
+    if held is not None and name in held:
+        return GANG
+    return None if Spare(tables, name, node.capabilities).has(shape) else BUSY
+
+
+def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
+    """The nodes (lower-case ids) that are granted nothing else while a gang other than the item comes together."""
+    found = gathering(tables)
+    if found is None or found[1] is one or not is_firm(tables, found[1].spec.shape):
+        return set()
+    return {
+        name
+        for name, node in tables.nodes.items()
+        if may_offer(tables, found[1], spare := Spare(tables, name, node.capabilities), node.work_types)
+        and has_place(tables, found[0], spare)
+    }
+
+
+def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
+    """How many ready items of its class go before it; None when that is more than are counted.
+
+    What none of the workers that fit may have does not count, as long as there are such workers, and few
+    enough to ask.
+    """
+    own = place_of(one)
+    shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
+    do_ask = 0 < len(fitting) * len(shapes) <= PAIR_LOOKS_MAX
+    ahead = 0
+    for key, shape in shapes.items():
+        if do_ask and not _can_take(tables, key, fitting):
+            continue
+        for place, _ in shape.ready:
+            if place >= own:
+                break
+            ahead += 1
+            if ahead > POSITION_LOOKS_MAX:
+                return None
+    return ahead

@@ -1,0 +1,214 @@
+"""Games in scheduling: which version an item is made with, and which workers may play it.
+
+A worker names its games when it registers, as a packed map ``{"code": bool, "types": {work type: [name, …]}}``. A work
+type that is absent from the map takes any game, and so does a worker that names nothing. ``code`` says that the worker
+runs bundles. A name with the prefix ``open_spiel/`` is a game that the worker knows only as OpenSpiel's.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from functools import lru_cache
+from typing import NamedTuple
+
+import msgpack
+
+from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
+from ringraft.state.records import Item, NodeRecord, ShapeKey, needs_code
+from ringraft.state.scheduling.matching import unpack_map
+from ringraft.state.standing import GameRecord
+from ringraft.state.tables import Offers, Tables
+
+GAMES_SINCE = 6
+"""The command version that brought registered games."""
+STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cmaes"})
+"""The work types that a game's bundle runs."""
+OPEN_SPIEL = "open_spiel/"
+NO_GAME, NO_CODE = "game", "allow_code"
+"""Why a worker is refused an item: it does not play the game, or it does not run bundles."""
+VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
+"""The name of an OpenSpiel game with parameters, or with their hash, as a class key has it."""
+UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
+"""Releases whose workers may be registered without games; one of 0.2 registers again soon after the upgrade."""
+FIRST_RELEASE_OFFER: bytes = msgpack.packb(
+    {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
+)
+"""Stands for the offer of a worker from before games. It runs no bundles, and fails the plans of any other game."""
+
+
+class Offer(NamedTuple):
+    """The games that a worker has named."""
+
+    allows_code: bool
+    by_type: dict[str, frozenset[str]]
+    is_first_release: bool
+
+    def names(self, work_type: str) -> frozenset[str] | None:
+        """None: any game."""
+        return self.by_type.get(work_type)
+
+
+@lru_cache(maxsize=256)
+def offer_of(packed: bytes) -> Offer:
+    """Raises ValueError for bytes that are no offer."""
+    said = unpack_map(packed)
+    types = said.get("types", {})
+    if not isinstance(types, dict) or not all(
+        isinstance(names, list) and all(isinstance(name, str) for name in names) for names in types.values()
+    ):
+        raise ValueError("not a map of work types to lists of names")
+    by_type = {work_type: frozenset(names) for work_type, names in types.items()}
+    return Offer(said.get("code") is True, by_type, said.get("first_release") is True)
+
+
+def registered_offer(tables: Tables, node: NodeRecord) -> bytes:
+    """The packed offer of a node. Only ringraft's own workers run plans or syncs, and newer ones always name games."""
+    if node.games or not node.version.startswith(UNNAMED_GAMES_RELEASES) or tables.version < GAMES_SINCE:
+        return node.games
+    return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
+
+
+def offer_fault(packed: bytes) -> str | None:
+    """What is wrong with a packed offer, if anything is."""
+    try:
+        offer_of(packed)
+    except ValueError as error:
+        return f"is {error}"
+    return None
+
+
+def game_name(class_key: str) -> str:
+    """``nim`` of ``nim_2p``."""
+    return class_key.rpartition("_")[0]
+
+
+def game_of(tables: Tables, work_type: str, class_key: str) -> GameRecord | None:
+    """The registered game whose bundle runs such an item."""
+    return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
+
+
+def anchor_of(tables: Tables, class_key: str) -> str | None:
+    """The agent that anchors the ratings of a registered game."""
+    game = tables.games.get(game_name(class_key))
+    return None if game is None else game.agents[0]
+
+
+def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
+    """Why a worker with this offer cannot play the game of a shape, or None."""
+    work_type, name = shape[0], game_name(shape[1])
+    offer = offer_of(packed)
+    names = offer.names(work_type)
+    if (names is None and not offer.is_first_release) or name in (names or ()):
+        return None
+    if needs_code(shape[2]) or game_of(tables, work_type, shape[1]) is not None:
+        return None if offer.allows_code else NO_CODE
+    if names is None:
+        return None
+    if not name:
+        # The executor decides what to make of an item that names no game.
+        return None if names else NO_GAME
+    if work_type in STAGE_TYPES and (variant := VARIANT.fullmatch(name)):
+        name = variant[1]
+    if name in names or (OPEN_SPIEL + name in names and not has_own_executor(tables, work_type, name)):
+        return None
+    return NO_GAME
+
+
+def has_own_executor(tables: Tables, work_type: str, name: str) -> bool:
+    """Whether a registered worker takes this game with an executor that was declared for it.
+
+    Such a worker goes before OpenSpiel: a user's ``nim`` is not OpenSpiel's, and their games must not be mixed.
+    """
+    known = offers_of(tables).names.get(work_type, ())
+    return known is None or name in known
+
+
+def takes_any_game(tables: Tables, work_type: str) -> bool:
+    """Whether a registered worker has an executor of its own for a type, and names no games for it."""
+    return offers_of(tables).names.get(work_type, ()) is None
+
+
+def offered_types(tables: Tables) -> frozenset[str] | None:
+    """The work types of the registered workers; None when one of them takes every type."""
+    return offers_of(tables).work_types
+
+
+def offered_games(tables: Tables) -> frozenset[str]:
+    """Every game that a registered worker names."""
+    return offers_of(tables).games
+
+
+def offers_of(tables: Tables) -> Offers:
+    """What all registered workers offer together."""
+    if tables.offers is None:
+        kinds = {(node.work_types, node.games) for node in tables.nodes.values() if node.is_worker}
+        names: dict[str, frozenset[str] | None] = {}
+        for work_types, packed in kinds:
+            for work_type in STAGE_TYPES if work_types is None else work_types:
+                own, others = offer_of(packed).names(work_type), names.get(work_type, frozenset())
+                names[work_type] = None if own is None or others is None else own | others
+        takes_all = any(work_types is None for work_types, _ in kinds)
+        games = frozenset(name.removeprefix(OPEN_SPIEL) for own in names.values() for name in own or ())
+        tables.offers = Offers(None if takes_all else frozenset(names), names, games)
+    return tables.offers
+
+
+def with_game(tables: Tables, new: NewItem) -> NewItem:
+    """The item with the current version of its game, and with its stage's defaults where it says nothing itself."""
+    game = game_of(tables, new.work_type, new.class_key)
+    if game is None:
+        return new
+    new = replace(new, game=(game.name, game.version, game.bundle))
+    for work_type, requirements, timeout_ms, max_attempts in game.stages:
+        if work_type == new.work_type:
+            return replace(
+                new,
+                requirements=merged(requirements, new.requirements),
+                timeout_ms=new.timeout_ms or timeout_ms,
+                max_attempts=new.max_attempts if new.max_attempts != ATTEMPTS_DEFAULT else max_attempts,
+            )
+    return new
+
+
+def with_late_game(tables: Tables, item: Item) -> Item:
+    """An item as it is granted. One that was added before its game gets the current version, and keeps it."""
+    spec = item.spec
+    if not tables.games or spec.new.game is not None or (new := with_game(tables, spec.new)) is spec.new:
+        return item
+    new = replace(new, max_attempts=max(new.max_attempts, item.attempt + 1))
+    return item._replace(spec=replace(spec, new=new))
+
+
+def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
+    """What items of a shape need. Those that were added before their game need what its current version asks for."""
+    if not tables.games or needs_code(shape[2]):
+        return shape[2]
+    game = game_of(tables, shape[0], shape[1])
+    defaults = (stage[1] for stage in game.stages if stage[0] == shape[0]) if game is not None else iter(())
+    return merged(next(defaults, b""), shape[2])
+
+
+def is_same_request(stored: NewItem, asked: NewItem) -> bool:
+    """Whether ``stored`` was made from ``asked``, with whatever version its game had then."""
+    if stored.game is None:
+        return stored == asked
+    return stored == replace(
+        asked,
+        game=stored.game,
+        requirements=merged(stored.requirements, asked.requirements),
+        timeout_ms=asked.timeout_ms or stored.timeout_ms,
+        max_attempts=asked.max_attempts if asked.max_attempts != ATTEMPTS_DEFAULT else stored.max_attempts,
+    )
+
+
+@lru_cache(maxsize=1024)
+def merged(defaults: bytes, own: bytes) -> bytes:
+    """Packed requirements: each of ``own`` replaces the default of its name."""
+    if not defaults or not own:
+        return defaults or own
+    try:
+        packed: bytes = msgpack.packb(dict(sorted((unpack_map(defaults) | unpack_map(own)).items())))
+    except (ValueError, TypeError):
+        return own  # The add refuses these.
+    return packed

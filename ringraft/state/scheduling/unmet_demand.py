@@ -1,0 +1,74 @@
+"""What is asked for and no registered worker can give: the shapes that a fleet lacks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.state.scheduling.campaigns import shape_of, unmet_campaigns
+from ringraft.state.scheduling.policy import offered_classes, unsatisfiable_because
+from ringraft.state.tables import Tables
+from ringraft.state.view import unpacked
+
+DEMANDS_MAX = 20
+"""Shapes in one answer, those with the most items."""
+
+PAIR_LOOKS_MAX = 10_000
+"""Pairs of shape and worker that one answer judges anew; a later answer goes on where this one ended."""
+
+
+def runnable_items(tables: Tables, submitter: str) -> int:
+    """How many ready items of a submitter a registered worker could run. What is paused, in quarantine or beyond all
+    workers does not count; what no answer has judged yet does."""
+    count, looks_left = 0, PAIR_LOOKS_MAX
+    for class_key, of_class in offered_classes(tables, None):
+        if class_key[2] != submitter:
+            continue
+        for key, shape in of_class.shapes.items():
+            looks_left -= 0 if key in tables.satisfiable else len(tables.nodes)
+            is_known = looks_left >= 0 or key in tables.satisfiable
+            if not is_known or unsatisfiable_because(tables, key) is None:
+                count += len(shape.ready)
+    return count
+
+
+def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
+    """Shapes with ready items that no registered worker could ever run, the most items first; and the next item of
+    each campaign of which that is true."""
+    found: list[dict[str, Any]] = []
+    looks_left = PAIR_LOOKS_MAX
+    for key, shape in tables.indexes.shapes.items():
+        work_type, class_key, requirements, target_node, excluded_nodes, *_ = key
+        if not shape.ready or work_type in tables.paused:
+            continue
+        if key not in tables.satisfiable:
+            looks_left -= len(tables.nodes)
+            if looks_left < 0:
+                continue
+        reason = unsatisfiable_because(tables, key)
+        if reason is not None:
+            found.append(
+                {
+                    "work_type": work_type,
+                    "config": class_key,
+                    "count": len(shape.ready),
+                    "requirements": unpacked(requirements) or {},
+                    "target_node": target_node,
+                    "excluded_nodes": list(excluded_nodes),
+                    "detail": reason,
+                }
+            )
+    for campaign in unmet_campaigns(tables):
+        order = campaign.order
+        found.append(
+            {
+                "work_type": order.work_type,
+                "config": order.class_key,
+                "count": 1,
+                "requirements": unpacked(order.requirements) or {},
+                "target_node": None,
+                "excluded_nodes": [],
+                "detail": f"campaign {campaign.campaign_id}: {unsatisfiable_because(tables, shape_of(tables, order))}",
+            }
+        )
+    found.sort(key=lambda demand: (-demand["count"], demand["work_type"], demand["config"]))
+    return found[:DEMANDS_MAX]

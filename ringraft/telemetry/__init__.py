@@ -1,0 +1,1 @@
+"""Metrics, traces, the process log and the history of metrics."""

@@ -1,0 +1,94 @@
+"""Figures of the last hours, kept on disk: for a page that is opened only now, and for who asks what came before."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections import deque
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.base.atomic_file import write_durably
+from ringraft.base.clock import Clock
+from ringraft.state.model import LEASED, WorkState
+from ringraft.telemetry.metrics import Snapshot
+
+log = logging.getLogger(__name__)
+
+HISTORY_FILE: Final = "metrics.json"
+SAMPLE_S: Final = 10.0
+ROWS_MAX: Final = 2160
+"""Six hours: what somebody who is called asks about."""
+WRITE_EVERY: Final = 6
+"""Samples between two writes of the file; a death loses the last minute."""
+
+FIELDS: Final = (
+    "at_s", "waiting", "leased", "completed_per_minute", "failed_per_minute", "oldest_age_s", "workers_alive", "term",
+    "applied_index", "is_leader", "loop_lag_s",
+)  # fmt: skip
+"""What a row has, in this order: ``at_s`` in seconds since 1970, None where this node cannot tell."""
+
+
+class History:
+    """Rows of ``FIELDS``, the oldest first."""
+
+    def __init__(
+        self, path: Path, look: Callable[[], Snapshot], rates: Callable[[], Mapping[str, float]], clock: Clock
+    ) -> None:
+        self._path = path
+        self._look = look
+        self._rates = rates
+        self._clock = clock
+        self._rows: deque[list[Any]] = deque(maxlen=ROWS_MAX)
+        self._taken = 0
+
+    async def sample(self) -> None:
+        """Add a row, and write the file now and then. OSError where it cannot be written."""
+        if self._taken == 0:
+            self._rows.extend(await asyncio.to_thread(self._read))
+        self._rows.append(row_of(self._look(), self._rates(), self._clock.wall_ms() / 1000))
+        self._taken += 1
+        if self._taken % WRITE_EVERY == 0:
+            rows = list(self._rows)
+            await asyncio.to_thread(lambda: write_durably(self._path, json.dumps(view(rows)).encode()))
+
+    def since(self, at_s: float) -> dict[str, Any]:
+        """``{every_s, fields, rows}`` with the rows from ``at_s`` on."""
+        return view([row for row in self._rows if row[0] >= at_s])
+
+    def _read(self) -> list[list[Any]]:
+        """What an earlier start left; nothing where that is not of this form."""
+        if not self._path.exists():
+            return []
+        try:
+            kept = json.loads(self._path.read_bytes())
+            rows = [list(row) for row in kept["rows"] if len(row) == len(FIELDS) and isinstance(row[0], int | float)]
+            return rows if kept["fields"] == list(FIELDS) else []
+        except (OSError, ValueError, KeyError, TypeError) as fault:
+            log.warning("earlier figures are left out action=history_unread file=%s fault=%r", self._path, fault)
+            return []
+
+
+def view(rows: list[list[Any]]) -> dict[str, Any]:
+    """As the file and the API have it."""
+    return {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": rows}
+
+
+def row_of(seen: Snapshot, rates: Mapping[str, float], at_s: float) -> list[Any]:
+    """One instant."""
+    states = seen.work["by_status"] if seen.work is not None else None
+    row: dict[str, Any] = dict.fromkeys(FIELDS)
+    row |= {"at_s": round(at_s, 1), "workers_alive": seen.workers.get("alive", 0)}
+    row["loop_lag_s"] = round(seen.gauges.get("loop_lag_seconds", 0.0), 3)
+    if states is not None and seen.work is not None:
+        row["waiting"] = states[WorkState.PENDING.value] + states[WorkState.BLOCKED.value]
+        row["leased"] = sum(states[state.value] for state in LEASED)
+        row["oldest_age_s"] = seen.work["oldest_pending_age_s"]
+        row["completed_per_minute"] = rates.get("completed_per_minute", 0)
+        row["failed_per_minute"] = rates.get("failed_per_minute", 0)
+    if seen.status is not None:
+        row["term"], row["applied_index"] = seen.status.epoch.number, seen.status.applied_index
+        row["is_leader"] = seen.status.role.value == "leader"
+    return [row[name] for name in FIELDS]

@@ -1,0 +1,134 @@
+"""Tells an OpenTelemetry collector of spans, by OTLP over HTTP. Imported only where that is asked for (extra ``otel``).
+
+What is sent, where to and how much of it is the libraries' affair and that of their ``OTEL_*`` variables. Their
+processor sends from a thread of its own; when its queue is full, spans get lost and nobody waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Sequence
+from typing import Any, Final, cast
+
+import requests
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
+from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
+from opentelemetry.trace import (
+    NonRecordingSpan,
+    NoOpTracer,
+    SpanContext,
+    SpanKind,
+    StatusCode,
+    TraceFlags,
+    set_span_in_context,
+)
+
+import ringraft
+from ringraft.telemetry.trace import Facts, Kind, Span, Tracer, place_of
+
+log = logging.getLogger(__name__)
+
+PATH: Final = "/v1/traces"
+FLUSH_S: Final = 2.0
+"""How long a process that ends waits for the collector to take the last spans."""
+
+
+class ToldSpan(Span):
+    """A span that the collector is told of, when it ends."""
+
+    __slots__ = ("_span",)
+
+    def __init__(self, span: Any) -> None:
+        at = span.get_span_context()
+        super().__init__(f"{at.trace_id:032x}-{at.span_id:016x}-{at.trace_flags:02x}")
+        self._span = span
+
+    def end(self, facts: Facts, *, has_failed: bool = False) -> None:
+        if self._span.is_recording():
+            self._span.set_attributes(facts)
+            if has_failed:
+                self._span.set_status(StatusCode.ERROR)
+            self._span.end()
+
+
+class DirectSession(requests.Session):
+    """Ignores ``http_proxy`` and its relatives, as every HTTP client of ringraft does."""
+
+    def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
+        return super().send(request, **{**options, "proxies": {}})
+
+
+class Collector(Tracer):
+    """The collector at ``endpoint``, or where ``OTEL_EXPORTER_OTLP_ENDPOINT`` says. ValueError for odd ``OTEL_*``."""
+
+    def __init__(self, endpoint: str | None, node_id: str) -> None:
+        own = {"service.name": "ringraft", "service.version": ringraft.__version__, "service.instance.id": node_id}
+        resource = Resource.create(own).merge(OTELResourceDetector().detect())
+        exporter = OTLPSpanExporter(None if endpoint is None else endpoint.rstrip("/") + PATH, session=DirectSession())
+        self._provider = TracerProvider(resource=resource, shutdown_on_exit=False)
+        self._provider.add_span_processor(BatchSpanProcessor(cast(SpanExporter, Exporter(exporter))))
+        self._tracer = self._provider.get_tracer("ringraft", ringraft.__version__)
+        self._is_disabled = isinstance(self._tracer, NoOpTracer)
+
+    def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
+        if self._is_disabled:
+            return super().begin(name, kind, facts, within=within, place=place)
+        return ToldSpan(self._tracer.start_span(name, _context(within), SpanKind[kind], facts))
+
+    def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
+        if within:
+            span = self.begin(name, "INTERNAL", {}, within=within, place=within)
+            future.add_done_callback(lambda done: span.end({"ringraft.outcome": _outcome(done)}))
+
+    def close(self) -> None:
+        ending = threading.Thread(target=self._provider.shutdown, name="last-spans", daemon=True)
+        ending.start()
+        ending.join(FLUSH_S)
+
+
+class Exporter(logging.Handler):
+    """Sends batches, and says once that they get lost and once that they arrive again.
+
+    The libraries say why at each try, in log lines; of those the first is passed on.
+    """
+
+    def __init__(self, exporter: SpanExporter) -> None:
+        super().__init__(logging.WARNING)
+        self._exporter = exporter
+        self._loses = False
+        libraries = logging.getLogger("opentelemetry")
+        libraries.addHandler(self)
+        libraries.propagate = False
+
+    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+        result = self._exporter.export(spans)
+        if self._loses and result is SpanExportResult.SUCCESS:
+            self._loses = False
+            log.info("spans arrive again action=spans_arrive")
+        return result
+
+    def shutdown(self) -> None:
+        self._exporter.shutdown()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if not self._loses:
+            self._loses = True
+            log.warning("spans may get lost from now on: %s action=spans_lost", record.getMessage())
+
+
+def _context(within: str) -> Any:
+    """The parent as the libraries want it; none for a place that is none."""
+    place = place_of(f"00-{within}")
+    if not place:
+        return None
+    trace_id, span_id, flags = (int(part, 16) for part in place.split("-"))
+    return set_span_in_context(NonRecordingSpan(SpanContext(trace_id, span_id, True, TraceFlags(flags))))
+
+
+def _outcome(done: asyncio.Future[Any]) -> str:
+    """``Done``, ``Rejected``, or why there is no outcome."""
+    return "Cancelled" if done.cancelled() else type(done.exception() or done.result()).__name__

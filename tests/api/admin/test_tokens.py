@@ -1,0 +1,178 @@
+"""Tokens made, listed and revoked over REST, as every node takes them."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime
+
+import pytest
+
+from ringraft.auth.principals import INCLUDES, Role
+from ringraft.client.tokens import digest_of, make_token
+from tests.api.fake_node import Asker, FakeCluster, one_node
+from tests.api.server.test_auth import path, routes
+
+ITEM = {"work_type": "selfplay"}
+
+
+async def made(asker: Asker, role: str, **more: object) -> tuple[str, str]:
+    """(id, token) of a new one."""
+    status, body, _ = await asker.post("/admin/tokens", {"role": role, **more})
+    assert status == 200, body
+    return body["token_id"], body["token"]
+
+
+async def test_a_token_opens_what_its_role_includes_on_every_node_until_it_is_revoked(cluster: FakeCluster) -> None:
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
+    async with Asker(n1) as admin, Asker(n2) as admin_2:
+        for asker in (admin, admin_2):  # made by the leader, and by one that passes it on
+            token_id, token = await made(asker, "submitter", name="ci")
+            assert token.startswith(f"rrt_{token_id}_")
+            async with Asker(n1, token) as first, Asker(n2, token) as second:
+                for one in (first, second):
+                    assert (await one.get("/whoami"))[1]["name"] == "submitter:ci"
+                    assert (await one.post("/work/add", ITEM))[0] == 200
+                    assert (await one.post("/work/claim", {"node_id": "w1"}))[0] == 403
+                    assert (await one.get("/admin/tokens"))[0] == 403
+                assert (await admin_2.post("/admin/tokens/revoke", {"token_id": token_id}))[0] == 200
+                for one in (first, second):
+                    assert (await one.get("/whoami"))[0] == 401
+            assert (await admin.post("/admin/tokens/revoke", {"token_id": token_id}))[0] == 404
+
+
+@pytest.mark.parametrize("role", ["admin", "submitter", "worker", "reader", "peer"])
+async def test_every_route_with_every_kind_of_token(role: str) -> None:
+    async with one_node() as node, Asker(node) as admin:
+        bound = {"node_id": "a"} if role == "worker" else {}
+        _, token = await made(admin, role, **bound)
+        gone_id, gone = await made(admin, role, **bound)
+        await admin.post("/admin/tokens/revoke", {"token_id": gone_id})
+        _, over = await made(admin, role, expires_in_s=1, **bound)
+        node.clock.advance_ms(2000)
+        bad = {"revoked": gone, "expired": over, "changed": token[:-1] + ("A" if token[-1] != "A" else "B"),
+               "of another": token.replace("rrt_", "rrt_x"), "bare id": "_".join(token.split("_")[:2])}  # fmt: skip
+        for what, text in bad.items():
+            async with Asker(node, text) as asker:
+                for route in routes(node):
+                    status, _, _ = await asker.ask(route.method, path(route))
+                    assert (status == 401) is not route.is_open, (what, path(route))
+        async with Asker(node, token) as asker:
+            for route in routes(node):
+                if INCLUDES[Role(role)].isdisjoint(route.roles):
+                    status, body, _ = await asker.ask(route.method, path(route))
+                    assert (status, body["code"]) == (403, "forbidden"), path(route)
+
+
+async def test_a_workers_token_works_for_its_own_node_only(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as admin:
+        for work_id in ("theirs", "own"):
+            await admin.post("/work/add", {**ITEM, "work_id": work_id})
+        theirs = (await admin.post("/work/claim", {"node_id": "b"}))[1]["work"]["lease"]["token"]
+        _, token = await made(admin, "worker", node_id="a")
+        async with Asker(cluster.nodes["n2"], token) as worker:
+            # What a host that turned bad can try with the one credential it has.
+            lease = {"work_id": "theirs", "token": theirs}
+            tries = [
+                ("/work/claim", {"node_id": "b"}),
+                ("/work/renew", {"node_id": "b", "leases": [{"work_id": "theirs", "token": theirs}]}),
+                *((f"/work/{verb}", lease) for verb in ("start", "complete", "release")),
+                ("/work/fail", {"work_id": "theirs", "token": theirs, "error": "x"}),
+                ("/work/complete_batch", {"items": [{"work_id": "theirs", "token": theirs}]}),
+                ("/work/add", ITEM), ("/work/add_batch", {"items": [ITEM]}), ("/work/cancel", {"work_id": "theirs"}),
+                ("/work/retry", {"work_id": "theirs"}), ("/work/priority", {"work_id": "theirs", "priority": 0}),
+                ("/work/types/selfplay/pause", None), ("/admin/drain", {"node_id": "b"}),
+                ("/admin/tokens", {"role": "admin"}), ("/admin/shutdown", {}),
+                ("/nodes/register", {"node_id": "b", "incarnation": 9, "roles": ["worker"]}),
+                ("/lease/request", {"name": "l", "holder": "b", "ttl_s": 10}), ("/election/start", {}),
+            ]  # fmt: skip
+            for where, body in tries:
+                status, answer, _ = await worker.post(where, body)
+                refused = answer.get("items") or [answer]
+                assert status == 403 or refused[0].get("code") == "forbidden", (where, status, answer)
+            item = (await admin.get("/work/item/theirs"))[1]
+            assert (item["state"], item["lease"]["node_id"], item["attempt"]) == ("ASSIGNED", "b", 0)
+            own = (await worker.post("/work/claim", {"node_id": "A"}))[1]["work"]["lease"]["token"]
+            assert (await worker.post("/work/fail", {"work_id": "own", "token": own, "error": "a lie"}))[0] == 200
+
+
+async def test_the_log_and_the_list_know_no_token(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n2"]) as admin:
+        token_id, token = await made(admin, "worker", node_id="w1", expires_in_s=3600)
+        (row,) = (await admin.get("/admin/tokens?consistency=leader"))[1]["items"]
+        assert (row["token_id"], row["role"], row["node_id"]) == (token_id, "worker", "w1")
+        assert (row["is_expired"], row["by"]) == (False, "admin")
+        lives = datetime.fromisoformat(row["expires_at"]) - datetime.fromisoformat(row["created_at"])
+        assert lives.total_seconds() == 3600
+        secret = token.split("_", 2)[2]
+        image = b"".join(cluster.nodes["n1"].replica.machine.snapshot())
+        assert secret.encode() not in image + repr(cluster.entries).encode()
+        assert token_id.encode() in image
+
+
+async def test_one_that_was_made_elsewhere_is_known_by_its_digest(cluster: FakeCluster) -> None:
+    token = make_token("mine-1")
+    body = {"role": "reader", "token_id": "mine-1", "sha256": digest_of(token).hex()}
+    async with Asker(cluster.nodes["n2"]) as admin, Asker(cluster.nodes["n1"], token) as reader:
+        status, told, _ = await admin.post("/admin/tokens", body)
+        assert (status, told["token"]) == (200, None)
+        assert (await admin.post("/admin/tokens", body))[0] == 200, "a repeat has no second effect"
+        assert (await reader.get("/status"))[0] == 200
+        status, problem, _ = await admin.post("/admin/tokens", {**body, "sha256": "0" * 64})
+        assert (status, problem["code"]) == (409, "conflict")
+        for bad in ({"role": "reader", "token_id": "a"}, {"role": "worker"}, {"role": "reader", "node_id": "w1"},
+                    {"role": "king"}, {**body, "token_id": "a_b"}, {**body, "sha256": "x"}):  # fmt: skip
+            assert (await admin.post("/admin/tokens", bad))[0] == 422, bad
+
+
+async def test_a_repeat_by_key_tells_nobody_the_token_again(cluster: FakeCluster) -> None:
+    key = {"Idempotency-Key": "k"}
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        _, first, _ = await follower.post("/admin/tokens", {"role": "reader"}, headers=key)
+        for asker in (follower, leader):
+            status, again, _ = await asker.post("/admin/tokens", {"role": "reader"}, headers=key)
+            assert (status, again["token_id"], again["token"]) == (200, first["token_id"], None)
+        status, body, _ = await leader.post("/admin/tokens", {"role": "admin"}, headers=key)
+        assert (status, body["code"]) == (422, "idempotency_mismatch")
+        assert len((await leader.get("/admin/tokens"))[1]["items"]) == 1
+
+
+async def test_an_event_stream_ends_with_its_token(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as admin:
+        token_id, token = await made(admin, "reader")
+        async with Asker(cluster.nodes["n1"], token) as reader:
+            headers = {"Accept": "text/event-stream", "Authorization": f"Bearer {token}"}
+            async with reader.session.get(cluster.nodes["n1"].url + "/events", headers=headers) as stream:
+                await admin.post("/admin/tokens/revoke", {"token_id": token_id})
+                async with asyncio.timeout(5):
+                    await stream.content.read()
+
+
+async def test_without_a_secret_there_is_nothing_that_a_token_would_open() -> None:
+    async with one_node(secret=None) as node, Asker(node, None) as asker:
+        status, body, _ = await asker.post("/admin/tokens", {"role": "reader"})
+        assert (status, body["code"]) == (409, "conflict")
+        assert "auth.secret_file" in body["detail"]
+
+
+async def test_a_token_s_name_is_the_submitter_whose_share_and_quota_count(cluster: FakeCluster) -> None:
+    n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
+    async with Asker(n1) as admin:
+        _, alice = await made(admin, "submitter", name="alice")
+        said = {"submitter": "submitter:alice", "weight": 20, "items": 3, "leases": 1}
+        assert (await admin.post("/work/shares", {"shares": [said]}))[1] == {"status": "set", "count": 1}
+        async with Asker(n2, alice) as asker:
+            assert (await asker.post("/work/add_batch", {"items": [ITEM] * 3}))[0] == 200
+            status, body, _ = await asker.post("/work/add", ITEM)
+            assert (status, body["code"]) == (429, "queue_full")
+            assert (await asker.post("/work/shares", {"shares": [said]}))[0] == 403
+        await admin.post("/work/add", ITEM)
+        _, body, _ = await admin.post("/work/claim", {"node_id": "w1", "max_items": 9})
+        assert len(body["items"]) == 2
+        _, body, _ = await admin.get("/work/shares?consistency=linearizable")
+        own = {"submitter": "admin", "weight": 10, "items_max": None, "leases_max": None, "items": 1, "leases": 1}
+        assert body["items"] == [
+            own,
+            {"submitter": "submitter:alice", "weight": 20, "items_max": 3, "leases_max": 1, "items": 3, "leases": 1},
+        ]
+        bad = {"shares": [{"submitter": "submitter:alice", "weight": 101}]}
+        assert (await admin.post("/work/shares", bad))[0] == 422

@@ -1,0 +1,420 @@
+"""Files by content over REST, and the courier that brings them from node to node."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.data import download as download_module
+from ringraft.data import files as files_module
+from ringraft.data import transfer as courier_module
+from ringraft.data.download import Place
+from ringraft.data.files import Files
+from ringraft.data.store import Partial, Store
+from ringraft.data.transfer import Courier, NotCarried
+from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
+
+DATA = bytes(range(256)) * 64
+
+
+def sha256(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[FakeCluster]:
+    found = FakeCluster()
+    for name in ("n1", "n2", "n3"):
+        await found.add_node(name)
+    found.lead("n1")
+    yield found
+    await found.close()
+
+
+@pytest.fixture
+def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download_module, "PIECE_BYTES", 1000)
+
+
+@pytest.fixture
+async def own(tmp_path: Path) -> AsyncIterator[Files]:
+    files = Files(Store(tmp_path / "own", free_bytes_min=0))
+    yield files
+    files.close()
+
+
+def a_courier(files: Files, session: aiohttp.ClientSession, *urls: str, copies: int = 2, outlives: bool = False) -> Any:
+    return Courier(
+        files,
+        session,
+        nodes=lambda: [Place(url) for url in urls],
+        credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+        copies=copies,
+        outlives=outlives,
+    )
+
+
+async def kept(files: Files, folder: Path, data: bytes = DATA) -> str:
+    (folder / "made").write_bytes(data)
+    return (await files.keep(folder / "made")).sha256
+
+
+def content(node: FakeNode, data: bytes = DATA) -> bytes:
+    with node.files.store.open(sha256(data)) as file:
+        found: bytes = file.read()
+    return found
+
+
+async def test_a_file_is_written_in_pieces_and_read_in_ranges(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        path = f"/data/file/{sha256(DATA)}"
+        size = len(DATA)
+        status, body, _ = await ask.ask("PUT", path, data=DATA[:1000], headers={"Content-Range": f"bytes 0-999/{size}"})
+        assert (status, body["offset"], body["is_whole"]) == (200, 1000, False)
+        assert (await ask.get(path))[0] == 404
+        gap = {"Content-Range": f"bytes 2000-2999/{size}"}
+        status, body, _ = await ask.ask("PUT", path, data=DATA[2000:3000], headers=gap)
+        assert (status, body["code"], body["offset"]) == (409, "conflict", 1000)
+        rest = {"Content-Range": f"bytes 1000-{size - 1}/{size}"}
+        status, body, _ = await ask.ask("PUT", path, data=DATA[1000:], headers=rest)
+        assert (status, body["is_whole"], body["size_bytes"]) == (200, True, size)
+        status, body, _ = await ask.ask("PUT", path, data=DATA)
+        assert (status, body["is_whole"]) == (200, True)
+        url = cluster.nodes["n1"].url + path
+        async with ask.session.get(url, headers={**ask.headers, "Range": "bytes=10-19"}) as answer:
+            assert (answer.status, await answer.read()) == (206, DATA[10:20])
+            assert answer.headers["Content-Range"] == f"bytes 10-19/{size}"
+        async with ask.session.get(url, headers=ask.headers) as answer:
+            assert await answer.read() == DATA
+        _, body, _ = await ask.get("/data/catalog")
+        assert body == {"items": [{"sha256": sha256(DATA), "size_bytes": size}], "next_cursor": None}
+
+
+async def test_what_is_not_that_file_gets_no_name(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        path = f"/data/file/{sha256(DATA)}"
+        status, body, _ = await ask.ask("PUT", path, data=b"something else")
+        assert (status, body["code"]) == (409, "conflict")
+        for said in ("bytes 0-5/3", "bytes 0-2/9", "bytes x", "items 0-13/14", f"bytes 0-13/{10**40}"):
+            status, body, _ = await ask.ask("PUT", path, data=b"something else", headers={"Content-Range": said})
+            assert (status, body["code"]) == (409, "conflict"), said
+        for name in ("..%2f..%2fetc%2fpasswd", "a" * 63, "A" * 64, "%00" * 64, "." * 64):
+            status, _, _ = await ask.ask("PUT", f"/data/file/{name}", data=b"x")
+            assert status in (404, 422), name
+            assert (await ask.get(f"/data/file/{name}"))[0] in (404, 422), name
+        assert (await ask.get(path))[0] == 404
+        _, body, _ = await ask.get("/data/catalog")
+        assert body["items"] == []
+
+
+async def test_who_may_bring_and_who_may_read(cluster: FakeCluster) -> None:
+    known = {"reader-token": Principal("r", Role.READER), "worker-token": Principal("w", Role.WORKER, "w1")}
+
+    class Known(Credentials):
+        def principal(self, header: str | None) -> Principal | None:
+            return known.get((header or "").removeprefix("Bearer "))
+
+    node = await cluster.add_node("n9", credentials=Known(None))
+    path = f"/data/file/{sha256(DATA)}"
+    async with (
+        Asker(node, "reader-token") as reader,
+        Asker(node, "worker-token") as worker,
+        Asker(node, None) as nobody,
+    ):
+        assert (await reader.ask("PUT", path, data=DATA))[0] == 403
+        assert (await nobody.ask("PUT", path, data=DATA))[0] == 401
+        assert (await worker.ask("PUT", path, data=DATA))[0] == 200
+        assert (await reader.ask("GET", path, headers={"Range": "bytes=0-3"}))[0] == 206
+        assert (await nobody.get(path))[0] == 401
+
+
+@pytest.mark.usefixtures("small_pieces")
+@pytest.mark.parametrize("data", [b"", b"x", DATA[:1000], DATA[:1001], DATA])
+async def test_a_courier_brings_a_file_to_others_and_back(
+    cluster: FakeCluster, own: Files, tmp_path: Path, data: bytes
+) -> None:
+    urls = [node.url for node in cluster.nodes.values()]
+    name = await kept(own, tmp_path, data)
+    other = Files(Store(tmp_path / "other", free_bytes_min=0))
+    async with aiohttp.ClientSession() as session:
+        sender = a_courier(own, session, *urls)
+        assert await sender.deliver(name) == urls[:2]
+        assert sender.synced_bytes == {"input": 0, "copy": 0, "result": 2 * len(data)}
+        assert content(cluster.nodes["n1"], data) == content(cluster.nodes["n2"], data) == data
+        assert not cluster.nodes["n3"].files.store.has(name)
+        # The first one asked does not have it: the next is.
+        fetcher = a_courier(other, session, *reversed(urls))
+        await fetcher.fetch(name)
+        await fetcher.fetch(name)
+        assert fetcher.synced_bytes == {"input": len(data), "copy": 0, "result": 0}
+    with other.store.open(name) as file:
+        assert file.read() == data
+    other.close()
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_a_broken_transfer_goes_on_where_it_stopped(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+    name = await kept(own, tmp_path)
+    first = cluster.nodes["n1"]
+    await first.files.append(name, 0, len(DATA), DATA[:5000])
+    half = Files(Store(tmp_path / "half", free_bytes_min=0))
+    await half.append(name, 0, len(DATA), DATA[:7000])
+    async with aiohttp.ClientSession() as session:
+        await a_courier(own, session, first.url).deliver(name)
+        assert content(first) == DATA
+        await a_courier(half, session, first.url).fetch(name)
+    with half.store.open(name) as file:
+        assert file.read() == DATA
+    half.close()
+
+
+async def test_one_that_lies_is_passed_over(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+    lies: list[str] = []
+
+    async def lie(request: web.Request) -> web.Response:
+        lies.append(request.method)
+        kinds = {
+            0: web.Response(status=206, body=b"y" * len(DATA), headers={"Content-Range": f"bytes 0-9/{len(DATA)}"}),
+            1: web.Response(status=206, body=b"", headers={"Content-Range": "bytes 0-9/10"}),
+            2: web.Response(status=206, body=b"z" * 5_000_000, headers={"Content-Range": "bytes 0-9/5000000"}),
+            3: web.Response(status=206, body=b"z", headers={"Content-Range": f"bytes 0-9/{1 << 50}"}),
+            4: web.Response(status=200, body=b"whole"),
+            5: web.HTTPFound("http://127.0.0.1:1/elsewhere"),
+        }
+        return kinds[(len(lies) - 1) % 6]
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", lie)
+    liar = TestServer(app)
+    await liar.start_server()
+    name = await kept(cluster.nodes["n2"].files, tmp_path)
+    url = f"http://127.0.0.1:{liar.port}"
+    try:
+        async with aiohttp.ClientSession() as session:
+            for _ in range(6):
+                with pytest.raises(NotCarried, match="cannot be fetched"):
+                    await a_courier(own, session, url).fetch(name)
+            await a_courier(own, session, url, cluster.nodes["n2"].url).fetch(name)
+    finally:
+        await liar.close()
+    assert own.store.has(name) and len(lies) >= 7
+
+
+async def test_what_a_liar_has_begun_is_not_blamed_on_who_goes_on_with_it(
+    cluster: FakeCluster, own: Files, tmp_path: Path
+) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    await own.append(name, 0, len(DATA), b"y" * 5000)
+    async with aiohttp.ClientSession() as session:
+        await a_courier(own, session, cluster.nodes["n1"].url).fetch(name)
+    with own.store.open(name) as file:
+        assert file.read() == DATA
+
+
+class Source:
+    """A node that serves ``data`` under any name, and what it was asked for."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+        self.asked: list[int] = []
+        self.is_stuck_from: int | None = None
+        app = web.Application()
+        app.router.add_route("GET", "/{path:.*}", self._serve)
+        self.server = TestServer(app)
+
+    async def __aenter__(self) -> Source:
+        await self.server.start_server()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.server.close()
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.server.port}"
+
+    async def _serve(self, request: web.Request) -> web.Response:
+        first, _, last = request.headers["Range"].removeprefix("bytes=").partition("-")
+        self.asked.append(int(first))
+        if self.is_stuck_from is not None and int(first) >= self.is_stuck_from:
+            await asyncio.Event().wait()
+        await asyncio.sleep(0.001)
+        body = self.data[int(first) : int(last) + 1]
+        said = f"bytes {first}-{int(first) + len(body) - 1}/{len(self.data)}"
+        return web.Response(status=206, body=body, headers={"Content-Range": said})
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_a_large_file_comes_from_several_nodes_at_once(own: Files) -> None:
+    async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
+        await a_courier(own, session, first.url, second.url).fetch(sha256(DATA))
+    assert len(first.asked) > 3 and len(second.asked) > 3
+    assert sorted({*first.asked, *second.asked}) == list(range(0, len(DATA), 1000))
+    with own.store.open(sha256(DATA)) as file:
+        assert file.read() == DATA
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_a_node_that_stops_answering_holds_up_no_file(own: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(download_module, "LATE_S", 0.05)
+    async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
+        first.is_stuck_from = 1000
+        async with asyncio.timeout(courier_module.PIECE_TIMEOUT_S / 2):
+            await a_courier(own, session, first.url, second.url).fetch(sha256(DATA))
+    assert own.store.has(sha256(DATA))
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_one_liar_among_several_is_found_and_asked_last_from_then_on(own: Files) -> None:
+    async with aiohttp.ClientSession() as session, Source(DATA[::-1]) as liar, Source(DATA) as honest:
+        courier = a_courier(own, session, liar.url, honest.url)
+        await courier.fetch(sha256(DATA))
+        assert own.store.has(sha256(DATA))
+        liar.asked.clear()
+        honest.data = DATA[:900]
+        await courier.fetch(sha256(DATA[:900]))
+        assert liar.asked == []
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_one_that_tells_another_size_keeps_nobody_from_the_file(own: Files) -> None:
+    async with aiohttp.ClientSession() as session, Source(b"y" * 3000) as liar, Source(DATA) as honest:
+        await a_courier(own, session, liar.url, honest.url).fetch(sha256(DATA))
+    assert own.store.has(sha256(DATA))
+
+
+async def test_games_are_brought_to_a_trainer_and_to_nodes_that_stay(
+    cluster: FakeCluster, own: Files, tmp_path: Path
+) -> None:
+    trainer, *voters = cluster.nodes.values()
+    name = await kept(own, tmp_path)
+    async with aiohttp.ClientSession() as session:
+        courier = Courier(
+            own,
+            session,
+            nodes=list,
+            homes=lambda sha256: [Place(voter.url) for voter in voters],
+            trainers=lambda: [Place("http://127.0.0.1:1"), Place(trainer.url)],
+            credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+            copies=2,
+            outlives=False,
+        )
+        assert await courier.deliver(name, is_learned_from=True) == [trainer.url, voters[0].url]
+        (tmp_path / "model").write_bytes(b"model")
+        model = (await own.keep(tmp_path / "model")).sha256
+        assert await courier.deliver(model) == [voter.url for voter in voters]
+
+
+async def test_a_silent_node_holds_up_no_item_for_ever(
+    cluster: FakeCluster, own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(courier_module, "OFFER_S", 0.01)
+    monkeypatch.setattr(courier_module, "PATIENCE_S", 0.1)
+    name, url = await kept(own, tmp_path), cluster.nodes["n1"].url
+    async with aiohttp.ClientSession() as session:
+        assert await a_courier(own, session, "http://127.0.0.1:1", url).deliver(name) == [url]
+
+
+@pytest.mark.usefixtures("small_pieces")
+async def test_two_that_want_one_file_at_once_both_get_it(cluster: FakeCluster, own: Files, tmp_path: Path) -> None:
+    node = cluster.nodes["n1"]
+    names = [await kept(node.files, tmp_path, DATA[first:]) for first in range(4)]
+    async with aiohttp.ClientSession() as session:
+        courier = a_courier(own, session, node.url)
+        await asyncio.gather(*(courier.fetch(name) for name in names for _ in range(4)))
+    assert all(own.store.has(name) for name in names)
+
+
+@pytest.mark.parametrize(("sent", "size"), [(1, str(len(DATA))), (len(DATA), "9" * 5000)])
+async def test_one_that_sends_byte_by_byte_or_an_endless_size_is_left(own: Files, sent: int, size: str) -> None:
+    asked = 0
+
+    async def answer(request: web.Request) -> web.Response:
+        nonlocal asked
+        asked += 1
+        return web.Response(status=206, body=DATA[:sent], headers={"Content-Range": f"bytes 0-0/{size}"})
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", answer)
+    server = TestServer(app)
+    await server.start_server()
+    try:
+        async with aiohttp.ClientSession() as session:
+            with pytest.raises(NotCarried, match=r"206|sends 1 bytes"):
+                await a_courier(own, session, f"http://127.0.0.1:{server.port}").fetch(sha256(DATA))
+    finally:
+        await server.close()
+    assert asked == 1
+
+
+async def test_a_disk_that_refuses_is_said(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(partial: Partial, chunk: bytes) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(Partial, "write", refuse)
+    async with Asker(cluster.nodes["n1"]) as ask:
+        status, body, _ = await ask.ask("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
+        assert (status, body["code"]) == (503, "disk_full")
+        assert "No space left" in body["detail"]
+
+
+async def test_nobody_there_is_said_and_a_safe_node_needs_nobody(
+    own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(courier_module, "PATIENCE_S", 0.0)
+    name = await kept(own, tmp_path)
+    async with aiohttp.ClientSession() as session:
+        with pytest.raises(NotCarried, match=r"127\.0\.0\.1:1"):
+            await a_courier(own, session, "http://127.0.0.1:1").deliver(name)
+        assert await a_courier(own, session, outlives=True).deliver(name) == []
+        with pytest.raises(NotCarried, match=r"http://a\.\.b:1: "):
+            await a_courier(own, session, "http://a..b:1").deliver(name)
+        with pytest.raises(NotCarried, match="no node is known"):
+            await a_courier(own, session).fetch(sha256(b"unknown"))
+
+
+async def test_a_full_disk_is_said(cluster: FakeCluster, tmp_path: Path) -> None:
+    node = cluster.nodes["n1"]
+    node.files.close()
+    node.files = Files(Store(tmp_path / "full", free_bytes_min=os.statvfs(tmp_path).f_blocks * 1 << 20))
+    async with Asker(node) as ask:
+        status, body, _ = await ask.ask("PUT", f"/data/file/{sha256(DATA)}", data=DATA)
+        assert (status, body["code"]) == (503, "disk_full")
+
+
+async def test_a_piece_that_was_changed_on_its_way_is_not_taken_for_a_peers(cluster: FakeCluster) -> None:
+    node, path = cluster.nodes["n1"], f"/data/file/{sha256(DATA)}"
+    signature = HopSigner(SECRET).sign(
+        Principal("w1", Role.PEER, "w1"), sender="w1", to="n1", request_id="r", method="PUT", target=path, body=DATA
+    )
+    async with Asker(node, None) as ask:
+        status, body, _ = await ask.ask("PUT", path, data=DATA[:-1] + b"?", headers={HOP_HEADER: signature})
+        assert (status, body["code"]) == (403, "forbidden")
+        status, body, _ = await ask.ask("PUT", path, data=DATA, headers={HOP_HEADER: signature})
+        assert (status, body["is_whole"]) == (200, True)
+
+
+async def test_the_newest_files_are_what_a_node_tells_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files_module, "NEWEST_MAX", 3)
+    files = Files(Store(tmp_path / "files", free_bytes_min=0))
+    for number in range(5):
+        name = await kept(files, tmp_path, b"%d" % number)
+        os.utime(files.store.path(name), (number, number))
+    last = [sha256(b"%d" % number) for number in (2, 3, 4)]
+    assert list(files.newest()) == last
+    files.close()
+    again = Files(Store(tmp_path / "files", free_bytes_min=0))
+    await again.look()
+    assert list(again.newest().items()) == [(name, 1) for name in last]
+    again.close()

@@ -1,0 +1,311 @@
+"""Copies of files: what nodes tell the leader, what it plans, and what they do about it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.client import Client
+from ringraft.data import sync
+from ringraft.data.announcer import Announcer
+from ringraft.data.download import Place
+from ringraft.data.inventory import SINCE, Inventory
+from ringraft.data.plan import Plan
+from ringraft.data.store import Store
+from ringraft.data.transfer import Courier
+from ringraft.duties.file_references import referenced
+from ringraft.state.commands import Add, Configure, PinFile
+from ringraft.state.model import Command, NewItem
+from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
+from tests.api.files.test_routes import DATA, kept, sha256
+
+SETTINGS = {"data.spare_bytes": 0, "data.sync_s": 10.0}
+OLD_S = 31 * 86_400.0
+
+
+class Cluster(FakeCluster):
+    """Three voters that keep files as real ones do, when they are told to."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.announcers: dict[str, Announcer] = {}
+        self.clients: list[Client] = []
+
+    async def announcing(self, name: str, **overrides: Any) -> FakeNode:
+        node = await self.add_node(name, **SETTINGS, **overrides)
+        client = Client([node.url], token=SECRET)
+        courier = Courier(
+            node.files,
+            node.client,
+            nodes=lambda: [self.place(other) for other in self.nodes if other != name],
+            credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
+            copies=3,
+            outlives=True,
+        )
+        self.clients.append(client)
+        self.announcers[name] = Announcer(name, node.files, courier, client, place=self.place, every_s=10.0)
+        return node
+
+    def place(self, name: str) -> Place:
+        return Place(self.nodes[name].url, name)
+
+    async def round(self) -> None:
+        """Everybody tells, the leader plans, everybody does it and tells of that."""
+        for announcer in self.announcers.values():
+            while await announcer.tell():
+                pass
+        assert self.leader is not None
+        keeper = self.nodes[self.leader].keeper
+        assert keeper is not None
+        await keeper.carry_out(looks=True)
+        for _ in range(2):
+            for announcer in self.announcers.values():
+                await announcer.tell()
+                await asyncio.gather(*announcer._fetching.values())
+
+    def holders(self, name: str) -> list[str]:
+        return [node_id for node_id, node in self.nodes.items() if node.files.store.has(name)]
+
+    async def close(self) -> None:
+        for client in self.clients:
+            await client.close()
+        await super().close()
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[Cluster]:
+    found = Cluster()
+    for name in ("n1", "n2", "n3"):
+        await found.announcing(name)
+    found.lead("n2")
+    found.form()
+    yield found
+    await found.close()
+
+
+def age(cluster: Cluster, name: str, days_s: float = OLD_S) -> None:
+    """Have all copies of a file be as old as that, at nodes that have kept files for longer."""
+    for node_id in cluster.holders(name):
+        since = cluster.nodes[node_id].files.store.root / SINCE
+        since.touch()
+        os.utime(since, (0, 0))
+        path = cluster.nodes[node_id].files.store.path(name)
+        came_s = path.stat().st_mtime - days_s
+        os.utime(path, (came_s, came_s))
+
+
+async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster, tmp_path: Path) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    await cluster.round()
+    assert cluster.holders(name) == ["n1", "n2", "n3"]
+    cluster.nodes["n1"].files.store.remove(name)
+    await cluster.round()
+    assert cluster.holders(name) == ["n1", "n2", "n3"]
+    assert cluster.announcers["n1"].courier.synced_bytes["copy"] == len(DATA)
+    async with Asker(cluster.nodes["n3"]) as ask:
+        _, status, headers = await ask.get("/sync/status")
+        assert (status["files"], status["by_copies"], status["coming"]) == (1, {"2": 1}, 0)
+        assert headers["X-Ringraft-Served-By"] == "n2"
+        assert (await ask.get(f"/data/where/{name}"))[1]["nodes"] == ["n1", "n2", "n3"]
+        assert (await ask.get(f"/data/where/{sha256(b'no')}"))[0] == 404
+
+
+async def test_a_new_leader_is_told_everything_and_goes_on(cluster: Cluster, tmp_path: Path) -> None:
+    first = await kept(cluster.nodes["n1"].files, tmp_path)
+    await cluster.round()
+    cluster.lead("n3")
+    second = await kept(cluster.nodes["n1"].files, tmp_path, b"more")
+    await cluster.round()
+    assert cluster.holders(first) == cluster.holders(second) == ["n1", "n2", "n3"]
+    keeper = cluster.nodes["n3"].keeper
+    assert keeper is not None and len(keeper.catalog) == 2
+
+
+async def test_old_files_go_unless_an_item_or_a_pin_names_them(cluster: Cluster, tmp_path: Path) -> None:
+    names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named", b"new")]
+    await cluster.round()
+    for name in names[:3]:
+        age(cluster, name)
+    for announcer in cluster.announcers.values():
+        announcer._inventory._folders.clear()
+    cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
+    cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
+    cluster.lead("n1")
+    async with Asker(cluster.nodes["n3"]) as ask:
+        for announcer in cluster.announcers.values():
+            while await announcer.tell():
+                pass
+        _, plan, _ = await ask.get("/sync/plan")
+        assert {(one["sha256"], one["why"]) for one in plan["removals"]} == {(names[0], "expired")}
+        assert plan["removals_count"] == 3 and cluster.holders(names[0]) == ["n1", "n2", "n3"], "nothing is done"
+    await cluster.round()
+    assert cluster.holders(names[0]) == []
+    assert all(cluster.holders(name) == ["n1", "n2", "n3"] for name in names[1:])
+
+
+async def test_a_copy_that_was_just_used_stays(cluster: Cluster, tmp_path: Path) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    await cluster.round()
+    age(cluster, name)
+    assert await cluster.nodes["n1"].files.use(name)
+    assert not await cluster.nodes["n1"].files.expire(name)
+    assert await cluster.nodes["n2"].files.expire(name)
+    assert cluster.holders(name) == ["n1", "n3"]
+
+
+async def test_an_old_file_that_is_brought_again_is_as_young_as_a_new_one(cluster: Cluster, tmp_path: Path) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    await cluster.round()
+    age(cluster, name)
+    for node_id, announcer in cluster.announcers.items():
+        folder = cluster.nodes[node_id].files.store.path(name).parent
+        os.utime(folder, (0, 0))
+        announcer._inventory._folders.clear()
+    cluster.lead("n1")
+    for announcer in cluster.announcers.values():
+        while await announcer.tell():
+            pass
+    async with Asker(cluster.nodes["n3"]) as ask:
+        assert (await ask.get("/sync/plan"))[1]["removals_count"] == 3
+        status, taken, _ = await ask.ask("PUT", f"/data/file/{name}", data=DATA)
+        assert (status, taken["is_whole"]) == (200, True)
+        assert not await cluster.nodes["n3"].files.expire(name), "a removal that is on its way comes too late"
+        await cluster.announcers["n3"].tell()
+        assert (await ask.get("/sync/plan"))[1]["removals_count"] == 0
+
+
+async def test_what_is_pinned_or_named_after_the_plan_stays(cluster: Cluster, tmp_path: Path) -> None:
+    names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named")]
+    for name in names:
+        age(cluster, name)
+    await cluster.announcers["n1"].tell()
+    cluster.append(Command(Add(NewItem("training", msgpack.packb({})))))
+    keeper = cluster.nodes["n2"].keeper
+    assert keeper is not None
+    assert {one.sha256 for one in (await keeper.carry_out(looks=True)).removals} == set(names)
+    cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
+    cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
+    await cluster.announcers["n1"].tell()
+    assert [cluster.holders(name) for name in names] == [[], ["n1"], ["n1"]]
+
+
+async def test_a_full_node_forgets_what_an_item_names_only_while_enough_others_keep_it() -> None:
+    cluster, name = FakeCluster(), sha256(b"named")
+    for node_id in ("n1", "n2", "n3"):
+        await cluster.add_node(node_id, **{"data.spare_bytes": 100, "data.copies": 2})
+    try:
+        cluster.lead("n2")
+        cluster.form()
+        cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [name]})))))
+        keeper = cluster.nodes["n2"].keeper
+        assert keeper is not None
+        lying = [{"sha256": name, "size_bytes": 5, "age_s": 7200}]
+        for node_id, room in (("n1", 0), ("n2", 1000), ("n3", 1000)):
+            first = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": lying}
+            assert (await keeper.take(first))["remove"] == []
+        found = await keeper.carry_out(looks=True)
+        assert [(one.at, one.why) for one in found.removals] == [("n1", "surplus")]
+        later = {"catalog": keeper.catalog.catalog_id, "is_all": True, "room_bytes": 0}
+        assert (await keeper.take({**later, "node_id": "n1"}))["remove"] == [name]
+        await keeper.take({**later, "node_id": "n3", "gone": [name]})
+        assert (await keeper.take({**later, "node_id": "n1"}))["remove"] == [], "another copy was lost meanwhile"
+    finally:
+        await cluster.close()
+
+
+async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    age(cluster, name)
+    await cluster.announcers["n1"].tell()
+    keeper = cluster.nodes["n2"].keeper
+    assert keeper is not None
+    said = {"node_id": "n1", "catalog": keeper.catalog.catalog_id, "is_all": True, "room_bytes": 9}
+    await keeper.carry_out(looks=True)
+    assert (await keeper.take(said))["remove"] == [name]
+
+    async def plan(*, looks: bool) -> Plan:
+        assert (await keeper.take(said))["remove"] == []
+        return Plan()
+
+    monkeypatch.setattr(keeper, "_plan", plan)
+    await keeper.carry_out(looks=True)
+
+
+def test_what_an_earlier_release_has_left_is_as_old_as_the_first_inventory(tmp_path: Path) -> None:
+    store = Store(tmp_path / "files", free_bytes_min=0)
+    (tmp_path / "made").write_bytes(DATA)
+    path = store.path(store.keep(tmp_path / "made").sha256)
+    os.utime(path, (1, 1))
+    began_s = time.time()
+    [first] = Inventory(store).look().values()
+    assert first.used_wall_s > began_s - 1
+    os.utime(store.root / SINCE, (2, 2))
+    [later] = Inventory(store).look().values()
+    assert later.used_wall_s == 2
+
+
+async def test_a_name_is_found_wherever_it_stands_in_a_text(cluster: Cluster) -> None:
+    # A text of 97 to 102 characters begins with a to f in the packed form.
+    texts = [sha256(b"%d" % length) + "/" + "x" * (length - 65) for length in (65, 97, 102, 304)]
+    joined = [sha256(b"%d" % number) for number in range(3)]
+    config = msgpack.packb({"files": texts, "joined": "".join(joined), "model": sha256(b"model"), "games": 50})
+    cluster.append(Command(Add(NewItem("render", config))))
+    found = await referenced(cluster.nodes["n1"].replica.machine.tables)
+    assert found >= {*(text[:64] for text in texts), *joined, sha256(b"model")}
+
+
+async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
+    class Known(Credentials):
+        def principal(self, header: str | None) -> Principal | None:
+            return Principal("w", Role.WORKER, "w1")
+
+    node = await cluster.add_node("n9", credentials=Known(None))
+    cluster.lead("n9")
+    cluster.append(Command(Configure(node.settings.limits())))
+    said = {"node_id": "w1", "is_all": True, "room_bytes": 5, "files": [], "gone": []}
+    async with Asker(node, "token") as ask:
+        status, answer, _ = await ask.post("/data/announce", said)
+        assert (status, answer["is_known"], answer["fetch"]) == (200, True, [])
+        assert (await ask.post("/data/announce", said | {"node_id": "n1"}))[0] == 403
+        odd = said | {"files": [{"sha256": "../x", "size_bytes": -1, "age_s": 0}]}
+        status, problem, _ = await ask.post("/data/announce", odd)
+        assert status == 422 and {one["pointer"] for one in problem["errors"]} >= {"/files/0/sha256"}
+
+
+async def test_an_item_of_sync_waits_until_no_copy_lacks(cluster: Cluster, tmp_path: Path) -> None:
+    name = await kept(cluster.nodes["n1"].files, tmp_path)
+    for announcer in cluster.announcers.values():
+        await announcer.tell()
+    running = asyncio.create_task(sync.run(cluster.clients[2], {}))
+    while not running.done():
+        for announcer in cluster.announcers.values():
+            await announcer.tell()
+        keeper = cluster.nodes["n2"].keeper
+        assert keeper is not None
+        await keeper.carry_out(looks=False)
+        await asyncio.sleep(0.01)
+    assert await running == {"files": 1, "lacking": 0, "copies": 2, "removals": 0}
+    assert cluster.holders(name) == ["n1", "n2", "n3"]
+    assert await sync.run(cluster.clients[0], {"files": [name]}) == {"files": 1, "lacking": 0}
+
+
+async def test_a_pin_is_made_and_taken_away_through_any_node(cluster: Cluster) -> None:
+    name = sha256(DATA)
+    async with Asker(cluster.nodes["n1"]) as ask:
+        status, body, _ = await ask.post("/data/pin", {"sha256": name, "note": "the best of May"})
+        assert (status, body) == (200, {"status": "pinned", "sha256": name})
+        _, listed, _ = await ask.get("/data/pins")
+        assert [(one["sha256"], one["note"]) for one in listed["items"]] == [(name, "the best of May")]
+        assert (await ask.post("/data/unpin", {"sha256": name}))[0] == 200
+        assert (await ask.post("/data/unpin", {"sha256": name}))[0] == 404
+        assert (await ask.get("/data/pins"))[1]["items"] == []

@@ -1,0 +1,294 @@
+"""Denied by default: every route, with no, a wrong and a too low credential."""
+
+from __future__ import annotations
+
+import functools
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from ringraft.api.app import ROUTES
+from ringraft.api.server.rate_limit import PRINCIPALS_MAX, Allowance
+from ringraft.api.server.route import Route
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import INCLUDES, Credentials, Principal, Role
+from ringraft.auth.problems import Problem
+from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.breadth import sampled
+
+WEB = Path(__file__).resolve().parents[3] / "ringraft" / "web"
+TOKENS = {
+    "submitter-token": Principal("submitter", Role.SUBMITTER),
+    "developer-token": Principal("developer", Role.DEVELOPER),
+    "worker-token": Principal("worker-a", Role.WORKER, "a"),
+    "reader-token": Principal("reader", Role.READER),
+    "peer-token": Principal("peer", Role.PEER),
+}
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[FakeNode]:
+    async with one_node(credentials=Credentials(SECRET, TOKENS)) as node:
+        yield node
+
+
+def routes(node: FakeNode) -> list[Route]:
+    assert node.server is not None and node.server.app is not None
+    return node.server.app[ROUTES]
+
+
+def path(route: Route) -> str:
+    names = {"{id}": "x1", "{node_id}": "x1", "{sha256}": "0" * 64, "{type}": "sync", "{name}": "x1"}
+    return functools.reduce(lambda path, name: path.replace(name, names[name]), names, route.path)
+
+
+async def test_every_registered_path_is_in_the_table(node: FakeNode) -> None:
+    assert node.server is not None and node.server.app is not None
+    known = {(route.method, route.path) for route in routes(node)}
+    for one in node.server.app.router.routes():
+        method = "GET" if one.method == "HEAD" else one.method
+        assert one.resource is not None
+        assert (method, one.resource.canonical) in known
+    assert all(route.roles for route in routes(node))
+
+
+async def test_only_health_the_dashboard_and_the_peers_own_handshake_are_open(node: FakeNode) -> None:
+    is_open = {route.path for route in routes(node) if route.is_open and not route.is_asset}
+    assert is_open == {"/", "/health", "/livez", "/readyz", "/raft/connect"}
+    assets = {route.path for route in routes(node) if route.is_asset}
+    assert assets == {f"/web/{file.name}" for file in WEB.iterdir() if file.name != "index.html"}
+
+
+@pytest.mark.parametrize(
+    "credential", [None, "Bearer wrong", "Bearer ", f"Basic {SECRET}", SECRET, "Bearer " + "x" * 5000]
+)
+async def test_no_route_answers_a_stranger(node: FakeNode, credential: str | None) -> None:
+    headers = {} if credential is None else {"Authorization": credential}
+    before = node.cluster.index
+    async with Asker(node, None) as asker:
+        for route in routes(node):
+            status, body, _ = await asker.ask(route.method, path(route), headers=headers, data=b"{}")
+            if route.is_open:
+                assert status != 401, route.path
+            else:
+                assert status == 401, (route.method, route.path)
+                assert body["code"] == "unauthenticated"
+        for unknown in ("/nope", "/admin/nope", "/work/add/x"):
+            assert (await asker.get(unknown, headers=headers))[0] == 401
+    assert node.cluster.index == before
+
+
+@pytest.mark.parametrize("token", TOKENS)
+async def test_a_role_opens_what_it_includes_and_nothing_else(node: FakeNode, token: str) -> None:
+    async with Asker(node, token) as asker:
+        for route in routes(node):
+            status, body, _ = await asker.ask(route.method, path(route))
+            if INCLUDES[TOKENS[token].role].isdisjoint(route.roles):
+                assert (status, body["code"]) == (403, "forbidden"), route.path
+            else:
+                assert status not in (401, 403), (route.path, body)
+
+
+async def test_a_worker_speaks_for_its_own_node_only(node: FakeNode) -> None:
+    async with Asker(node) as admin, Asker(node, "worker-token") as worker:
+        for name in ("one", "two"):
+            await admin.post("/work/add", {"work_type": "selfplay", "work_id": name})
+        assert (await worker.post("/work/claim", {"node_id": "b"}))[0] == 403
+        assert (await worker.get("/work/claim?node_id=b"))[0] == 403
+        assert (await worker.post("/work/renew", {"node_id": "b", "leases": []}))[0] == 403
+        assert (await worker.post("/work/add", {"work_type": "selfplay"}))[0] == 403
+        assert (await worker.post("/admin/shutdown", {}))[0] == 403
+        _, claimed, _ = await admin.post("/work/claim", {"node_id": "b"})
+        lease = {"work_id": claimed["work"]["work_id"], "token": claimed["work"]["lease"]["token"]}
+        for verb, more in {"start": {}, "complete": {}, "fail": {"error": "x"}, "release": {}}.items():
+            status, body, _ = await worker.post(f"/work/{verb}", {**lease, **more})
+            assert (status, body["code"]) == (403, "forbidden"), verb
+        _, own, _ = await worker.post("/work/claim", {"node_id": "A"})
+        lease = {"work_id": own["work"]["work_id"], "token": own["work"]["lease"]["token"]}
+        assert (await worker.post("/work/complete", lease))[0] == 200
+
+
+async def test_a_worker_registers_and_beats_for_itself_only(node: FakeNode) -> None:
+    body = {"node_id": "b", "incarnation": 1, "roles": ["worker"]}
+    async with Asker(node, "worker-token") as worker:
+        assert (await worker.post("/nodes/register", body))[0] == 403
+        assert (await worker.post("/nodes/register", {**body, "node_id": "a"}))[0] == 200
+
+
+async def test_a_workers_credential_makes_no_voter(node: FakeNode) -> None:
+    """Nodes show their own credential to whom they take for a voter: heartbeats, files, forwards."""
+    beat = {
+        "node_id": "a", "data_id": "d", "incarnation": 1, "roles": ["voter"], "addresses": ["203.0.113.1:8770"],
+        "version": "1", "resources": {}, "gpus": [], "heard": [], "view": None, "cluster_id": None,
+    }  # fmt: skip
+    async with Asker(node, "worker-token") as worker:
+        for roles in (["voter"], ["worker", "voter"]):
+            status, body, _ = await worker.post("/nodes/heartbeat", {**beat, "roles": roles})
+            assert (status, body["code"]) == (403, "forbidden")
+        assert (await worker.post("/nodes/heartbeat", {**beat, "roles": ["worker"]}))[0] == 200
+
+
+async def test_admin_refuses_what_a_browser_was_tricked_into(node: FakeNode) -> None:
+    async with Asker(node) as asker:
+        for headers in ({"Origin": "http://evil.example"}, {"Host": "evil.example"}, {"Origin": "null"}):
+            status, body, _ = await asker.post("/admin/shutdown", {}, headers=headers)
+            assert (status, body["code"]) == (403, "forbidden"), headers
+        status, body, _ = await asker.ask("POST", "/admin/shutdown", data=b"{}", headers={"Content-Type": "text/plain"})
+        assert status == 415
+        assert not node.shutdowns
+        for host in ("localhost:8770", "127.0.0.1:8770", "[::1]:8770"):
+            assert (await asker.post("/admin/shutdown", {}, headers={"Host": host}))[0] == 200
+
+
+async def test_without_a_secret_everyone_may_everything() -> None:
+    async with one_node(secret=None) as node, Asker(node, None) as asker:
+        assert (await asker.post("/work/add", {"work_type": "selfplay"}))[0] == 200
+        assert (await asker.get("/status"))[0] == 200
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"Host": "evil.example"},
+        {"Host": "evil.example:8770"},
+        {"Host": "127.0.0.1.evil.example"},
+        {"Host": "localhost.evil.example"},
+        {"Host": ""},
+        {"Host": "[::1"},
+        {"Origin": "http://evil.example"},
+        {"Origin": "null"},
+    ],
+)
+async def test_without_a_secret_no_page_of_another_site_gets_an_answer(headers: dict[str, str]) -> None:
+    """DNS rebinding reaches a loopback port under the page's own name, and simple requests need none."""
+    async with one_node(secret=None) as node, Asker(node, None) as asker:
+        before = node.cluster.index
+        for route in routes(node):
+            status, body, _ = await asker.ask(route.method, path(route), headers=headers)
+            assert (status, body["code"] if isinstance(body, dict) else "") in ((403, "forbidden"), (400, "")), path(
+                route
+            )
+        # A page that could reach the port could forge any header.
+        status, body, _ = await asker.post("/work/add", {"work_type": "x"}, headers={**headers, HOP_HEADER: "v1.x.y"})
+        assert status in (400, 403)
+        assert node.cluster.index == before
+
+
+async def test_without_a_secret_an_image_of_another_site_claims_nothing() -> None:
+    async with one_node(secret=None) as node, Asker(node, None) as asker:
+        await asker.post("/work/add", {"work_type": "selfplay"})
+        for site, status in (("cross-site", 403), ("same-site", 403), ("same-origin", 200)):
+            headers = {"Sec-Fetch-Site": site}
+            assert (await asker.get("/work/claim?node_id=w1", headers=headers))[0] == status
+            assert (await asker.get("/status", headers=headers))[0] == 200, "a link from elsewhere shows what it shows"
+
+
+@pytest.mark.parametrize("host", ["localhost", "LOCALHOST:8770", "127.0.0.1:1", "[::1]:8770", socket.gethostname()])
+async def test_without_a_secret_our_own_names_are_answered(host: str) -> None:
+    async with one_node(secret=None) as node, Asker(node, None) as asker:
+        headers = {"Host": host, "Origin": f"http://{host}"}
+        assert (await asker.post("/work/add", {"work_type": "selfplay"}, headers=headers))[0] == 200
+
+
+async def test_two_authorization_headers_are_refused(node: FakeNode) -> None:
+    async with Asker(node, None) as asker:
+        headers = [("Authorization", f"Bearer {SECRET}"), ("Authorization", "Bearer x")]
+        async with asker.session.get(node.url + "/status", headers=headers) as answer:
+            assert answer.status == 401
+
+
+async def test_an_authenticator_that_breaks_lets_nobody_in(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(*_: object) -> Principal:
+        raise RuntimeError("the key store is gone")
+
+    monkeypatch.setattr(Credentials, "principal", broken)
+    async with Asker(node) as asker:
+        status, body, _ = await asker.post("/work/add", {"work_type": "selfplay"})
+    assert (status, body["code"]) == (500, "internal")
+    assert "key store" not in str(body)
+
+
+async def test_one_callers_flood_is_refused_and_nobody_elses_request() -> None:
+    async with one_node(credentials=Credentials(SECRET, TOKENS), **{"http.requests_per_s": "2"}) as node:
+        async with Asker(node, "reader-token") as busy, Asker(node, "submitter-token") as other, Asker(node) as admin:
+            answers = [await busy.get("/whoami") for _ in range(8)]
+            assert [status for status, _, _ in answers[:4]] == [200] * 4
+            refused = [(body, headers) for status, body, headers in answers if status == 429]
+            assert refused
+            assert all(body["code"] == "rate_limited" and int(headers["Retry-After"]) >= 1 for body, headers in refused)
+            assert "http.requests_per_s" in refused[0][0]["detail"]
+            assert (await busy.get("/health"))[0] == 200
+            assert (await other.get("/whoami"))[0] == 200
+            assert {(await admin.get("/whoami"))[0] for _ in range(20)} == {200}
+
+
+def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
+    now_s = 0.0
+    allowance = Allowance(8, lambda: now_s)
+
+    def taken(name: str) -> int:
+        for count in range(100):
+            try:
+                allowance.take(Principal(name, Role.READER))
+            except Problem:
+                return count
+        return 100
+
+    assert [taken("a"), taken("a"), taken("b")] == [16, 0, 16]
+    now_s = 0.5
+    assert taken("a") == 4
+    now_s = 100.0
+    for number in range(PRINCIPALS_MAX):
+        allowance.take(Principal(str(number), Role.READER))
+    with pytest.raises(Problem, match="callers are busy"):
+        allowance.take(Principal("one more", Role.READER))
+    now_s = 101.0
+    assert taken("one more") == 16
+
+
+class Broken(Credentials):
+    """Credentials that cannot be looked up."""
+
+    def __init__(self, fault: Exception) -> None:
+        super().__init__(SECRET, TOKENS)
+        self._fault = fault
+
+    def principal(self, authorization: str | None) -> Principal | None:
+        raise self._fault
+
+
+FAULTS = [RuntimeError("no key"), OSError("no clock"), KeyError("x"), ZeroDivisionError()]
+
+
+@pytest.mark.parametrize("fault", sampled(FAULTS, usual=FAULTS[:1]))
+async def test_who_cannot_be_identified_may_nothing(fault: Exception) -> None:
+    async with one_node(credentials=Broken(fault)) as node, Asker(node) as admin:
+        before = node.cluster.index
+        for route in routes(node):
+            status, _, _ = await admin.ask(route.method, path(route), json=route.body_example)
+            assert (status == 500) is not route.is_open, route.path
+        assert (node.cluster.index, node.shutdowns) == (before, [])
+
+
+async def test_a_token_is_good_for_nothing_while_the_clock_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with one_node() as node, Asker(node) as admin:
+        made = (await admin.post("/admin/tokens", {"role": "reader", "expires_in_s": 3600}))[1]["token"]
+        async with Asker(node, made) as reader:
+            assert (await reader.get("/whoami"))[0] == 200
+
+            def fail() -> int:
+                raise OSError("the clock cannot be read")
+
+            monkeypatch.setattr(node.clock, "wall_ms", fail)
+            assert (await reader.get("/whoami"))[0] == 500
+
+
+async def test_a_node_that_was_told_no_key_believes_no_other_node() -> None:
+    said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
+    guest = HopSigner.guest()
+    for signer in (HopSigner(SECRET), HopSigner(None), HopSigner("")):
+        with pytest.raises(Problem, match="has not registered yet") as refusal:
+            guest.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
+        assert refusal.value.kind.retryable, "nothing is wrong with who asks"

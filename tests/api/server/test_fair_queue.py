@@ -1,0 +1,141 @@
+"""Turns of submitters at one node, by a clock that is turned."""
+
+import asyncio
+
+import pytest
+
+from ringraft.api.server.fair_queue import OWN_PLACES, PLACE_BYTES, PLACES, THERE_S, Turns
+from ringraft.auth.problems import Problem
+
+
+class Crowd:
+    """Requests that hold their turn until they are let go."""
+
+    def __init__(self):
+        self.now_s = 100.0
+        self.turns = Turns(lambda: self.now_s)
+        self.served = []
+
+    def ask(self, account, body_bytes=0, end_s=None):
+        leave = asyncio.Event()
+
+        async def hold():
+            until_s = asyncio.get_running_loop().time() + 60 if end_s is None else end_s
+            async with self.turns.turn(account, body_bytes, end_s=until_s):
+                self.served.append(account)
+                await leave.wait()
+
+        task = asyncio.create_task(hold())
+        task.leave = leave
+        return task
+
+    async def all_gone(self, *asked):
+        """Let everybody go: nothing is left of them."""
+        for one in asked:
+            one.leave.set()
+        await asyncio.gather(*asked, return_exceptions=True)
+        assert (self.turns._held, self.turns._waiting) == ({}, {})
+
+
+async def turn_over():
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+async def test_one_submitter_alone_has_all_places():
+    crowd = Crowd()
+    asked = [crowd.ask("a") for _ in range(PLACES + 10)]
+    await turn_over()
+    assert len(crowd.served) == PLACES
+    asked[0].leave.set()
+    await turn_over()
+    assert len(crowd.served) == PLACES + 1
+    await crowd.all_gone(*asked)
+    assert len(crowd.served) == PLACES + 10
+
+
+async def test_beside_one_who_asks_for_little_a_flood_has_its_own_places_only():
+    crowd = Crowd()
+    quiet = crowd.ask("quiet")
+    await turn_over()
+    flood = [crowd.ask("loud") for _ in range(3 * OWN_PLACES)]
+    await turn_over()
+    assert crowd.served == ["quiet"] + OWN_PLACES * ["loud"]
+    others = [crowd.ask(name) for name in ("quiet", "third")]
+    await turn_over()
+    assert crowd.served[-2:] == ["quiet", "third"]
+    flood[0].leave.set()
+    await turn_over()
+    assert crowd.served.count("loud") == OWN_PLACES + 1
+    await crowd.all_gone(quiet, *others, *flood)
+
+
+async def test_when_who_asked_for_little_is_gone_the_flood_has_all_places():
+    crowd = Crowd()
+    quiet = crowd.ask("quiet")
+    quiet.leave.set()
+    flood = [crowd.ask("loud") for _ in range(2 * OWN_PLACES)]
+    await turn_over()
+    assert crowd.served.count("loud") == OWN_PLACES
+    crowd.now_s += THERE_S * 1.01
+    flood[0].leave.set()
+    await turn_over()
+    assert crowd.served.count("loud") == 2 * OWN_PLACES
+    await crowd.all_gone(quiet, *flood)
+
+
+async def test_two_floods_share_the_places():
+    crowd = Crowd()
+    first = [crowd.ask("a") for _ in range(2 * PLACES)]
+    await turn_over()
+    second = [crowd.ask("b") for _ in range(2 * PLACES)]
+    for one in first[:PLACES]:
+        one.leave.set()
+        await turn_over()
+    held = crowd.turns._held
+    assert abs(held["a"] - held["b"]) <= 1
+    assert held.total() == PLACES
+    await crowd.all_gone(*first, *second)
+
+
+async def test_a_large_body_waits_until_nothing_else_of_its_sender_is_under_way():
+    crowd = Crowd()
+    quiet = crowd.ask("quiet")
+    large = [crowd.ask("loud", 1000 * PLACE_BYTES) for _ in range(2)]
+    await turn_over()
+    assert crowd.served == ["quiet", "loud"]
+    more = [crowd.ask("quiet") for _ in range(2 * OWN_PLACES)]
+    await turn_over()
+    assert crowd.served == ["quiet", "loud", *2 * OWN_PLACES * ["quiet"]], "it has less than the large one"
+    large[0].leave.set()
+    await turn_over()
+    assert crowd.served[-1] == "loud"
+    await crowd.all_gone(quiet, *large, *more)
+
+
+async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
+    crowd = Crowd()
+    quiet = crowd.ask("quiet")
+    held = [crowd.ask("loud") for _ in range(OWN_PLACES)]
+    late = crowd.ask("loud", end_s=asyncio.get_running_loop().time())
+    gone = crowd.ask("loud")
+    await turn_over()
+    with pytest.raises(Problem, match="loud asks for more than its turns at this node"):
+        await late
+    gone.cancel()
+    await crowd.all_gone(quiet, *held, gone)
+    assert crowd.served.count("loud") == OWN_PLACES
+
+
+async def test_a_place_that_comes_as_its_taker_gives_up_is_not_lost():
+    crowd = Crowd()
+    quiet = crowd.ask("quiet")
+    held = [crowd.ask("loud") for _ in range(OWN_PLACES - 1)]
+    await turn_over()
+    async with crowd.turns.turn("loud", 0, end_s=0.0):
+        waiting = crowd.ask("loud")
+        await turn_over()
+        assert not crowd.served[OWN_PLACES:]
+    waiting.cancel()  # It was granted the place a moment ago, and has not run since.
+    await crowd.all_gone(quiet, *held, waiting)
+    assert crowd.served.count("loud") == OWN_PLACES - 1

@@ -1,0 +1,59 @@
+"""When requests that found no leader try again."""
+
+import asyncio
+
+import pytest
+
+from ringraft.api.server.leader_wait import LeaderWait
+from ringraft.consensus.base import Leadership
+from ringraft.state.model import Epoch
+
+
+@pytest.fixture
+async def told():
+    """A wait that hears of each leader put into the queue, and looks at nobody who leads."""
+    news = asyncio.Queue()
+
+    async def changes():
+        while True:
+            yield Leadership(await news.get(), Epoch(0, 1))
+
+    leaders = LeaderWait(lambda: False)
+    following = asyncio.create_task(leaders.follow(changes()))
+    yield leaders, news
+    following.cancel()
+
+
+async def test_who_waits_is_woken_when_somebody_comes_to_lead(told):
+    leaders, news = told
+    heard = []
+    leaders.heed(lambda: heard.append(leaders.changes))
+    waiting = [asyncio.create_task(leaders.chance(60, since=0)) for _ in range(3)]
+    news.put_nowait(None)
+    await asyncio.sleep(0.05)
+    assert not any(task.done() for task in waiting), "nobody leads"
+    news.put_nowait("n2")
+    async with asyncio.timeout(10):
+        await asyncio.gather(*waiting)
+    assert (len(leaders), heard) == (0, [1])
+
+
+async def test_who_came_to_lead_during_the_last_try_is_tried_at_once(told):
+    leaders, news = told
+    since = leaders.changes
+    news.put_nowait("n2")
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    async with asyncio.timeout(10):
+        await leaders.chance(60, since=since)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.05):
+                await leaders.chance(60, since=leaders.changes)
+
+
+async def test_without_news_a_leader_is_found_by_looking():
+    seen = []
+    leaders = LeaderWait(lambda: seen.append(1) or len(seen) > 2)
+    async with asyncio.timeout(10):
+        await leaders.chance(60, since=0)
+    assert len(seen) == 3

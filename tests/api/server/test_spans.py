@@ -1,0 +1,75 @@
+"""What is told of requests: whose trace they are in, what was done for them, and which ones are left out."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from ringraft.telemetry import trace
+from ringraft.telemetry.trace import TRACE_HEADER
+from tests.api.fake_node import Asker, FakeCluster
+from tests.recorder import Recorder
+
+TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
+CALLER = f"{TRACE}-00f067aa0ba902b7-01"
+TRACED = {TRACE_HEADER: f"00-{CALLER}"}
+
+
+@pytest.fixture
+def recorder(monkeypatch: pytest.MonkeyPatch) -> Recorder:
+    made = Recorder()
+    monkeypatch.setattr(trace, "tracer", made)
+    return made
+
+
+async def test_a_write_is_one_trace_from_its_caller_over_both_nodes_to_its_item(
+    cluster: FakeCluster, recorder: Recorder
+) -> None:
+    async with Asker(cluster.nodes["n2"]) as asker:
+        _, added, headers = await asker.post("/work/add", {"work_type": "selfplay"}, headers=TRACED)
+        _, item, _ = await asker.get(f"/work/item/{added['work_id']}")
+    at_follower, at_leader, proposed = recorder.chain(CALLER)
+    assert [at_follower.name, at_leader.name, proposed.name] == ["POST /work/add", "POST /work/add", "propose"]
+    assert at_follower.place == headers["X-Ringraft-Request-Id"]
+    assert at_leader.place == item[TRACE_HEADER].removeprefix("00-")
+    assert at_leader.facts == {
+        "http.request.method": "POST", "http.route": "/work/add", "http.response.status_code": 200,
+        "ringraft.wait_s": 0.0,
+    }  # fmt: skip
+    assert [one.name for one in recorder.chain("")] == ["GET /work/item/{id}"]
+
+
+async def test_what_strangers_and_machines_ask_begins_no_trace(cluster: FakeCluster, recorder: Recorder) -> None:
+    async with Asker(cluster.nodes["n1"]) as asker, Asker(cluster.nodes["n1"], "wrong") as stranger:
+        assert (await stranger.get("/work/items", headers=TRACED))[0] == 401
+        assert (await asker.get("/nothing", headers=TRACED))[0] == 404
+        for path in ("/health", "/metrics", "/status"):
+            await asker.get(path)
+        await asker.post("/work/claim", {"node_id": "w1"})
+        assert recorder.told == []
+        await asker.post("/work/claim", {"node_id": "w1"}, headers=TRACED)
+        assert [one.name for one in recorder.chain(CALLER)] == ["POST /work/claim", "propose"]
+        assert (await asker.post("/work/add", {"wrok_type": "x"}))[0] == 422
+    assert [one.facts["http.response.status_code"] for one in recorder.chain("")] == [422]
+
+
+async def test_a_stream_took_as_long_as_its_answer_took_to_begin(cluster: FakeCluster, recorder: Recorder) -> None:
+    async with Asker(cluster.nodes["n1"]) as asker:
+        headers = {**asker.headers, "Accept": "text/event-stream"}
+        async with asker.session.get(cluster.nodes["n1"].url + "/events", headers=headers) as answer:
+            assert [one.name for one in recorder.told] == ["GET /events"]
+            assert not answer.content.at_eof()
+    assert len(recorder.told) == 1
+
+
+async def test_a_call_of_a_stream_is_told_where_it_belongs_to_a_trace(cluster: FakeCluster, recorder: Recorder) -> None:
+    """At a follower, which passes it on."""
+    add = {"work_type": "selfplay"}
+    async with Asker(cluster.nodes["n2"]) as asker:
+        url = cluster.nodes["n2"].url + "/work/stream"
+        async with asker.session.ws_connect(url, protocols=("ringraft.v1",), headers=asker.headers) as socket:
+            for body, expected in ((add, []), ({**add, **TRACED}, ["stream add", "stream add", "propose"])):
+                await socket.send_bytes(msgpack.packb([[1, "add", body]]))
+                ((_, status, _),) = msgpack.unpackb(await socket.receive_bytes(timeout=10))
+                assert (status, [one.name for one in recorder.chain(CALLER)]) == (200, expected)
+    assert len(recorder.told) == 4

@@ -1,0 +1,144 @@
+"""A request is found by the trace id of its caller, on every node that it came to."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+import msgpack
+import pytest
+
+from ringraft.api.server import strictjson
+from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.principals import Principal, Role
+from ringraft.telemetry.process_log import FORMAT, OneLine
+from ringraft.telemetry.trace import TRACE_HEADER, new_request_id
+from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
+
+TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
+CALLER = "00f067aa0ba902b7"
+TRACED = {TRACE_HEADER: f"00-{TRACE}-{CALLER}-01"}
+
+
+class Lines(logging.Handler):
+    """What a node's log file would have."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.setFormatter(OneLine(FORMAT))
+        self.lines: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.lines.append(self.format(record))
+
+
+@pytest.fixture
+def logged(caplog: pytest.LogCaptureFixture) -> Iterator[list[str]]:
+    caplog.set_level(logging.DEBUG, "ringraft")
+    handler = Lines()
+    logging.getLogger("ringraft").addHandler(handler)
+    yield handler.lines
+    logging.getLogger("ringraft").removeHandler(handler)
+
+
+@pytest.fixture
+async def worker(cluster: FakeCluster) -> FakeNode:
+    """One that knows only the follower of a cluster."""
+    worker = await cluster.add_node("w1", is_worker=True)
+    worker.cluster_addresses = [cluster.nodes["n2"].url]
+    return worker
+
+
+async def test_a_trace_is_in_the_lines_of_every_node_and_in_the_audit_log(worker: FakeNode, logged: list[str]) -> None:
+    async with Asker(worker) as asker:
+        status, _, headers = await asker.post("/admin/drain", {"node_id": "w1"}, headers=TRACED)
+        assert (status, headers["X-Ringraft-Request-Id"].partition("-")[0]) == (200, TRACE)
+        answered = [line for line in logged if "action=request_answered method=POST path=/admin/drain" in line]
+        assert len(answered) == 3, "by the worker, the follower and the leader"
+        assert all(f" trace={TRACE}-" in line for line in answered)
+        assert [TRACE in line for line in logged if "action=audit " in line] == [True, True]
+        rows = (await asker.get("/admin/audit"))[1]["items"]
+        assert {row["request_id"].partition("-")[0] for row in rows} == {TRACE}
+        logged.clear()
+        await asker.post("/admin/undrain", {"node_id": "w1"})
+        assert any("action=audit " in line for line in logged)
+        assert not any("trace=" in line for line in logged), "the next request on that connection is of none"
+
+
+@pytest.mark.parametrize(
+    ("header", "is_taken"),
+    [
+        (f"00-{TRACE}-{CALLER}-00", True),
+        (f"cc-{TRACE}-{CALLER}-01-what-will-be", True),
+        (f"00-{TRACE}-{CALLER}-01-more", False),
+        (f"ff-{TRACE}-{CALLER}-01", False),
+        (f"00-{'0' * 32}-{CALLER}-01", False),
+        (f"00-{TRACE}-{'0' * 16}-01", False),
+        (f"00-{TRACE.upper()}-{CALLER}-01", False),
+        (f"00-{TRACE}-{CALLER}-01\n", False),
+        ("", False),
+        (None, False),
+    ],
+)
+def test_a_header_of_no_known_form_is_left_aside(header: str | None, is_taken: bool) -> None:
+    found = new_request_id(header)
+    assert found.startswith(f"{TRACE}-") is is_taken
+    assert len(found) == (52 if is_taken else 16)
+    assert new_request_id(header) != found, "each request has an id of its own"
+
+
+async def test_a_traced_request_that_another_node_vouches_for_is_passed_on_too(
+    worker: FakeNode, logged: list[str]
+) -> None:
+    """It names its trace in what that node signed, and has no header of its own."""
+    body = strictjson.canonical({"scope": "queue", "confirm": worker.identity.cluster_id}).encode()
+    signed = HopSigner(SECRET).sign(
+        Principal("admin", Role.ADMIN), sender="n2", to="w1", request_id=f"{TRACE}-{CALLER}-01", method="POST",
+        target="/admin/reset", body=body,
+    )  # fmt: skip
+    async with Asker(worker, None) as asker:
+        headers = {HOP_HEADER: signed, "Content-Type": "application/json"}
+        status, _, _ = await asker.ask("POST", "/admin/reset", data=body, headers=headers)
+    assert status == 401, "the cluster wants a credential, which does not travel"
+    answered = [line for line in logged if "action=request_answered method=POST path=/admin/reset" in line]
+    assert [f" trace={TRACE}-" in line for line in answered] == [True, True]
+
+
+async def test_calls_of_a_stream_are_traced_each_by_itself_or_all_by_its_connection(
+    cluster: FakeCluster, logged: list[str]
+) -> None:
+    """At a follower, which passes them on to the leader."""
+    other = "0af7651916cd43dd8448eb211c80319c"
+    async with Asker(cluster.nodes["n2"]) as asker:
+        for headers, own, expected in (
+            ({}, {TRACE_HEADER: f"00-{TRACE}-{CALLER}-01"}, TRACE),
+            (TRACED, {}, TRACE),
+            (TRACED, {TRACE_HEADER: f"00-{other}-{CALLER}-01"}, other),
+            ({}, {}, None),
+        ):
+            logged.clear()
+            async with asker.session.ws_connect(
+                cluster.nodes["n2"].url + "/work/stream",
+                protocols=("ringraft.v1",),
+                headers={**asker.headers, **headers},
+            ) as socket:
+                await socket.send_bytes(msgpack.packb([[1, "add", {"work_type": "selfplay", **own}]]))
+                ((_, status, added),) = msgpack.unpackb(await socket.receive_bytes(timeout=10))
+            assert status == 200
+            answered = [line for line in logged if "action=stream_call_answered verb=add" in line]
+            assert [f" trace={expected}-" in line for line in answered] == [True, True] * bool(expected)
+            _, item, _ = await asker.get(f"/work/item/{added['work_id']}")
+            assert item["config"] == {}
+            assert item.get(TRACE_HEADER, "00-None")[3:].partition("-")[0] == str(expected)
+
+
+async def test_what_an_item_leads_to_is_of_its_trace(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n2"]) as asker:
+        _, added, _ = await asker.post("/work/add", {"work_type": "selfplay"}, headers=TRACED)
+        _, claimed, _ = await asker.post("/work/claim", {"node_id": "w1"})
+        assert claimed["work"][TRACE_HEADER].startswith(f"00-{TRACE}-")
+        lease = {"work_id": added["work_id"], "token": claimed["work"]["lease"]["token"]}
+        more = {"spawn": [{"work_type": "a"}], "then": {"work_type": "b"}}
+        _, done, _ = await asker.post("/work/complete", {**lease, **more})
+        for work_id in (*done["spawned"], done["then"]):
+            assert (await asker.get(f"/work/item/{work_id}"))[1][TRACE_HEADER] == claimed["work"][TRACE_HEADER]

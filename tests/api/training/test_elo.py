@@ -1,0 +1,307 @@
+"""Ratings over REST: from items and from games played elsewhere, the same on every voter, never lost for good."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from ringraft.api.training import elo, elo_sync
+from ringraft.archive import results as results_module
+from ringraft.archive.results import Results
+from ringraft.archive.row import seal
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.state.commands import Configure
+from ringraft.state.model import FINAL, Command
+from ringraft.training.ratings import ratings
+from ringraft.training.results import GameResult
+from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode, until
+
+A, B = "ab" * 32, "cd" * 32
+RESULT = {"board_type": "hex5", "candidate": A, "opponent": "random", "wins": 9, "losses": 1}
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[FakeCluster]:
+    found = FakeCluster()
+    roles = (Role.READER, Role.SUBMITTER, Role.WORKER, Role.PEER)
+    credentials = Credentials(SECRET, {f"token-of-{role}": Principal(str(role), role) for role in roles})
+    for name in ("n1", "n2", "n3"):
+        await found.add_node(name, credentials=credentials)
+    found.lead("n1")
+    found.append(Command(Configure(found.nodes["n1"].settings.limits())))
+    found.form()
+    yield found
+    await found.close()
+
+
+def log(node: FakeNode) -> Results:
+    assert node.results is not None
+    return node.results
+
+
+async def archive(*nodes: FakeNode) -> None:
+    """Archive all that is final, as the backlog does."""
+    for node in nodes:
+        machine = node.replica.machine
+        final = [item for item in machine.tables.items.values() if item.state in FINAL]
+        assert node.shelf is not None
+        await node.shelf.store([seal(item, machine.pack(item)) for item in final], [], machine.index)
+
+
+async def done(ask: Asker, item: dict[str, Any], result: dict[str, Any]) -> None:
+    _, added, _ = await ask.post("/work/add", item)
+    _, claimed, _ = await ask.post("/work/claim", {"node_id": "w1"})
+    body = {"work_id": added["work_id"], "token": claimed["work"]["lease"]["token"], "result": result}
+    status, answer, _ = await ask.post("/work/complete", body)
+    assert status == 200, answer
+
+
+async def board(ask: Asker, config: str) -> list[dict[str, Any]]:
+    status, answer, _ = await ask.get(f"/elo/leaderboard?config={config}")
+    assert status == 200, answer
+    items: list[dict[str, Any]] = answer["items"]
+    return items
+
+
+async def test_a_judgement_is_on_every_voters_leaderboard(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask, Asker(cluster.nodes["n3"]) as other:
+        config = {"board_type": "hex5", "candidate": A, "opponent": "random", "simulations": 16}
+        await done(ask, {"work_type": "evaluation", "config": config}, {"wins": 30, "draws": 0, "losses": 10})
+        config = {"board_type": "hex5", "candidate": f"{A}@16", "opponent": "mcts-8"}
+        await done(ask, {"work_type": "gauntlet", "config": config}, {"wins": 5, "draws": 1, "losses": 4})
+        await archive(*cluster.nodes.values())
+        rows = await board(ask, "hex5_2p")
+        assert rows == await board(other, "hex5_2p")
+        by_agent = {row["agent"]: row for row in rows}
+        assert by_agent.keys() == {f"{A}@16", "random", "mcts-8"}
+        own = by_agent[f"{A}@16"]
+        assert (own["model"], own["simulations"], own["games"], own["wins"]) == (A, 16, 50, 35)
+        assert own["error"] > 0 and own["method"] == "bradley_terry"
+        assert own["first_at"] == by_agent["random"]["first_at"] <= by_agent["mcts-8"]["first_at"]
+        assert (by_agent["random"]["elo"], by_agent["random"]["is_pinned"]) == (400, True)
+
+
+async def test_games_of_elsewhere_are_entered_once(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n2"]) as ask, Asker(cluster.nodes["n1"]) as leader:
+        body = {**RESULT, "result_id": "match-7"}
+        key = {"Idempotency-Key": "k"}
+        _, first, _ = await ask.post("/elo/result", body, headers=key)
+        assert first["status"] == "added"
+        _, again, _ = await ask.post("/elo/result", body, headers=key)
+        assert again == first
+        _, by_name, _ = await leader.post("/elo/result", body)
+        assert by_name == {"status": "exists", "work_id": first["work_id"]}
+        status, problem, _ = await ask.post("/elo/result", {**body, "wins": 8})
+        assert (status, problem["code"]) == (409, "work_id_taken")
+        status, problem, _ = await ask.post("/elo/result", {**RESULT, "wins": 8}, headers=key)
+        assert (status, problem["code"]) == (422, "idempotency_mismatch")
+        # The node that entered it tells of it at once, the others when their archives have it.
+        assert [row["games"] for row in await board(leader, "hex5_2p")] == [10, 10]
+        await archive(*cluster.nodes.values())
+        assert await board(ask, "hex5_2p") == await board(leader, "hex5_2p")
+        _, item, _ = await ask.get(f"/work/item/{first['work_id']}")
+        assert (item["state"], item["work_type"]) == ("COMPLETED", "elo_result")
+
+
+async def test_a_name_counts_once_when_its_item_is_long_retired(cluster: FakeCluster) -> None:
+    body = {**RESULT, "result_id": "match-7"}
+    async with Asker(cluster.nodes["n1"]) as ask:
+        _, first, _ = await ask.post("/elo/result", body)
+        await archive(*cluster.nodes.values())
+        cluster.clock.advance_ms(4_000_000)
+        await ask.post("/work/add", {"work_type": "selfplay"})
+        assert cluster.nodes["n1"].replica.machine.tables.item(first["work_id"]) is None
+        _, again, _ = await ask.post("/elo/result", body)
+        assert again["status"] == "exists"
+        status, problem, _ = await ask.post("/elo/result", {**body, "draws": 1})
+        assert (status, problem["code"]) == (409, "work_id_taken")
+        assert [row["games"] for row in await board(ask, "hex5_2p")] == [10, 10]
+
+
+async def test_three_players_are_rated_apart(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        await ask.post("/elo/result", {**RESULT, "board_type": "go9"})
+        for number in range(12):
+            seats = [[A, B, "random"], [B, "random", A], ["random", A, B]][number % 3]
+            points = [{A: 3, B: 2, "random": 1}[seat] for seat in seats]
+            status, answer, _ = await ask.post(
+                "/elo/result", {"board_type": "maedn", "num_players": 3, "seats": seats, "points": points}
+            )
+            assert status == 200, answer
+        rows = await board(ask, "maedn3_3p")
+        assert [row["agent"] for row in rows] == [f"{A}@32", f"{B}@32", "random"]
+        assert (rows[0]["games"], rows[0]["wins"], rows[0]["method"]) == (12, 12, "openskill")
+        assert (rows[2]["elo"], rows[2]["error"], rows[2]["is_pinned"]) == (400, 0, True)
+        assert len(await board(ask, "go9_2p")) == 2
+        _, everything, _ = await ask.get("/elo/leaderboard?limit=4")
+        assert [row["config"] for row in everything["items"]] == ["go9_2p"] * 2 + ["maedn3_3p"] * 2
+        _, rest, _ = await ask.get(f"/elo/leaderboard?limit=4&cursor={everything['next_cursor']}")
+        assert [row["rank"] for row in rest["items"]] == [3]
+        assert rest["next_cursor"] is None
+
+
+async def test_history_pages_from_the_newest(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        for number in range(5):
+            cluster.clock.advance_ms(1000)
+            await ask.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
+        _, first, _ = await ask.get("/elo/history?limit=3")
+        assert [row["draws"] for row in first["items"]] == [4, 3, 2]
+        assert first["items"][0]["agents"] == [f"{A}@32", "random"]
+        _, rest, _ = await ask.get(f"/elo/history?limit=3&cursor={first['next_cursor']}")
+        assert ([row["draws"] for row in rest["items"]], rest["next_cursor"]) == ([1, 0], None)
+        _, other, _ = await ask.get("/elo/history?config=hex8_2p")
+        assert other["items"] == []
+
+
+async def test_who_plays_itself_is_in_the_log_and_unrated(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        status, _, _ = await ask.post("/elo/result", {**RESULT, "opponent": f"{A}@32"})
+        assert status == 200
+        _, rows, _ = await ask.get("/elo/history")
+        assert [row["is_rated"] for row in rows["items"]] == [False]
+        assert await board(ask, "hex5_2p") == []
+
+
+async def test_a_voter_that_lacks_results_pulls_them(cluster: FakeCluster) -> None:
+    n1, n2, n3 = cluster.nodes.values()
+    async with Asker(n1) as ask, Asker(n3) as behind:
+        for number in range(7):
+            await ask.post("/elo/result", {**RESULT, "result_id": f"m{number}", "draws": number})
+        await archive(n1, n2)
+        _, status, _ = await behind.get("/elo/sync/status")
+        assert (status["results"], status["voters"]) == (0, [])
+        _, status, _ = await behind.post("/elo/sync/trigger")
+        assert (status["results"], status["pulled"]) == (7, 7)
+        assert [(v["node_id"], v["is_same"], v["pulled"], v["error"]) for v in status["voters"]] == [
+            ("n1", True, 7, None),
+            ("n2", True, 0, None),
+        ]
+        _, theirs, _ = await ask.get("/elo/sync/status")
+        assert theirs["digest"] == status["digest"]
+        assert await board(behind, "hex5_2p") == await board(ask, "hex5_2p")
+        # What the archive brings later is known already.
+        await archive(n3)
+        _, later, _ = await behind.get("/elo/sync/status")
+        assert later["digest"] == status["digest"]
+
+
+async def test_a_voter_that_does_not_answer_is_named(cluster: FakeCluster) -> None:
+    server = cluster.nodes["n2"].server
+    assert server is not None
+    await server.close()
+    async with Asker(cluster.nodes["n1"]) as ask:
+        _, status, _ = await ask.post("/elo/sync/trigger")
+        said = {voter["node_id"]: voter["error"] for voter in status["voters"]}
+        assert said["n2"] and said["n3"] is None
+
+
+@pytest.mark.parametrize(
+    ("change", "pointers"),
+    [
+        ({"wins": 0, "losses": 0}, {"/wins"}),
+        ({"num_players": 3}, {"/num_players"}),
+        ({"seats": ["a", "b"]}, {"/candidate"}),
+        ({"candidate": "a b", "wins": -1}, {"/candidate", "/wins"}),
+        ({"board_type": "hex 5"}, {"/board_type"}),
+    ],
+)
+async def test_what_is_no_result_is_said(cluster: FakeCluster, change: dict[str, Any], pointers: set[str]) -> None:
+    async with Asker(cluster.nodes["n1"]) as ask:
+        status, problem, _ = await ask.post("/elo/result", {**RESULT, **change})
+        assert status == 422
+        assert {fault["pointer"] for fault in problem["errors"]} == pointers
+        seats = {"board_type": "hex5", "seats": [A, f"{A}@32"], "points": [1, 0, 0]}
+        _, problem, _ = await ask.post("/elo/result", seats)
+        assert {fault["pointer"] for fault in problem["errors"]} == {"/points", "/seats"}
+        _, rows, _ = await ask.get("/elo/history")
+        assert rows["items"] == []
+
+
+async def test_who_may_do_what(cluster: FakeCluster) -> None:
+    may = {
+        ("GET", "/elo/leaderboard"): {"reader", "submitter", "worker", "peer"},
+        ("GET", "/elo/sync/status"): {"reader", "submitter", "worker", "peer"},
+        ("POST", "/elo/result"): {"submitter"},
+        ("POST", "/elo/sync/trigger"): {"submitter"},
+        ("GET", "/elo/sync/results?bucket=1"): {"peer"},
+    }
+    for role in ("reader", "submitter", "worker", "peer"):
+        async with Asker(cluster.nodes["n1"], f"token-of-{role}") as ask:
+            for (method, path), roles in may.items():
+                status, _, _ = await ask.ask(method, path, json=RESULT if path == "/elo/result" else None)
+                assert status == (200 if role in roles else 403), (role, path)
+
+
+async def test_ratings_that_nobody_waited_for_to_the_end_are_kept(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun, release, computed = threading.Event(), threading.Event(), 0
+
+    def slow(pairs: Any, anchors: Any) -> Any:
+        nonlocal computed
+        computed += 1
+        begun.set()
+        assert release.wait(10)
+        return ratings(pairs, anchors)
+
+    monkeypatch.setattr(results_module, "ratings", slow)
+    async with Asker(cluster.nodes["n1"]) as ask:
+        await ask.post("/elo/result", RESULT)
+        monkeypatch.setattr(elo, "COMPUTE_S_MAX", 0.05)
+        for _ in range(3):
+            status, answer, _ = await ask.get("/elo/leaderboard?config=hex5_2p")
+            assert (status, answer["code"]) == (429, "rate_limited")
+        assert begun.is_set()
+        release.set()
+        await until(lambda: "hex5_2p" in log(cluster.nodes["n1"])._known)
+        assert len(await board(ask, "hex5_2p")) == 2
+        assert computed == 1, "who comes meanwhile waits for the one that is under way"
+
+
+async def test_a_row_that_this_version_does_not_read_hides_none_behind_it(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    n1, _, n3 = cluster.nodes.values()
+    monkeypatch.setattr(elo_sync, "PAGE_RESULTS", 1)
+    strange = GameResult("k0", "hex5_2p", "k0", "elo_result", 1, ("a", "b"), (1, 0, 0))
+    others = [replace(strange, key=f"k{number}") for number in range(1, 4000)]
+    same = [one for one in others if one.bucket == strange.bucket][:3]
+    await log(n1).add([strange, *same])
+
+    class Older:
+        """Reads all rows but one."""
+
+        @staticmethod
+        def of_map(said: dict[str, Any]) -> GameResult | None:
+            return None if said["key"] == "k0" else GameResult.of_map(said)
+
+    monkeypatch.setattr(elo_sync, "GameResult", Older)
+    async with Asker(n3) as behind:
+        _, status, _ = await behind.post("/elo/sync/trigger")
+    assert status["results"] == 3
+
+
+async def test_a_page_of_the_leaderboard_rates_what_it_shows_only(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(elo, "CONFIGS_AT_ONCE", 2)
+    async with Asker(cluster.nodes["n1"]) as ask:
+        for number in range(5):
+            await ask.post("/elo/result", {**RESULT, "board_type": f"b{number}"})
+        seen, cursor = [], ""
+        while cursor is not None:
+            _, answer, _ = await ask.get(f"/elo/leaderboard?limit=100{cursor and '&cursor=' + cursor}")
+            seen += [(row["config"], row["rank"]) for row in answer["items"]]
+            assert len(answer["items"]) <= 4
+            cursor = answer["next_cursor"]
+            if len(seen) == 4:
+                assert len(log(cluster.nodes["n1"])._known) == 2
+        assert seen == [(f"b{number}_2p", rank) for number in range(5) for rank in (1, 2)]
+        for cursor in ("x", "9" * 200, "b1_2p~-1", "~1", "b1_2p~1~2", "b1_2p~" + "9" * 120):
+            status, answer, _ = await ask.get(f"/elo/leaderboard?cursor={cursor}")
+            assert (status, answer["code"]) == (422, "invalid_field"), cursor

@@ -1,0 +1,86 @@
+"""A voter that began with a snapshot gets what had retired before it: from the others' archives."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from ringraft.api.admin import archive_sync
+from ringraft.api.admin.archive_sync import ArchiveFill
+from ringraft.archive.row import Sealed, seal
+from ringraft.archive.store import Archive
+from ringraft.auth.principals import Credentials, Principal, Role
+from ringraft.state.model import FINAL
+from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
+
+
+@pytest.fixture
+async def cluster(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeCluster]:
+    monkeypatch.setattr(archive_sync, "PAGE_ROWS", 3)
+    found = FakeCluster()
+    roles = (Role.READER, Role.WORKER, Role.PEER)
+    tokens = {f"token-of-{role}": Principal(str(role), role) for role in roles}
+    for name in ("n1", "n2", "n3"):
+        node = await found.add_node(name, credentials=Credentials(SECRET, tokens))
+        node.archive = node.shelf
+    found.lead("n1")
+    found.form()
+    yield found
+    await found.close()
+
+
+def shelf(node: FakeNode) -> Archive:
+    assert node.shelf is not None
+    return node.shelf
+
+
+async def ended(cluster: FakeCluster, count: int) -> list[Sealed]:
+    """Items that were cancelled, as rows."""
+    async with Asker(cluster.nodes["n1"]) as ask:
+        for n in range(count):
+            await ask.post("/work/add", {"work_type": "selfplay", "work_id": f"i{n}"})
+            await ask.post("/work/cancel", {"work_id": f"i{n}"})
+    machine = cluster.nodes["n1"].replica.machine
+    return [seal(item, machine.pack(item)) for item in machine.tables.items.values() if item.state in FINAL]
+
+
+async def test_a_new_voter_reads_what_had_retired_before_it(cluster: FakeCluster) -> None:
+    rows = await ended(cluster, 8)
+    old, other, new = (shelf(cluster.nodes[name]) for name in ("n1", "n2", "n3"))
+    await old.store(rows[:7], [], 7)
+    new.is_lacking = other.is_lacking = True
+    await new.store(rows[6:], [], 8)
+    fill = ArchiveFill(cluster.nodes["n3"].service)
+    await fill.run()
+    assert not new.is_lacking
+    assert await new.count() == 8
+    assert (await new.item("i0") or {})["state"] == "CANCELLED"
+
+
+async def test_it_stays_lacking_until_somebody_has_told_all(cluster: FakeCluster) -> None:
+    rows = await ended(cluster, 5)
+    old, new = shelf(cluster.nodes["n1"]), shelf(cluster.nodes["n3"])
+    old.is_lacking = new.is_lacking = True
+    await old.store(rows, [], 5)
+    gone = cluster.nodes["n2"].server
+    assert gone is not None
+    await gone.close()
+    await ArchiveFill(cluster.nodes["n3"].service).run()
+    assert (await new.count(), new.is_lacking) == (5, True), "n2 may have more"
+
+
+async def test_the_later_end_of_an_item_stays(cluster: FakeCluster) -> None:
+    (row,) = await ended(cluster, 1)
+    archive = shelf(cluster.nodes["n2"])
+    await archive.add([row])
+    await archive.add([row._replace(state="FAILED", finished_wall_ms=row.finished_wall_ms - 1)])
+    assert (await archive.history())[0][0]["state"] == "CANCELLED"
+    (kept,), _ = await archive.page(0, 10, 10)
+    assert kept == row
+
+
+async def test_only_voters_read_archives_so(cluster: FakeCluster) -> None:
+    for role, expected in (("reader", 403), ("worker", 403), ("peer", 200)):
+        async with Asker(cluster.nodes["n1"], f"token-of-{role}") as ask:
+            assert (await ask.get("/work/archive"))[0] == expected

@@ -1,0 +1,180 @@
+"""What a user says about waiting work, over REST."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from ringraft.auth.principals import Credentials, Principal, Role
+from tests.api.fake_node import Asker, FakeCluster, one_node
+
+ITEM = {"work_type": "selfplay", "work_id": "a"}
+
+
+async def test_a_paused_type_is_granted_to_nobody_and_says_so(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        await leader.post("/work/add", ITEM)
+        for asker in (follower, leader):
+            status, body, _ = await asker.post("/work/types/selfplay/pause")
+            assert (status, body) == (200, {"status": "paused", "work_type": "selfplay"}), "a repeat changes nothing"
+        _, body, _ = await follower.post("/work/claim", {"node_id": "w1"})
+        assert (body["items"], body["reasons"]) == ([], {"QueuePaused": 1})
+        _, body, _ = await leader.get("/work/why/a")
+        assert body["reasons"][0]["code"] == "QueuePaused"
+        assert (await follower.get("/work/status"))[1]["paused_types"] == ["selfplay"]
+        status, body, _ = await follower.post("/work/types/selfplay/resume")
+        assert (status, body) == (200, {"status": "resumed", "work_type": "selfplay"})
+        assert (await follower.get("/work/status"))[1]["paused_types"] == []
+        _, body, _ = await follower.post("/work/claim", {"node_id": "w1"})
+        assert body["work"]["work_id"] == "a"
+        events = [event.type for event in cluster.nodes["n2"].replica.events.since(0, 100).events]
+        assert events.count("WORK_TYPE_PAUSED") == events.count("WORK_TYPE_RESUMED") == 1
+
+
+async def test_another_name_of_a_type_is_that_type() -> None:
+    async with one_node() as node, Asker(node) as asker:
+        assert (await asker.post("/work/types/gauntlet/pause"))[1]["work_type"] == "evaluation"
+        assert (await asker.get("/work/status"))[1]["paused_types"] == ["evaluation"]
+        status, body, _ = await asker.post("/work/types/a%20b/pause")
+        assert (status, body["code"]) == (422, "invalid_field")
+
+
+async def test_a_late_repeat_of_a_pause_does_not_undo_a_resume(cluster: FakeCluster) -> None:
+    key = {"Idempotency-Key": "k"}
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        first = (await follower.post("/work/types/sync/pause", headers=key))[1]
+        await leader.post("/work/types/sync/resume")
+        assert (await leader.post("/work/types/sync/pause", headers=key))[1] == first
+        assert (await leader.get("/work/status"))[1]["paused_types"] == []
+        for path in ("/work/types/sync/resume", "/work/types/other/pause"):
+            status, body, _ = await leader.post(path, headers=key)
+            assert (status, body["code"]) == (422, "idempotency_mismatch")
+
+
+async def test_a_claim_that_waits_gets_what_is_resumed() -> None:
+    async with one_node() as node, Asker(node) as asker:
+        await asker.post("/work/types/selfplay/pause")
+        await asker.post("/work/add", ITEM)
+        waiting = [
+            asyncio.create_task(asker.post("/work/claim", {"node_id": name, "work_types": types, "wait_s": 20}))
+            for name, types in (("w1", ["training"]), ("w2", ["selfplay"]))
+        ]
+        while len(node.replica._parked) < 2:  # noqa: ASYNC110 - what is waited for has no event
+            await asyncio.sleep(0.005)
+        await asker.post("/work/types/selfplay/resume")
+        _, body, _ = await asyncio.wait_for(waiting[1], 10)
+        assert body["work"]["work_id"] == "a"
+        waiting[0].cancel()
+
+
+async def test_a_worker_or_reader_may_not() -> None:
+    known = {
+        "w": Principal("w1", Role.WORKER, "w1"),
+        "r": Principal("r", Role.READER),
+        "s": Principal("s", Role.SUBMITTER),
+    }
+    async with one_node(credentials=Credentials(None, known)) as node:
+        worker, reader, submitter = (Asker(node, token) for token in known)
+        async with worker, reader, submitter:
+            for asker in (worker, reader):
+                assert (await asker.post("/work/types/sync/pause"))[0] == 403
+            assert (await submitter.post("/work/types/sync/pause"))[0] == 200
+
+
+async def test_another_priority_changes_the_order_of_what_waits(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        for work_id, group in (("a", "g"), ("b", "h"), ("c", "g")):
+            await leader.post("/work/add", {**ITEM, "work_id": work_id, "group": group})
+        status, body, _ = await follower.post("/work/priority", {"work_id": "c", "priority": 90})
+        assert (status, body) == (200, {"status": "set", "count": 1})
+        assert (await leader.get("/work/item/c"))[1]["priority"] == 90
+        _, body, _ = await leader.post("/work/claim", {"node_id": "w1"})
+        assert (body["work"]["work_id"], body["work"]["priority"]) == ("c", 90)
+        status, body, _ = await leader.post("/work/priority", {"group": "g", "priority": 10})
+        assert (status, body["count"]) == (200, 1), "c is leased, it stays as it is"
+        _, body, _ = await leader.post("/work/claim", {"node_id": "w1", "max_items": 5})
+        assert [item["work_id"] for item in body["items"]] == ["b", "a"]
+        assert (await leader.get("/work/item/c"))[1]["priority"] == 90
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "code"),
+    [
+        ({"work_id": "leased", "priority": 1}, 409, "wrong_state"),
+        ({"work_id": "over", "priority": 1}, 409, "already_final"),
+        ({"work_id": "nobody", "priority": 1}, 404, "not_found"),
+        ({"work_id": "leased", "priority": 101}, 422, "invalid_field"),
+        ({"work_id": "leased"}, 422, "invalid_field"),
+        ({"priority": 1}, 422, "invalid_field"),
+        ({"work_id": "leased", "group": "g", "priority": 1}, 422, "invalid_field"),
+        ({"work_id": "leased", "priority": 1, "prio": 1}, 422, "unknown_field"),
+    ],
+)
+async def test_a_priority_that_cannot_be_is_refused(body: dict[str, object], status: int, code: str) -> None:
+    async with one_node() as node, Asker(node) as asker:
+        await asker.post("/work/add", {**ITEM, "work_id": "leased"})
+        await asker.post("/work/claim", {"node_id": "w1"})
+        await asker.post("/work/add", {**ITEM, "work_id": "over"})
+        await asker.post("/work/cancel", {"work_id": "over"})
+        found, answer, _ = await asker.post("/work/priority", body)
+        assert (found, answer["code"]) == (status, code)
+
+
+async def test_weights_are_the_cluster_s_and_share_the_grants(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        said = {"types": {"gauntlet": 20, "sync": None}, "configs": {"hex8_2p": 5}}
+        status, body, _ = await follower.post("/work/weights", said)
+        assert (status, body) == (200, {"status": "set", "count": 2})
+        assert (await follower.post("/work/weights", said))[1]["count"] == 0
+        _, body, _ = await leader.get("/work/weights")
+        assert body == {"types": {"evaluation": 20}, "configs": {"hex8_2p": 5}, "default": 10}
+        for work_type in ("evaluation", "selfplay"):
+            items = {"items": [{"work_type": work_type} for _ in range(6)]}
+            assert (await leader.post("/work/add_batch", items))[0] == 200
+        _, body, _ = await follower.post("/work/claim", {"node_id": "w1", "max_items": 6})
+        assert sorted(item["work_type"] for item in body["items"]) == ["evaluation"] * 4 + ["selfplay"] * 2
+        await leader.post("/work/weights", {"types": {"evaluation": None}, "configs": {"hex8_2p": 10}})
+        assert (await follower.get("/work/weights"))[1] == {"types": {}, "configs": {}, "default": 10}
+        for bad in ({"types": {"sync": 0}}, {"configs": {"sq8_2p": 101}}, {"types": {"a b": 1}}, {"types": 5}):
+            status, body, _ = await leader.post("/work/weights", bad)
+            assert (status, body["code"]) == (422, "invalid_field"), bad
+
+
+async def test_what_a_node_may_hold_at_once_is_counted_in_the_log(cluster: FakeCluster) -> None:
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        said = {"limits": [{"work_type": "gauntlet", "limit": 1}, {"node_id": "W2", "work_type": "sync", "limit": 0}]}
+        status, body, _ = await follower.post("/work/limits", said)
+        assert (status, body) == (200, {"status": "set", "count": 2})
+        await leader.post("/work/add_batch", {"items": [{"work_type": "evaluation"}] * 2 + [{"work_type": "sync"}]})
+        assert len((await leader.post("/work/claim", {"node_id": "w2", "max_items": 9}))[1]["items"]) == 1
+        _, body, _ = await leader.post("/work/claim", {"node_id": "w2"})
+        assert body["reasons"] == {"QuotaExceeded": 2}
+        assert len((await leader.post("/work/claim", {"node_id": "w3", "max_items": 9}))[1]["items"]) == 2
+        assert (await follower.get("/work/limits"))[1]["items"] == [
+            {"node_id": None, "work_type": "evaluation", "limit": 1, "held": {"w2": 1, "w3": 1}},
+            {"node_id": "w2", "work_type": "sync", "limit": 0, "held": {"w2": 0}},
+        ]
+        for bad in ({"limits": []}, {"limits": [{"work_type": "sync", "limit": -1}]}):
+            status, body, _ = await leader.post("/work/limits", bad)
+            assert (status, body["code"]) == (422, "invalid_field")
+
+
+async def test_a_config_in_quarantine_is_listed_and_lifted(cluster: FakeCluster) -> None:
+    hex8 = {"work_type": "selfplay", "board_type": "hex8", "max_attempts": 1}
+    async with Asker(cluster.nodes["n1"]) as leader, Asker(cluster.nodes["n2"]) as follower:
+        await leader.post("/work/add_batch", {"items": [{"work_type": "selfplay", "config": hex8}] * 6})
+        for number in range(5):
+            work = (await leader.post("/work/claim", {"node_id": f"w{number % 3}"}))[1]["work"]
+            broken = {"work_id": work["work_id"], "token": work["lease"]["token"], "error": "no model"}
+            await follower.post("/work/fail", broken | {"retryable": False})
+        _, body, _ = await leader.post("/work/claim", {"node_id": "w4"})
+        assert (body["items"], body["reasons"]) == ([], {"Held": 1})
+        [found] = (await follower.get("/work/quarantine"))[1]["items"]
+        assert found["is_held"] and found["since"] is not None
+        assert (found["config"], found["failures"], found["nodes"]) == ("hex8_2p", 5, ["w0", "w1", "w2"])
+        named = {"work_type": "selfplay", "config": "hex8_2p"}
+        assert (await follower.post("/work/quarantine/lift", named))[1] == {"status": "lifted", **named}
+        assert (await leader.post("/work/quarantine/lift", named))[0] == 404
+        assert (await leader.get("/work/quarantine?consistency=linearizable"))[1] == {"items": []}
+        assert (await leader.post("/work/claim", {"node_id": "w4"}))[1]["work"]["config"]["board_type"] == "hex8"

@@ -1,0 +1,114 @@
+"""Background loops: counting, faults, going on after them, stopping."""
+
+import asyncio
+
+import pytest
+
+from ringraft.base import loops as runner
+from ringraft.base.clock import SystemClock, TurnableClock
+from ringraft.base.loops import Loops
+from tests.node.fakes import eventually
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    """Tries again at once."""
+    monkeypatch.setattr(runner, "BACKOFF_BASE_S", 0.001)
+
+
+async def test_a_periodic_loop_runs_and_is_counted():
+    loops = Loops(SystemClock(), lambda reason: None)
+    ran = []
+
+    async def body():
+        ran.append(1)
+
+    loops.every("count", 0.001, body)
+    await eventually(lambda: len(ran) >= 3)
+    stats = loops.stats()["count"]
+    assert stats["state"] == "running"
+    assert stats["runs"] >= 3
+    await loops.stop()
+    assert loops.stats()["count"]["state"] == "stopped"
+    assert loops.faults() == []
+
+
+async def test_a_loop_goes_on_after_a_fault_and_says_it_until_it_does_well(quick):
+    loops = Loops(SystemClock(), lambda reason: None)
+    faults = [ValueError("no such thing"), OSError("disk"), None]
+    goes_on = asyncio.Event()
+
+    async def body():
+        if len(faults) == 1:
+            await goes_on.wait()
+        if (fault := faults.pop(0) if len(faults) > 1 else None) is not None:
+            raise fault
+
+    loops.every("shaky", 0.001, body)
+    await eventually(lambda: len(faults) == 1)
+    assert loops.faults() == ["loop shaky failed 2 times in a row: OSError: disk"]
+    assert loops.stats()["shaky"]["failures"] == 2
+    goes_on.set()
+    await eventually(lambda: loops.stats()["shaky"]["runs"] >= 2)
+    assert loops.faults() == [] and loops.stats()["shaky"]["failures"] == 0
+    await loops.stop()
+
+
+async def test_what_hangs_is_broken_off_at_its_deadline(quick):
+    loops = Loops(SystemClock(), lambda reason: None)
+    begun = []
+
+    async def body():
+        begun.append(1)
+        await asyncio.Event().wait()
+
+    loops.every("stuck", 0.001, body, deadline_s=0.01)
+    await eventually(lambda: len(begun) >= 2)
+    assert "took longer than 0.01 s" in loops.faults()[0]
+    await loops.stop()
+
+
+async def test_tries_come_later_each_time():
+    clock = TurnableClock()
+    loops = Loops(clock, lambda reason: None)
+    stats = runner.LoopStats("x", 5.0, 1.0, False)
+    waits = []
+    for stats.failures in (1, 2, 4, 5, 50):
+        waiting = asyncio.create_task(loops._back_off(stats))
+        await asyncio.sleep(0)
+        waits.append(stats.retry_at_s)
+        waiting.cancel()
+    assert waits == [5, 5, 8, 16, runner.BACKOFF_CAP_S], "never sooner than it comes anyway"
+
+
+async def test_a_standing_loop_begins_again_and_time_says_that_it_does_well(quick):
+    vital = []
+    clock = TurnableClock()
+    loops = Loops(clock, vital.append)
+    begun = []
+
+    async def broken_once():
+        begun.append(1)
+        if len(begun) == 1:
+            raise ValueError("no such thing")
+        await asyncio.Event().wait()
+
+    loops.standing("broken", broken_once)
+    await eventually(lambda: len(begun) == 2)
+    assert loops.faults() == ["loop broken failed: ValueError: no such thing"]
+    clock.advance_ms(runner.STEADY_S * 1000)
+    assert loops.faults() == [] and vital == []
+    await loops.stop()
+
+
+async def test_a_fault_of_a_vital_loop_ends_the_node():
+    vital = []
+    loops = Loops(SystemClock(), vital.append)
+
+    async def broken():
+        raise ValueError("gone")
+
+    loops.every("duties", 1, broken, vital=True)
+    await eventually(lambda: vital)
+    assert "duties" in vital[0]
+    await loops.stop()

@@ -1,0 +1,48 @@
+"""Whoever takes long on the loop lets others have their turn."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from ringraft.base.clock import TurnableClock
+from ringraft.base.timeslice import in_slices, others_first
+
+
+async def test_a_task_whose_sleep_is_over_goes_before_the_next_piece_of_work() -> None:
+    pieces, seen = 0, []
+
+    async def sleeper() -> None:
+        await asyncio.sleep(1e-6)
+        seen.append(pieces)
+
+    task = asyncio.create_task(sleeper())
+    await asyncio.sleep(0)
+    while not task.done():
+        pieces += 1
+        until = asyncio.get_running_loop().time() + 1e-4
+        while asyncio.get_running_loop().time() < until:
+            pass
+        await others_first()
+    assert seen == [1], "one piece was under way, and no other began"
+
+
+async def test_steps_are_taken_for_a_slice_at_a_time() -> None:
+    clock, turns = TurnableClock(), []
+
+    def steps() -> Iterator[None]:
+        for number in range(9):
+            clock.advance_ms(2)
+            turns.append(number)
+            yield
+
+    async def other() -> None:
+        while len(turns) < 9:
+            turns.append(-1)
+            await others_first()
+
+    task = asyncio.create_task(other())
+    await in_slices(steps(), clock, 6)
+    await task
+    assert [number for number in turns if number >= 0] == list(range(9))
+    assert [turns.index(number) for number in (3, 6)] == [4, 8], "the other one had its turn after each third step"

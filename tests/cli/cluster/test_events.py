@@ -1,0 +1,114 @@
+"""``ringraft events post``: at a real cluster with a receiver that counts, and through what a cluster may answer."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringraft.cli.cluster import events
+from ringraft.client import ApiError, Unreachable
+from tests.cli.conftest import Command
+
+
+class Receiver(HTTPServer):
+    """Takes ``wants`` events, then no more."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Taker)
+        self.wants = 0
+        self.taken: list[dict[str, Any]] = []
+
+
+class Taker(BaseHTTPRequestHandler):
+    server: Receiver
+
+    def do_POST(self) -> None:
+        event = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        is_wanted = self.server.wants > 0
+        self.server.wants -= 1
+        if is_wanted:
+            self.server.taken.append(event)
+        self.send_response(204 if is_wanted else 410)
+        self.end_headers()
+
+    def log_message(self, format: str, *args: Any) -> None:
+        """Nothing to say."""
+
+
+@pytest.fixture
+def receiver() -> Iterator[Receiver]:
+    with Receiver() as server:
+        thread = threading.Thread(target=server.serve_forever, daemon=True)
+        thread.start()
+        yield server
+        server.shutdown()
+        thread.join()
+
+
+def test_events_are_posted_once_each_over_a_restart(live: Command, receiver: Receiver, tmp_path: Path) -> None:
+    for name in ("a", "b", "c", "d"):
+        assert live("work", "add", "t-echo", "--id", f"hook-{name}")[0] == 0
+    secret, position = tmp_path / "secret", tmp_path / "position"
+    position.write_text("0\n")
+    options = ("--secret-file", str(secret), "--position", str(position), "--type", "WORK_ADDED")
+    url = f"http://127.0.0.1:{receiver.server_port}/hook"
+    for receiver.wants in (1, 2):
+        code, _, err = live("events", "post", url, *options)
+        assert (code, "wants no more" in err) == (0, True)
+    seqs = [event["seq"] for event in receiver.taken]
+    assert len(seqs) == 3
+    assert seqs == sorted(set(seqs))
+    assert {event["type"] for event in receiver.taken} == {"WORK_ADDED"}
+    assert secret.read_text().startswith("whsec_")
+    assert secret.stat().st_mode & 0o777 == 0o600
+
+
+def test_what_cannot_be_used_is_said_at_once(live: Command, tmp_path: Path) -> None:
+    bad = tmp_path / "bad"
+    bad.write_text("password\n")
+    assert live("events", "post", "example.com", "--secret-file", str(bad))[0] == 2
+    code, _, err = live("events", "post", "http://127.0.0.1:1", "--secret-file", str(bad))
+    assert (code, "whsec_" in err) == (2, True)
+    good = tmp_path / "good"
+    code, _, err = live("events", "post", "http://127.0.0.1:1", "--secret-file", str(good), "--position", str(bad))
+    assert (code, "remove it" in err) == (2, True)
+
+
+class Cluster:
+    """Answers ``GET /events`` as it is told."""
+
+    def __init__(self, *answers: dict[str, Any] | Exception) -> None:
+        self.answers = list(answers)
+        self.asked: list[str] = []
+
+    async def get(self, path: str, *, params: dict[str, str], wait_s: float) -> dict[str, Any]:
+        self.asked.append(params["since"])
+        answer = self.answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+async def test_a_first_start_begins_now_and_an_outage_leaves_nothing_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(events, "AWAY_S", 0.0)
+    one = {"seq": 95, "type": "WORK_ADDED", "data": {}}
+    cluster: Any = Cluster(
+        {"items": [], "next": 70, "lost": True},
+        {"items": [], "next": 70},
+        Unreachable("nobody answers", "not_applied"),
+        {"items": [], "next": 70},
+        {"items": [one], "next": 95, "lost": True},
+        ApiError(403, {"code": "forbidden"}),
+    )
+    pages = events._pages(cluster, None)
+    assert await anext(pages) == {"items": [], "next": 70}, "to be kept before anything happens"
+    assert (await anext(pages))["items"] == [{"seq": 70, "type": "lost", "data": {}}, one]
+    with pytest.raises(ApiError):
+        await anext(pages)
+    assert cluster.asked == ["0", "70", "70", "70", "70", "95"]

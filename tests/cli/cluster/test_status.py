@@ -1,0 +1,119 @@
+"""``ringraft status``: fits its screen whatever is in it, and says what is wrong."""
+
+from __future__ import annotations
+
+import io
+import re
+from typing import Any
+
+import pytest
+from rich.console import Console
+
+from ringraft.cli.cluster.status_view import WIDTH, health, verdict, view
+from ringraft.cli.support import output
+from ringraft.cli.support.exits import ExitCode
+
+ANSI = re.compile(r"\x1b\[[0-9;]*m")
+LONG = "a-name-of-forty-eight-characters-is-the-longest-1"[:48]
+
+
+def voter(node_id: str, **more: Any) -> dict[str, Any]:
+    return {
+        "node_id": node_id, "url": f"http://{node_id}:8770", "role": "follower", "applied_index": 123_456_789,
+        "behind": 123_456, "last_contact_s": 0.123, "priority": 0, "alive": True, **more,
+    }  # fmt: skip
+
+
+def queue(**more: Any) -> dict[str, Any]:
+    return {"ready": 0, "leased": 0, "delayed": 0, "blocked": 0, "failed": 0, "oldest_age_s": None, **more}
+
+
+def seen(**more: Any) -> dict[str, Any]:
+    rows = [voter("n1"), voter("n2"), voter("n3")]
+    cluster = {
+        "node_id": "n1", "cluster_id": "c-1", "leader_id": "n1", "term": 7, "mode": {"consensus": "raft"},
+        "voters": rows, "voters_alive": 3, "quorum_size": 2, "has_quorum": True, "alive_peers": 4,
+        "background_loops": {"load": {"fault": None}},
+    }  # fmt: skip
+    work = {
+        "total_items": 0, "queues": {}, "demands": [], "leases_by_node": {}, "paused_types": [],
+        "backpressure": {"active": False, "items_max": 10},
+    }  # fmt: skip
+    cluster |= more.pop("status", {})
+    return {"status": cluster, "voters": {}, "work": work | more.pop("work", {}), "peers": [], "events": [], **more}
+
+
+def screen(what: dict[str, Any], *, terminal: bool) -> str:
+    console = Console(file=io.StringIO(), width=500, force_terminal=terminal, highlight=False)
+    console.print(view(what))
+    return console.file.getvalue()  # type: ignore[attr-defined, no-any-return]
+
+
+CROWDED = seen(
+    status={
+        "node_id": LONG, "cluster_id": LONG, "leader_id": LONG, "term": 123_456,
+        "voters": [voter(LONG), voter(LONG + "2", alive=False)],
+    },
+    voters={LONG: {"term": 123_456, "sync_p99_ms": 1234.56, "version": "10.20.30"}},
+    work={
+        "queues": {f"{LONG}{i}": queue(ready=1_234_567, leased=12_345, delayed=12_345, blocked=123_456, failed=1_234,
+                                       oldest_age_s=1e6) for i in range(30)},
+        "paused_types": [f"{LONG}1"],
+        "leases_by_node": {LONG: 4096},
+        "demands": [{"work_type": LONG, "config": LONG, "count": 99, "requirements": {"gpu": LONG}, "target_node": LONG,
+                     "detail": "none of the 200 registered workers can run it"}] * 20,
+    },
+    peers=[{"node_id": f"{LONG[:40]}{i}", "roles": ["worker"], "state": state,
+            "gpus": [{"name": f"NVIDIA GeForce RTX {i}", "percent": 99, "celsius": 99, "errors": i}]}
+           for i in range(200) for state in ("alive", "dead")],
+    events=[{"at": "2026-01-01T00:00:00Z", "type": "WORK_DEPENDENCY_FAILED", "data": {"work_id": LONG}}] * 99,
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
+def test_the_most_crowded_cluster_fits_one_screen(terminal: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(output, "is_terminal", lambda: terminal)
+    lines = ANSI.sub("", screen(CROWDED, terminal=terminal)).splitlines()
+    widest = max(lines, key=len)
+    assert len(widest.rstrip()) <= WIDTH, widest
+    assert len(lines) <= 50
+
+
+def test_it_tells_of_gpus_that_are_busy_hot_or_broken() -> None:
+    def peer(node_id: str, state: str = "alive", **gpu: Any) -> dict[str, Any]:
+        return {"node_id": node_id, "roles": ["worker"], "state": state, "gpus": [{"name": "H100", **gpu}]}
+
+    told = screen(
+        seen(peers=[peer("w1", percent=90, celsius=71, errors=0), peer("w2", percent=50, celsius=84, errors=2),
+                    peer("w3", percent=None, celsius=None, errors=None), peer("w4", "dead", celsius=99, errors=9)]),
+        terminal=False,
+    )  # fmt: skip
+    assert "GPUs: 70 % busy, hottest 84 °C on w2, memory errors on w2: reset" in told
+    assert "GPUs:" not in screen(seen(peers=[peer("w1")]), terminal=False)
+
+
+def test_colour_is_for_terminals_only() -> None:
+    assert not ANSI.search(screen(seen(), terminal=False))
+    assert ANSI.search(screen(seen(), terminal=True))
+
+
+@pytest.mark.parametrize(
+    ("more", "word", "says", "code"),
+    [
+        ({}, "ok", "3 voters", ExitCode.OK),
+        ({"status": {"voters": [voter("n1"), voter("n2"), voter("n3", alive=False)]}}, "degraded",
+         "n3 does not answer; writes work, the next loss stops writes", ExitCode.OK),
+        ({"status": {"voters": [voter(f"n{i}", alive=i < 4) for i in range(5)], "quorum_size": 3}}, "degraded",
+         "1 more loss can be borne", ExitCode.OK),
+        ({"status": {"has_quorum": False, "voters_alive": 1}}, "no quorum", "1 of 3 voters answer, 2 are needed",
+         ExitCode.UNHEALTHY),
+        ({"status": {"leader_id": None}}, "no leader", "an election", ExitCode.UNHEALTHY),
+        ({"work": {"backpressure": {"active": True, "items_max": 10}, "total_items": 10}}, "degraded",
+         "the queue is full: 10 of 10", ExitCode.OK),
+        ({"status": {"background_loops": {"load": {"fault": "broke"}}}}, "degraded", "load fails on n1", ExitCode.OK),
+    ],
+)  # fmt: skip
+def test_health_is_a_word_and_why(more: dict[str, Any], word: str, says: str, code: ExitCode) -> None:
+    what = seen(**more)
+    found, why = health(what)
+    assert (found, says in why, verdict(what)) == (word, True, code), why

@@ -1,0 +1,142 @@
+"""The parts of ``ringraft doctor`` and ``ringraft debug bundle`` that need no cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from ringraft.cli.doctor.bundle import _without_secrets, hide, nodes
+from ringraft.cli.doctor.cluster_checks import _groups, _secrets, cluster_findings, secrets_finding
+from ringraft.cli.doctor.node_checks import port_finding
+from ringraft.client import Client
+from ringraft.config import load_settings
+from tests.cli.fake_node import FakeNode
+from tests.node.processes import free_ports
+
+TOKEN = "an-administrators-token"
+
+
+def lay_out(voter: FakeNode, worker: FakeNode, *, health: Any) -> None:
+    """One voter that an operator names, and a worker that says itself where it listens."""
+    row = {"node_id": "n1", "url": f"http://{voter.address}", "alive": True}
+    voter.answers["GET", "/health"] = (200, {"node_id": "n1", "version": "1", "checks": []})
+    voter.answers["GET", "/status"] = (200, {
+        "node_id": "n1", "voters": [row], "leader_id": "n1", "has_quorum": True, "voters_alive": 1, "quorum_size": 1,
+    })  # fmt: skip
+    voter.answers["GET", "/work/status"] = (200, {"demands": []})
+    voter.answers["GET", "/raft/status"] = (200, {"node_id": "n1"})
+    voter.answers["GET", "/raft/digest"] = (200, {"index": 1, "sha256": "a"})
+    told = {"state": "alive", "roles": ["worker"]}
+    voter.answers["GET", "/peers"] = (200, [
+        {"node_id": "n1", "addresses": [voter.address], "state": "alive", "roles": ["voter"]},
+        {"node_id": "w1", "addresses": [worker.address], **told},
+        {"node_id": "w2", "addresses": ["host/with/a/path?"], **told},
+    ])  # fmt: skip
+    voter.answers["GET", "/relay/to/w1/health"] = (200, {"node_id": "w1"})
+    worker.answers["GET", "/health"] = (200, health)
+
+
+@pytest.mark.parametrize(
+    "health",
+    [
+        {"node_id": "w1"},
+        {"node_id": "w1", "version": None, "at": "yesterday", "checks": "none"},
+        {"node_id": "w1", "version": 7, "at": 12, "checks": [3, {"ok": False}]},
+        {"node_id": ["w1"]},
+        [],
+        "<html>",
+    ],
+)
+async def test_the_doctor_shows_workers_no_credential_and_bears_whatever_they_answer(health: Any) -> None:
+    with FakeNode() as voter, FakeNode() as worker:
+        lay_out(voter, worker, health=health)
+        async with Client([voter.address], token=TOKEN) as client:
+            found = await cluster_findings(client)
+        assert worker.credentials == {None}
+        assert f"Bearer {TOKEN}" in voter.credentials
+        ports = {one.subject: one.level for one in found if one.check == "ports"}
+    assert ports[f"http://{voter.address}"] == "ok"
+    assert ports["http://host/with/a/path?"] == "fail"
+
+
+def test_the_doctor_says_why_items_have_no_control_groups() -> None:
+    found = [
+        [(one.level, one.saw) for one in _groups({"node_id": "w1", "worker": worker})]
+        for worker in (None, {"no_groups": None}, {"no_groups": "no controller for pids"})
+    ]
+    assert found == [
+        [],
+        [("ok", "each item has one of its own")],
+        [("warn", "items share the worker's: no controller for pids")],
+    ]
+
+
+async def test_the_bundle_asks_workers_through_a_voter() -> None:
+    with FakeNode() as voter, FakeNode() as worker:
+        lay_out(voter, worker, health={"node_id": "w1"})
+        async with Client([voter.address], token=TOKEN) as client:
+            parts = await nodes(client)
+        assert not worker.asked
+    assert '"w1"' in parts["nodes/w1/health.txt"]
+
+
+async def test_a_stranger_who_may_read_from_elsewhere_is_a_failure() -> None:
+    with FakeNode() as node:
+        node.answers["GET", "/status"] = (200, {})
+        async with Client([node.address]) as client:
+            assert (await _secrets(client)).saw == "open, and on this machine only"
+            node.answers["GET", "/status"] = (401, "unauthenticated")
+            assert "a stranger is refused (401" in (await _secrets(client)).saw
+    for url in ("http://n1.example:8770", "http://10.0.0.1:8770", "http://[fd00::1]:8770"):
+        found = secrets_finding(None, ["http://127.0.0.1:1", url])
+        assert (found.level, url in found.saw, found.mend) == ("fail", True, "set auth.secret_file on every node")
+
+
+@pytest.mark.parametrize(
+    ("text", "left"),
+    [
+        ("Authorization: Bearer abc.def-1 more", "Authorization: Bearer *** more"),
+        ("RINGRAFT_AUTH__SECRET=hunter2 x", "RINGRAFT_AUTH__SECRET=*** x"),
+        ('{"password": "pa ss", "n": 1}', '{"password": "*** ss", "n": 1}'),
+        ("postgres://me:pw@host/db", "postgres://***@host/db"),
+        ("a\n-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nb", "a\n***\nb"),
+        ("lease expired action=lease_expired token=123456 work_id=a", None),
+        ("my own s3cr3t\\n here", "my own *** here"),
+    ],
+)
+def test_what_looks_like_a_secret_is_hidden(text: str, left: str | None) -> None:
+    assert hide(text, [None, "s3cr3t\\n"]) == (text if left is None else left)
+
+
+def test_members_with_secret_names_are_hidden_and_fencing_tokens_are_not() -> None:
+    told = {
+        "auth": {"secret": "x", "token": "y"},
+        "lease": {"token": 12},
+        "secret_file": "/etc/s",
+        "items": [{"a": 1}],
+    }
+    assert _without_secrets(told) == {
+        "auth": {"secret": "***", "token": "***"},
+        "lease": {"token": 12},
+        "secret_file": "***",
+        "items": [{"a": 1}],
+    }
+
+
+@pytest.mark.parametrize("status", [200, 503])
+async def test_the_port_of_a_node_is_its_own_whatever_the_proxy_variables_say(monkeypatch, status):
+    async def health(_):
+        return web.json_response({"node_id": "n1"}, status=status)
+
+    application = web.Application()
+    application.router.add_get("/health", health)
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
+    async with TestServer(application) as server:
+        found = await asyncio.to_thread(port_finding, load_settings({"node.port": str(server.port)}, env={}))
+    assert "node n1 listens" in repr(found)

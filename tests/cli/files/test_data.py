@@ -1,0 +1,73 @@
+"""``ringraft data`` against prepared answers."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringraft.cli.files.data import size
+from ringraft.cli.main import _run, ringraft
+from tests.cli.fake_node import FakeNode
+
+NAME = "ab" * 32
+PLAN = {
+    "copies": [{"sha256": NAME, "size_bytes": 2048, "from": "n1", "to": "n2"}], "copies_count": 1, "copies_bytes": 2048,
+    "removals": [{"sha256": NAME, "size_bytes": 9, "at": "n3", "why": "expired"}], "removals_count": 1,
+    "removals_bytes": 9, "lacking": 3, "waiting": 2,
+}  # fmt: skip
+STATUS = {
+    "files": 4, "lacking": 1, "copies": 3, "coming": 0,
+    "nodes": [
+        {"node_id": "n1", "files": 4, "size_bytes": 5 << 20, "room_bytes": 0, "told_s": 2.0, "is_up": True,
+         "is_short": True},
+        {"node_id": "w1", "files": 1, "size_bytes": 9, "room_bytes": 5 << 30, "told_s": 300, "is_up": False,
+         "is_short": False},
+    ],
+}  # fmt: skip
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
+    made = FakeNode()
+    monkeypatch.setenv("NO_COLOR", "1")
+    return made
+
+
+def test_files_are_listed_found_pinned_and_planned_for(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(*words: str) -> tuple[int, str]:
+        monkeypatch.setattr("sys.argv", ["ringraft", "data", *words])
+        code = int(_run(ringraft, "ringraft"))
+        printed = capsys.readouterr()
+        return code, printed.out + printed.err
+
+    with node:
+        monkeypatch.setenv("RINGRAFT_ADDR", node.address)
+        node.answers["GET", "/data/catalog"] = (
+            200,
+            {"items": [{"sha256": NAME, "size_bytes": 5}], "next_cursor": None},
+        )
+        node.answers["GET", f"/data/where/{NAME}"] = (
+            200, {"sha256": NAME, "size_bytes": 5, "nodes": ["n1", "w1"], "is_pinned": True},
+        )  # fmt: skip
+        node.answers["POST", "/data/pin"] = (200, {"status": "pinned", "sha256": NAME})
+        node.answers["GET", "/sync/plan"] = node.answers["POST", "/sync/plan"] = (200, PLAN)
+        node.answers["GET", "/sync/status"] = (200, STATUS)
+        assert NAME in run("list")[1]
+        assert run("where", NAME) == (0, "n1\nw1\n5 B, pinned\n")
+        assert run("pin", NAME, "--note", "the best of May") == (0, f"{NAME} is pinned\n")
+        assert node.asked[-1][2] == {"sha256": NAME, "note": "the best of May"}
+        code, told = run("plan")
+        assert code == 0 and "n1 → n2" in told and "expired" in told and "3 files lack copies, 2 have to wait" in told
+        assert [asked[0] for asked in node.asked[-1:]] == ["GET"]
+        run("plan", "--now")
+        assert [asked[0] for asked in node.asked[-1:]] == ["POST"]
+        _, told = run("status")
+        assert "short of room" in told and "away" in told and "1 lack copies" in told
+
+
+@pytest.mark.parametrize(
+    ("count", "told"), [(0, "0 B"), (1023, "1023 B"), (1536, "1.5 KiB"), (1 << 50, "1.02e+03 TiB")]
+)
+def test_sizes_are_told_in_their_largest_unit(count: int, told: str) -> None:
+    assert size(count) == told

@@ -1,0 +1,98 @@
+"""``ringraft campaign``, ``schedule`` and ``priorities`` against prepared answers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from ringraft.api.work.campaigns import EXAMPLE as CAMPAIGN
+from ringraft.api.work.schedules import EXAMPLE as SCHEDULE
+from ringraft.cli.main import _run, ringraft
+from tests.cli.fake_node import FakeNode
+
+
+@pytest.fixture
+def node() -> Iterator[FakeNode]:
+    with FakeNode() as fake:
+        yield fake
+
+
+@pytest.fixture
+def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
+    """Run ``ringraft …``; (exit code, stdout, stderr)."""
+
+    def call(*words: str) -> tuple[int, str, str]:
+        monkeypatch.setattr("sys.argv", ["ringraft", *words])
+        monkeypatch.setenv("RINGRAFT_ADDR", node.address)
+        code = _run(ringraft, "ringraft")
+        out, err = capsys.readouterr()
+        return int(code), out, err
+
+    return call
+
+
+def test_a_campaign_is_made_of_what_is_said(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/campaigns"] = (200, {"status": "created", "campaign_id": "k"})
+    assert run("campaign", "create", "selfplay", "board_type=hex8", "--target", "100", "--until-elo", "1800",
+               "--sprt", "0,50", "--gpu", "RTX_5090") == (0, "k\n", "")  # fmt: skip
+    assert node.asked[-1][2] == {
+        "work_type": "selfplay", "config": {"board_type": "hex8"}, "target": 100,
+        "requirements": {"gpu": "RTX_5090"}, "stop": {"elo": 1800, "sprt": {"elo0": 0.0, "elo1": 50.0}},
+    }  # fmt: skip
+    warned = {"status": "created", "campaign_id": "t", "warnings": ["no worker is registered yet"]}
+    node.answers["POST", "/campaigns"] = (200, warned)
+    made = run("campaign", "create", "training", "board_type=hex8", "--min-games", "50", "--id", "t")
+    assert made == (0, "t\n", "warning: no worker is registered yet\n")
+    assert node.asked[-1][2]["training"] == {"min_games": 50}
+    assert run("campaign", "create", "selfplay", "--sprt", "5")[0] == 2
+
+
+def test_campaigns_are_shown_and_steered(node: FakeNode, run: Any) -> None:
+    node.answers["GET", "/campaigns"] = (200, {"items": [CAMPAIGN], "next_cursor": None})
+    code, out, _ = run("campaign", "list")
+    assert (code, out.splitlines()[1].split()[:7]) == (
+        0, ["hex8-games", "selfplay", "hex8_2p", "ACTIVE", "12400", "800", "100000"]
+    )  # fmt: skip
+    node.answers["GET", "/campaigns/k"] = (200, {**CAMPAIGN, "held": True, "why": "20 of its items failed in a row"})
+    code, out, err = run("campaign", "show", "k")
+    assert "HELD" in out and "failed in a row" in err and "enough waits" in err
+    for verb, status in (("pause", "paused"), ("resume", "resumed"), ("cancel", "cancelled")):
+        node.answers["POST", f"/campaigns/k/{verb}"] = (200, {"status": status, "campaign_id": "k"})
+        assert run("campaign", verb, "k") == (0, "", f"k is {status}\n")
+    node.answers["POST", "/campaigns/k/target"] = (200, {"status": "set", "campaign_id": "k"})
+    assert run("campaign", "target", "k", "none")[0] == 0
+    assert node.asked[-1][2] == {"target": None}
+    assert run("campaign", "target", "k", "many")[0] == 2
+
+
+def test_schedules_are_made_shown_and_steered(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/schedules"] = (200, {"status": "created", "schedule_id": "s"})
+    assert run("schedule", "create", "sync", "all=true", "--cron", "0 3 * * *", "--overlap", "queue")[:2] == (0, "s\n")
+    assert node.asked[-1][2] == {
+        "cron": "0 3 * * *", "overlap": "queue", "item": {"work_type": "sync", "config": {"all": True}}
+    }  # fmt: skip
+    assert run("schedule", "create", "sync")[0] == 2
+    node.answers["GET", "/schedules"] = (200, {"items": [SCHEDULE], "next_cursor": None})
+    assert "nightly" in run("schedule", "list")[1]
+    node.answers["POST", "/schedules/s/run"] = (200, {"status": "fired", "schedule_id": "s", "work_id": "w1"})
+    assert run("schedule", "run", "s") == (0, "", "s: fired w1\n")
+    node.answers["DELETE", "/schedules/s"] = (200, {"status": "deleted", "schedule_id": "s"})
+    assert run("schedule", "delete", "s") == (0, "", "s is deleted\n")
+
+
+def test_priorities_show_each_factors_points(node: FakeNode, run: Any) -> None:
+    row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "total": 690,
+           "points": {"curriculum": 150, "velocity": 90, "freshness": 250, "gpu": 200}}  # fmt: skip
+    most = {"curriculum": 300, "velocity": 200, "freshness": 300, "gpu": 200}
+    told = {"items": [row], "types": {}, "curriculum": {}, "most": most, "default": 10}
+    node.answers["GET", "/priorities"] = (200, told)
+    code, out, _ = run("priorities")
+    assert code == 0 and out.splitlines()[1].split() == [
+        "hex8_2p", "29", *"150 of 300 90 of 200 250 of 300 200 of 200 690".split()
+    ]  # fmt: skip
+    node.answers["POST", "/priorities"] = (200, {"status": "set", "count": 1})
+    assert run("priorities", "hex8_2p=0.9", "hex8_3p=none")[0] == 0
+    assert node.asked[-2][2] == {"curriculum": {"hex8_2p": 0.9, "hex8_3p": None}}
+    assert run("priorities", "hex8_2p")[0] == 2

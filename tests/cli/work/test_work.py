@@ -1,0 +1,315 @@
+"""``ringraft work`` against prepared answers: what it asks, what it prints, how it ends."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from ringraft.cli.main import _run, ringraft
+from ringraft.cli.support.output import log_text
+from tests.cli.cluster.test_status import queue, seen, voter
+from tests.cli.fake_node import FakeNode, item
+
+
+@pytest.fixture
+def node() -> Iterator[FakeNode]:
+    with FakeNode() as fake:
+        yield fake
+
+
+@pytest.fixture
+def run(node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
+    """Run ``ringraft work …``; (exit code, stdout, stderr)."""
+
+    def call(*words: str, group: str = "work") -> tuple[int, str, str]:
+        argv = ["ringraft", group, *words]
+        monkeypatch.setattr("sys.argv", argv)
+        monkeypatch.setenv("RINGRAFT_ADDR", node.address)
+        code = _run(ringraft, "ringraft")
+        out, err = capsys.readouterr()
+        return int(code), out, err
+
+    return call
+
+
+def test_add_sends_config_and_prints_only_the_id(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1", "warnings": ["w"]})
+    code, out, err = run("add", "selfplay", "board_type=hex8", "num_games=10", "--priority", "80", "--gpu", "H100")
+    assert (code, out) == (0, "a1\n")
+    assert "warning: w" in err
+    assert node.asked[-1][2] == {
+        "work_type": "selfplay",
+        "config": {"board_type": "hex8", "num_games": 10},
+        "priority": 80,
+        "requirements": {"gpu": "H100"},
+    }
+
+
+def test_gpus_is_a_whole_number_or_a_fraction(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    assert run("add", "training", "--gpus", "0.25")[0] == 0
+    assert node.asked[-1][2]["requirements"] == {"gpu": {"count": 0.25}}
+    assert [run("add", "training", "--gpus", count)[0] for count in ("0", "1.5", "nan", "inf")] == [2] * 4
+
+
+def test_add_can_say_all_that_an_item_has(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    assert run(
+        "add", "training", "--priority", "0", "--not-before", "2030-01-31T13:00:00+01:00", "--exclude-node", "w1",
+        "--exclude-node", "w2", "--depends-on", "b", "--on-dependency-failure", "run", "--gang", "4",
+        "--gang-timeout-s", "60", "--strict", "--gpu", "H100", "--gpus", "8", "--min-vram-gb", "79", "--cpus", "16",
+        "--memory-gb", "64", "--label", "zone=a", "--label", "disk=fast",
+    )[0] == 0  # fmt: skip
+    assert node.asked[-1][2] == {
+        "work_type": "training",
+        "config": {},
+        "priority": 0,
+        "not_before": "2030-01-31T12:00:00.000Z",
+        "excluded_nodes": ["w1", "w2"],
+        "depends_on": ["b"],
+        "on_dependency_failure": "run",
+        "gang": {"size": 4, "timeout_s": 60},
+        "strict": True,
+        "requirements": {
+            "gpu": {"names": ["H100"], "count": 8, "min_vram_gb": 79},
+            "cpus": 16,
+            "memory_gb": 64,
+            "labels": {"zone": "a", "disk": "fast"},
+        },
+    }
+
+
+def test_a_delay_is_said_from_now_on(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    assert run("add", "sync", "--not-before", "+2h")[0] == 0
+    at = datetime.fromisoformat(node.asked[-1][2]["not_before"])
+    assert timedelta(hours=1, minutes=59) < at - datetime.now(UTC) <= timedelta(hours=2)
+    for wrong in ("soon", "2030-01-31T12:00:00"):
+        assert run("add", "sync", "--not-before", wrong)[0] == 2
+
+
+def test_an_add_that_a_node_keeps_prints_its_key(node: FakeNode, run: Any) -> None:
+    kept = {
+        "status": "queued_locally", "outcome": "unknown", "key": "k1", "node_id": "n3", "state": "queued", "count": 1,
+        "taken_at": "2026-01-31T12:00:00Z", "hand_in_by": "2026-01-31T12:30:00Z", "detail": None,
+    }  # fmt: skip
+    node.answers["POST", "/work/add"] = lambda query, body: (202, kept) if query == {"local": "1"} else (500, None)
+    code, out, err = run("add", "selfplay", "--local")
+    assert (code, out) == (0, "k1\n")
+    assert "n3 keeps it" in err
+    assert run("add", "selfplay", "--local", "--wait")[0] == 2
+    node.answers["GET", "/work/local"] = (200, {"items": [kept], "next_cursor": None})
+    code, out, _ = run("local")
+    assert (code, out.splitlines()[1].split()[:3]) == (0, ["k1", "queued", "1"])
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1", "warnings": []})
+    assert run("add", "selfplay", "--local")[:2] == (0, "a1\n")
+
+
+def test_add_many_goes_in_batches_of_a_thousand(node: FakeNode, run: Any) -> None:
+    def answer(query: dict[str, str], body: Any) -> tuple[int, Any]:
+        return 200, {"items": [{"status": "added", "work_id": f"x{i}"} for i in range(len(body["items"]))]}
+
+    node.answers["POST", "/work/add_batch"] = answer
+    code, out, _ = run("add", "sync", "--count", "1500")
+    assert (code, len(out.split())) == (0, 1500)
+    assert [len(body["items"]) for _, _, body in node.asked] == [1000, 500]
+
+
+@pytest.mark.parametrize(("state", "expected"), [("COMPLETED", 0), ("FAILED", 3), ("CANCELLED", 3)])
+def test_waiting_ends_as_the_item_did(node: FakeNode, run: Any, state: str, expected: int) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", state))
+    assert run("add", "selfplay", "--wait")[0] == expected
+    assert run("wait", "a1")[0] == expected
+    assert run("watch", "a1")[0] == expected
+
+
+def test_waiting_too_long_is_unknown(node: FakeNode, run: Any) -> None:
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "RUNNING"))
+    code, _, err = run("watch", "a1", "--wait-s", "0.2")
+    assert code == 6
+    assert "not final within 0.2 s" in err
+
+
+@pytest.mark.parametrize(
+    ("status", "problem", "expected"),
+    [
+        (404, "not_found", 4),
+        (401, "unauthenticated", 7),
+        (403, "forbidden", 7),
+        (503, "no_leader", 5),
+        (504, "commit_unknown", 6),
+        (422, "invalid_field", 1),
+        (409, "wrong_state", 1),
+    ],
+)
+def test_refusals_have_their_exit_codes(node: FakeNode, run: Any, status: int, problem: str, expected: int) -> None:
+    node.answers["POST", "/work/add"] = (status, problem)
+    code, out, err = run("add", "selfplay")
+    assert (code, out) == (expected, "")
+    assert f"refused with {problem}" in err
+    assert ("It may have been done" in err) == (expected == 6)
+
+
+def test_nobody_there_is_unhealthy(run: Any) -> None:
+    assert run("list", "--addr", "127.0.0.1:1", "--timeout", "0.3")[0] == 5
+
+
+@pytest.mark.parametrize(
+    "words", [["add"], ["wait"], ["wait", "a", "--group", "g"], ["add", "selfplay", "x"], ["nope"]]
+)
+def test_misuse_is_2(run: Any, words: list[str]) -> None:
+    assert run(*words)[0] == 2
+
+
+def test_list_follows_pages_and_prints_plain_rows(node: FakeNode, run: Any) -> None:
+    pages = {"": ([item("a1"), item("a2", "RUNNING", lease={"node_id": "w1"})], "c"), "c": ([item("a3")], None)}
+
+    def answer(query: dict[str, str], body: Any) -> tuple[int, Any]:
+        found, cursor = pages[query.get("cursor", "")]
+        return 200, {"items": found, "next_cursor": cursor}
+
+    node.answers["GET", "/work/items"] = answer
+    code, out, _ = run("list", "--state", "pending")
+    assert code == 0
+    assert [line.split()[0] for line in out.splitlines()] == ["WORK", "a1", "a2", "a3"]
+    assert "\x1b" not in out
+    assert node.asked[0][2]["state"] == "PENDING"
+    assert run("list", "-q")[1].split() == ["a1", "a2", "a3"]
+    assert [one["work_id"] for one in json.loads(run("list", "--json")[1])["items"]] == ["a1", "a2", "a3"]
+
+
+def test_show_is_plain_and_cuts_only_what_is_long(node: FakeNode, run: Any) -> None:
+    done = {
+        "attempt": 1,
+        "node_id": "w1",
+        "token": 9,
+        "outcome": "completed",
+        "reason": None,
+        "at": "2026-01-01T00:00:00Z",
+    }
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"x": "y" * 500}, history=[done]))
+    code, out, _ = run("show", "a1")
+    assert code == 0
+    assert "state                  COMPLETED\n" in out
+    assert "… (509 characters; --json has all)" in out
+    assert out.splitlines()[-1].split()[:4] == ["1", "w1", "9", "completed"]
+
+
+def test_shortened_id_finds_its_item(node: FakeNode, run: Any) -> None:
+    for names, expected, says in (
+        (["abd2"], 0, ""),
+        (["abc1", "abd2"], 2, "ab could be abc1, abd2: give more of the id"),
+        ([f"ab{n}" for n in range(6)], 2, "ab could be ab0, ab1, ab2, ab3, ab4 and more: give more of the id"),
+        ([], 4, ""),
+    ):
+        node.answers["GET", "/work/items"] = (200, {"items": list(map(item, names)), "next_cursor": None})
+        code, out, err = run("show", "ab", "--json")
+        assert (code, says in err) == (expected, True), err
+        assert code or json.loads(out)["work_id"] == "abd2"
+
+
+@pytest.mark.parametrize(
+    ("state", "reasons", "expected"),
+    [("PENDING", ["Ready"], 0), ("PENDING", ["NoMatchingWorker"], 1), ("RUNNING", [], 0), ("PENDING", [], 255)],
+)
+def test_why_says_whether_something_stands_in_the_way(
+    node: FakeNode, run: Any, state: str, reasons: list[str], expected: int
+) -> None:
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", state))
+    said = [{"code": code, "detail": "because"} for code in reasons]
+    answer = {"work_id": "a1", "state": state, "reasons": said, "rejections": {}, "position": None, "estimate_s": None}
+    node.answers["GET", "/work/why/a1"] = (200, answer)
+    assert run("why", "a1")[0] == expected
+
+
+def test_group_is_cancelled_only_when_meant(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/cancel"] = (200, {"status": "cancelled", "count": 7})
+    code, _, err = run("cancel", "--group", "g")
+    assert code == 2
+    assert "--yes" in err
+    code, _, err = run("cancel", "--group", "g", "--yes")
+    assert (code, err) == (0, "cancelled 7\n")
+    assert node.asked[-1][2] == {"group": "g"}
+
+
+def test_retry_names_the_whole_id(node: FakeNode, run: Any) -> None:
+    node.answers["GET", "/work/items"] = (200, {"items": [item("abc1", "FAILED")], "next_cursor": None})
+    node.answers["POST", "/work/retry"] = (200, {"status": "retried", "count": 1})
+    assert run("retry", "abc")[0] == 0
+    assert node.asked[-1][2] == {"work_id": "abc1"}
+
+
+def test_logs_are_printed_as_they_are(node: FakeNode, run: Any) -> None:
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED"))
+    node.answers["GET", "/work/item/a1/log"] = (200, "one\ntwo\n")
+    assert run("logs", "a1", "-f")[:2] == (0, "one\ntwo\n")
+
+
+def served(node: FakeNode, **more: Any) -> dict[str, Any]:
+    """A cluster of one voter, n1, that this node answers for."""
+    what = seen(**more)
+    what["status"] |= {"url": f"http://{node.address}", "voters": [voter("n1", url=f"http://{node.address}")]}
+    node.answers["GET", "/status"] = (200, what["status"])
+    node.answers["GET", "/work/status"] = (200, what["work"])
+    node.answers["GET", "/peers"] = (200, {"items": what["peers"]})
+    node.answers["GET", "/events"] = (200, {"items": what["events"], "next": 2})
+    return what
+
+
+WORKER = {"node_id": "w1", "roles": ["worker"], "state": "alive", "last_seen_s": 0.5, "gpus": [{"name": "H100"}]}
+
+
+@pytest.mark.parametrize(("leader_id", "expected"), [("n1", 0), (None, 5)])
+def test_status_asks_for_all_it_shows(node: FakeNode, run: Any, leader_id: str | None, expected: int) -> None:
+    event = {"seq": 1, "index": 1, "type": "WORK_ADDED", "at": "2026-01-01T00:00:00.000Z", "data": {"work_id": "a"}}
+    work = {"queues": {"selfplay": queue(ready=2, oldest_age_s=12)}}
+    served(node, status={"leader_id": leader_id}, work=work, peers=[WORKER], events=[event])
+    code, out, _ = run(group="status")
+    assert code == expected
+    for expectation in ("w1", "H100", "selfplay", "12 s", "WORK_ADDED"):
+        assert expectation in out
+    code, out, _ = run("--json", group="status")
+    assert json.loads(out)["status"]["node_id"] == "n1"
+
+
+def test_the_workers_are_those_that_the_leader_knows(node: FakeNode, run: Any) -> None:
+    """The node asked may have started only now."""
+    with FakeNode() as leader:
+        what = served(leader, peers=[WORKER])
+        served(node)
+        node.answers["GET", "/status"] = (200, {**what["status"], "node_id": "n2", "url": f"http://{node.address}"})
+        code, out, _ = run(group="status")
+    assert code == 0
+    assert "w1" in out
+
+
+def test_what_workers_said_is_shown_as_text(node: FakeNode, run: Any) -> None:
+    error = "no [/data/x] but [red]this[/red] \x1b[2J\x1b]0;title\x07 :smile: \x9b2J\x08all is well"
+    shown = r"no [/data/x] but [red]this[/red] \x1b[2J\x1b]0;title\x07 :smile: \x9b2J\x08all is well"
+    failed = item("a1", "FAILED", error=error, history=[
+        {"attempt": 1, "node_id": "w1", "token": 1, "outcome": "failed", "at": "2026-01-01T00:00:00Z", "reason": error}
+    ])  # fmt: skip
+    node.answers["GET", "/work/item/a1"] = (200, failed)
+    node.answers["GET", "/work/items"] = (200, {"items": [failed], "next_cursor": None})
+    for words in (("show", "a1"), ("list",)):
+        code, out, _ = run(*words)
+        assert code == 0 and shown in out, out
+        assert not {"\x1b", "\x9b", "\x08", "\x07"} & set(out)
+    assert json.loads(run("show", "a1", "--json")[1])["error"] == error
+
+
+def test_a_log_keeps_its_colours_and_moves_no_cursor_of_a_terminal() -> None:
+    text = "\x1b[31mred\x1b[0m 5%\r9%\n\x1b[2J\x1b]52;c;cm0gLXJm\x07"
+    assert log_text(text) == "\x1b[31mred\x1b[0m 5%\r9%\n\\x1b[2J\\x1b]52;c;cm0gLXJm\\x07"
+
+
+def test_add_and_wait_shows_the_result_beside_the_table(node: FakeNode, run: Any) -> None:
+    node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"wins": 3}))
+    code, out, err = run("add", "evaluation", "--wait")
+    assert (code, err.splitlines()[-1]) == (0, 'result: {"wins": 3}') and "wins" not in out

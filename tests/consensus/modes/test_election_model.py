@@ -1,0 +1,214 @@
+"""Elections under every disorder, beside a model that only remembers who held which epoch until when."""
+
+import random
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from ringraft.consensus.core.safety import quorum_size
+from ringraft.consensus.modes.candidate import Times
+from ringraft.consensus.modes.lease_voter import Ground, Kept, LogView, Voter
+from ringraft.consensus.modes.messages import Ask, Granted, Refused
+from tests.breadth import examples
+from tests.consensus.modes.kit import START_US, World
+
+TIMES = Times(lease_ms=2_000, renew_ms=400, election_ms=200, settle_ms=300, drift_max=0.05)
+
+
+class Model:
+    """What must be so whatever happens, from nothing but what nodes believe and voters grant."""
+
+    def __init__(self, world: World, *, within_bound: bool) -> None:
+        self.world = world
+        self.within_bound = within_bound
+        self.holder_of: dict[int, str] = {}
+        self.now: dict[str, int] = {}
+        self.seen = 0
+        self.newest: dict[str, int] = {}
+        self.takeovers = 0
+        world.watchers.append(self.look)
+
+    def look(self) -> None:
+        holding = self.world.holders()
+        for name, epoch in holding.items():
+            assert self.holder_of.setdefault(epoch, name) == name, f"{name} and another held epoch {epoch}"
+            if self.now.get(name) != epoch:
+                self._took(name, epoch, holding)
+        self.now = holding
+        for _, voter, _, epoch, ground in self.world.granted[self.seen :]:
+            assert epoch >= self.newest.get(voter, 0), f"{voter} went back to epoch {epoch}"
+            assert epoch > self.newest.get(voter, 0) or ground is Ground.HOLDER, f"{voter} gave {epoch} away twice"
+            self.newest[voter] = epoch
+        self.seen = len(self.world.granted)
+
+    def _took(self, name: str, epoch: int, holding: dict[str, int]) -> None:
+        """Somebody came to hold the lease: by what grounds, and who else believes to hold it?"""
+        self.takeovers += 1
+        voters = list(self.world.machines)
+        grants = {
+            voter for _, voter, candidate, granted, _ in self.world.granted if (candidate, granted) == (name, epoch)
+        }
+        assert len(grants) >= quorum_size(voters), f"{name} holds epoch {epoch} by {grants}"
+        for other in holding:
+            if self.within_bound and other != name and self.now.get(other) == holding[other]:
+                # An answer may be late, so that it was this one whom the other has overruled.
+                overruled = [voter for voter in grants if self._overruled(voter) & {other, name}]
+                assert overruled, f"{name} took epoch {epoch} by {grants} by time alone while {other} still held one"
+
+    def _overruled(self, voter: str) -> set[str]:
+        """Whose grants this voter has ended before their time, by rank or because another leads the log."""
+        overruled: set[str] = set()
+        holder = ""
+        for _, at, candidate, _, ground in self.world.granted:
+            if at == voter:
+                if ground in (Ground.HIGHER, Ground.DEPOSED):
+                    overruled.add(holder)
+                overruled.discard(candidate)
+                holder = candidate
+        return overruled
+
+
+def upset(world: World, rng: random.Random) -> None:
+    """One thing goes wrong, or right again."""
+    names = list(world.machines)
+    name = rng.choice(names)
+    machine = world.machines[name]
+    match rng.randrange(9):
+        case 0 | 1:
+            # Not a log that could be: any node may believe anything of who leads it.
+            world.log_led_by(rng.choice([*names, None]), rng.sample(names, rng.randint(1, len(names))))
+        case 2:
+            world.log_led_by(rng.choice(names))
+        case 3 if machine.core is not None:
+            world.kill(name)
+        case 4:
+            for other in names:
+                if world.machines[other].core is None:
+                    world.machines[other].start()
+        case 5:
+            world.cut = {frozenset((a, b)) for a in names for b in names if a < b and rng.random() < 0.4}
+        case 6:
+            world.cut.clear()
+        case 7:
+            machine.is_able = not machine.is_able
+        case _:
+            world.loss, world.twice = rng.choice([0.0, 0.2, 0.5]), rng.choice([0.0, 0.3])
+
+
+def disorder(seed: int, voters: int, drift: float, *, is_log_mute: bool = False) -> Model:
+    rng = random.Random(seed)
+    names = [f"n{number}" for number in range(1, voters + 1)]
+    world = World(
+        {name: rng.choice([0, 0, 5]) for name in names},
+        times=TIMES,
+        rates=[1 + rng.choice([-drift, drift, rng.uniform(-drift, drift)]) for _ in names],
+        seed=seed,
+    )
+    world.is_log_mute = is_log_mute
+    model = Model(world, within_bound=drift <= TIMES.drift_max)
+    world.latency_us = lambda: rng.choice([200, 1_000, rng.randrange(1, 300_000)])
+    world.keep_takes_us = lambda: rng.choice([0, 500, rng.randrange(1, 50_000)])
+    for machine in world.machines.values():
+        machine.start()
+    for _ in range(25):
+        upset(world, rng)
+        world.run(rng.choice([0.01, 0.1, 0.5, 1.5]))
+    return model
+
+
+@given(
+    seed=st.integers(0, 2**32),
+    voters=st.sampled_from([1, 3, 4, 5]),
+    drift=st.sampled_from([0.0, 0.02, 0.05]),
+    mute=st.booleans(),
+)
+@settings(max_examples=examples(50), deadline=None)
+def test_one_holder_an_epoch_and_none_by_time_alone_beside_another(
+    seed: int, voters: int, drift: float, mute: bool
+) -> None:
+    disorder(seed, voters, drift, is_log_mute=mute)
+
+
+@given(seed=st.integers(0, 2**32), voters=st.sampled_from([3, 5]), drift=st.sampled_from([0.2, 0.5]))
+@settings(max_examples=examples(20), deadline=None)
+def test_beyond_the_drift_bound_epochs_still_have_one_holder_each(seed: int, voters: int, drift: float) -> None:
+    disorder(seed, voters, drift)
+
+
+def test_the_disorder_is_one_that_changes_leaders() -> None:
+    assert sum(disorder(seed, 3, 0.05).takeovers for seed in range(5)) > 10
+
+
+@given(
+    st.lists(
+        st.tuples(
+            st.integers(0, 1500), st.sampled_from("abc"), st.integers(0, 2), st.sampled_from([None, "a", "b", "c"])
+        ),
+        max_size=30,
+    )
+)
+def test_a_voter_grants_by_the_rules_alone(steps: list[tuple[int, str, int, str | None]]) -> None:
+    """A naive voter: a table of what it would say, written from the rules."""
+    voter = Voter(Kept(), now_ms=0, patience_ms=200, lease_ms=1000)
+    holder, priority, until_ms, granted_ms, has_led, last = "", 0, 0, 0, False, 0
+    now_ms = 0
+    for number, (wait_ms, candidate, ask_priority, leader_id) in enumerate(steps, 1):
+        now_ms += wait_ms
+        has_led = has_led or (leader_id is not None and leader_id == holder)
+        is_deposed = leader_id not in (None, holder) and (has_led or now_ms - granted_ms >= 200)
+        may = (
+            not holder
+            or now_ms >= until_ms
+            or (ask_priority, candidate) > (priority, holder)
+            or candidate == holder
+            or is_deposed
+        )
+        view = LogView(("a", "b", "c"), frozenset("abc"), leader_id, True, True, 0)
+        answer = voter.asked(now_ms, view, candidate, Ask(number, ask_priority, 0, 1000, 0)).message
+        if may:
+            if candidate != holder:
+                granted_ms, has_led = now_ms, leader_id == candidate
+            last += 1
+            holder, priority, until_ms = candidate, ask_priority, now_ms + 1000
+            assert answer == Granted(number, last)
+        else:
+            assert answer == Refused(number, holder, last, until_ms - now_ms)
+
+
+def test_failover_by_the_log_takes_less_than_half_a_second_after_it() -> None:
+    for seed in range(20):
+        world = World({"n1": 0, "n2": 0, "n3": 0}, seed=seed)
+        for machine in world.machines.values():
+            machine.start()
+        world.log_led_by("n3")
+        world.run(3 + seed / 10)
+        world.kill("n3")
+        world.run(0.3)
+        world.log_led_by("n1")
+        world.run(0.45)
+        assert world.holders() == {"n2": 2}, world.lines
+        assert world.begun == 2
+        assert world.now_us - START_US < 10_000_000, "the lease of the dead one still ran"
+
+
+def takeover_beside(drift: float) -> list[str]:
+    """The holder has a slow clock, the voters fast ones, and it is cut off: who held the lease at the takeover."""
+    rates = {"n1": 1 + drift, "n2": 1 + drift, "n3": 1 - drift}
+    world = World(dict.fromkeys(rates, 0), times=TIMES, rates=rates.values())
+    world.is_log_mute, world.hands_over = True, False
+    for machine in world.machines.values():
+        machine.start()
+    world.run(3.0)
+    assert list(world.holders()) == ["n3"]
+    world.cut = {frozenset(("n1", "n3")), frozenset(("n2", "n3"))}
+    beside: list[str] = []
+    world.watchers.append(lambda: beside.extend(world.holders()) if "n2" in world.holders() and not beside else None)
+    world.run(3.0)
+    assert {ground for _, _, to, epoch, ground in world.granted if to == "n2" and epoch > 1} >= {Ground.EXPIRED}
+    return beside
+
+
+def test_the_holder_stops_before_the_voters_clocks_say_so_up_to_the_bound() -> None:
+    assert takeover_beside(0.0) == ["n2"]
+    assert takeover_beside(TIMES.drift_max) == ["n2"]
+    assert takeover_beside(0.2) == ["n2", "n3"], "beyond the bound the clocks disagree, and epochs alone keep order"

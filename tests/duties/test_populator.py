@@ -1,0 +1,328 @@
+"""The queue populator, the timetable of schedules, and what they compute, on a state that is a real one."""
+
+from __future__ import annotations
+
+import math
+import sqlite3
+import zoneinfo
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any
+
+import msgpack
+import pytest
+
+from ringraft.base.cron import BadTimes, check, next_after
+from ringraft.duties import weights
+from ringraft.duties.populator import Populator, elo_a_day, gpu_share
+from ringraft.duties.scheduler import Timetable
+from ringraft.settings.tree import CampaignSettings
+from ringraft.state import commands as ops
+from ringraft.state import standing_commands as standing
+from ringraft.state.model import Command, Limits, NewItem
+from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.training.ratings import Rating
+from tests.state.test_model_properties import Queue, new_item
+
+WALL_MS = 1_800_000_000_000
+DAY_MS = 86_400_000
+SETTINGS = CampaignSettings(
+    campaigns_max=10, item_s=600, first_units=10, units_max=1000, failures_max=5, training_games_min=10,
+    training_cooldown_s=1, training_window=4, schedules_max=10, populate_s=60, pending_high=5, pending_low=2,
+    mix_selfplay=0.6, mix_training=0.3, mix_tournament=0.1,
+)  # fmt: skip
+LONG = Limits(lease_default_ms=3_600_000)
+
+
+class Log:
+    """A log of one voter over a ``Queue``; counts what was proposed."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.machine = queue.machine
+        self.proposed: list[Any] = []
+
+    async def propose(self, command: Command, *, deadline_s: float) -> Any:
+        self.proposed.append(command.op)
+        return self.queue.do(command.op)
+
+
+class Rated:
+    """Ratings as somebody has computed them."""
+
+    def __init__(self, *models: tuple[str, float, int]) -> None:
+        self._ratings = [rating(model, elo) for model, elo, _ in models]
+        self._seen = {model: seen for model, _, seen in models}
+
+    async def leaderboard(self, config: str) -> list[Rating]:
+        return self._ratings
+
+    async def first_seen(self, config: str) -> dict[str, int]:
+        return self._seen
+
+
+def rating(model: str, elo: float, is_pinned: bool = False) -> Any:
+    return SimpleNamespace(model=model, elo=elo, is_pinned=is_pinned)
+
+
+def populator(log: Log, rated: Any = None, leads: bool = True, now_ms: int = WALL_MS) -> Populator:
+    clock = SimpleNamespace(wall_ms=lambda: now_ms)
+    return Populator(replica=log, consensus=log, results=rated or Rated(), settings=SETTINGS, clock=clock,
+                     leads=lambda: leads)  # type: ignore[arg-type]  # fmt: skip
+
+
+def campaign(queue: Queue, name: str, **fields: Any) -> None:
+    order = CampaignOrder(**{"work_type": "selfplay", "config": b"\x80", "class_key": "hex8_2p", **fields})
+    queue.done(standing.CreateCampaign(order, name))
+
+
+async def test_only_the_leader_says_anything_and_nothing_twice() -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "k")
+    log = Log(queue)
+    await populator(log, leads=False).run()
+    assert log.proposed == []
+    await populator(log).run()
+    await populator(log).run()
+    assert [type(op).__name__ for op in log.proposed] == ["SetFactors"], "the second look changes nothing"
+
+
+def worker(queue: Queue, name: str = "w1") -> None:
+    queue.done(ops.RegisterNode(name, 1, ("worker",), None, b"", (), "1"))
+
+
+async def test_campaigns_are_held_between_two_bounds() -> None:
+    queue = Queue(limits=LONG)
+    worker(queue)
+    campaign(queue, "k")
+    log = Log(queue)
+    queue.done(ops.AddBatch(tuple(new_item(work_type="sync") for _ in range(5))))
+    held = []
+    for _ in range(5):
+        await populator(log).run()
+        held.append(bool(queue.machine.tables.held))
+        [work_id] = queue.done(ops.Claim("n1", ("sync",), 1, None, None))["claimed"]
+        queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"]))
+    assert held == [True, True, True, False, False], "5 and 4 and 3 hold, 2 lets go, 1 stays so"
+
+
+async def test_what_others_add_holds_no_campaign() -> None:
+    queue = Queue(limits=LONG)
+    worker(queue)
+    campaign(queue, "k")
+    queue.done(ops.AddBatch(tuple(new_item() for _ in range(20)), by="eve"))
+    await populator(Log(queue)).run()
+    assert not queue.machine.tables.held, "a flood has its own share, and would stop self-play for as long as it lasts"
+
+
+async def test_what_nobody_can_run_now_holds_no_campaign() -> None:
+    queue = Queue(limits=LONG)
+    worker(queue)
+    campaign(queue, "k")
+    log = Log(queue)
+    stuck = (
+        new_item(target_node="gone"),
+        new_item(requirements=msgpack.packb({"cpus": 999})),
+        new_item(work_type="off"),
+    )
+    queue.done(ops.AddBatch(tuple(one for one in stuck for _ in range(5))))
+    queue.done(ops.PauseType("off"))
+    await populator(log).run()
+    assert not queue.machine.tables.held
+    queue.done(ops.ResumeType("off"))
+    await populator(log).run()
+    assert queue.machine.tables.held
+
+
+async def test_games_are_fresh_whoever_asked_for_them_and_weights_need_no_campaign() -> None:
+    queue = Queue(limits=LONG)
+    queue.done(ops.AddBatch(tuple(new_item(class_key=name) for name in ("old_2p", "new_2p", "new_2p"))))
+    [work_id] = queue.done(ops.Claim("n1", None, 1, None, None))["claimed"]
+    queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"]))
+    await populator(Log(queue), now_ms=queue.machine.wall_ms).run()
+    tables = queue.machine.tables
+    fresh = {name: dict(record.points)["freshness"] for (_, name), record in tables.factors.items()}
+    assert fresh == {"new_2p": 0, "old_2p": 300}, "the first claim is of the class that comes first by name"
+
+
+async def test_results_that_cannot_be_read_stop_nothing_else() -> None:
+    class Unread(Rated):
+        async def leaderboard(self, config: str) -> list[Rating]:
+            if config == "hex5_2p":
+                raise sqlite3.DatabaseError("database disk image is malformed")
+            return await super().leaderboard(config)
+
+    queue = Queue(limits=LONG)
+    campaign(queue, "ill", class_key="hex5_2p", target_elo=1800)
+    campaign(queue, "well", target_elo=1800)
+    worker(queue)
+    queue.done(ops.AddBatch(tuple(new_item(work_type="sync") for _ in range(5))))
+    await populator(Log(queue), Unread(("m", 1801.0, 0))).run()
+    tables = queue.machine.tables
+    assert tables.held and ("config", "hex5_2p") in tables.factors
+    assert [tables.campaigns[name].state for name in ("ill", "well")] == ["ACTIVE", "DONE"]
+
+
+async def test_the_mix_counts_how_many_classes_share_a_type() -> None:
+    queue = Queue(limits=LONG)
+    for number in range(4):
+        campaign(queue, f"play{number}", class_key=f"board{number}_2p")
+    campaign(queue, "judge", work_type="tournament", class_key="board0_2p")
+    queue.done(ops.Add(NewItem("training", b"\x80", class_key="board1_2p", priority=0)))
+    queue.done(ops.AddBatch(tuple(NewItem("training", b"\x80", class_key="board1_2p") for _ in range(900))))
+    queue.done(standing.HoldCampaigns(False))
+    log = Log(queue)
+    populator_ = populator(log)
+    populator_._settings = SimpleNamespace(  # type: ignore[assignment]
+        pending_high=10_000, pending_low=1, mix_selfplay=0.6, mix_training=0.3, mix_tournament=0.1
+    )
+    await populator_.run()
+    had: dict[str, int] = {}
+    for _ in range(40):
+        for item in queue.claim(max_items=20):
+            had[item["work_type"]] = had.get(item["work_type"], 0) + 1
+    total = sum(had.values())
+    for work_type, share in (("selfplay", 0.6), ("training", 0.3), ("tournament", 0.1)):
+        assert abs(had[work_type] / total - share) < 0.05, f"{had} of {total}"
+
+
+async def test_the_weights_go_when_the_last_campaign_ends() -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "k")
+    log = Log(queue)
+    await populator(log).run()
+    assert queue.machine.tables.factors
+    queue.done(standing.EndCampaign("k"))
+    await populator(log).run()
+    assert not queue.machine.tables.factors
+
+
+async def test_a_campaign_ends_by_its_rating_and_by_its_test() -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "elo", target_elo=1800)
+    campaign(queue, "test", work_type="evaluation", sprt=(0, 50, 50_000, 50_000))
+    log = Log(queue)
+    await populator(log, Rated(("m", 1799.0, 0))).run()
+    assert {one.state for one in queue.machine.tables.campaigns.values()} == {"ACTIVE"}
+    await populator(log, Rated(("m", 1801.0, 0))).run()
+    record = queue.machine.tables.campaigns["elo"]
+    assert (record.state, record.why) == ("DONE", "its best model is rated 1801, 1800 was wanted")
+    [work_id] = queue.done(ops.Claim("n1", ("evaluation",), 1, None, None))["claimed"]
+    result = msgpack.packb({"wins": 400, "draws": 0, "losses": 200})
+    queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"], result))
+    await populator(log).run()
+    assert queue.machine.tables.campaigns["test"].why.startswith("its test is decided: better, +400")
+
+
+@pytest.mark.parametrize(("config", "decision"), [("hex8_2p", "not_better"), ("maedn4_4p", "better")])
+async def test_a_test_knows_how_many_play(config: str, decision: str) -> None:
+    queue = Queue(limits=LONG)
+    campaign(queue, "test", work_type="evaluation", class_key=config, sprt=(0, 50, 50_000, 50_000))
+    [work_id] = queue.done(ops.Claim("n1", ("evaluation",), 1, None, None))["claimed"]
+    result = msgpack.packb({"wins": 240, "draws": 0, "losses": 360})
+    queue.done(ops.Complete(work_id, queue.item(work_id)["lease"]["token"], result))
+    await populator(Log(queue)).run()
+    assert queue.machine.tables.campaigns["test"].why.startswith(f"its test is decided: {decision}, +240")
+
+
+def test_no_factor_drowns_the_others() -> None:
+    assert sum(weights.POINTS.values()) == 1000
+    for name, most in weights.POINTS.items():
+        alone = weights.weight(weights.points({other: float(other == name) for other in weights.POINTS}))
+        rest = weights.weight(weights.points({other: float(other != name) for other in weights.POINTS}))
+        assert most < 500 and alone < rest, f"{name} alone outweighs all others"
+    low = weights.weight(weights.points(dict.fromkeys(weights.POINTS, -5.0)))
+    high = weights.weight(weights.points(dict.fromkeys(weights.POINTS, 1e9)))
+    assert (low, high) == (5, 40)
+
+
+def test_factors_are_what_they_say() -> None:
+    assert weights.staleness(None) == weights.staleness(5 * 3600) == 1.0
+    assert (weights.staleness(3600), weights.staleness(2.5 * 3600)) == (0.0, 0.5)
+    assert weights.velocity(None) == weights.velocity(-5) == 0.0
+    assert math.isclose(weights.velocity(33.3), 1 - math.exp(-1))
+    models = [rating("random", 0.0, True), rating("old", 1000.0), rating("new", 1040.0)]
+    assert elo_a_day(models, {"old": 0, "new": 3 * DAY_MS}, 3 * DAY_MS + 1) == 40.0
+    assert elo_a_day(models[:2], {"old": 5}, 10) is None
+    assert elo_a_day(models, {"old": 5, "new": 6}, 10) == 40.0, "of a config younger than a day"
+
+
+def test_gpu_memory_that_can_run_a_config_is_its_share() -> None:
+    queue = Queue(limits=LONG)
+    for name, vram_gb in (("w1", 24), ("w2", 8)):
+        offered = msgpack.packb({"gpus": [{"name": "x", "vram_gb": vram_gb}]})
+        queue.done(ops.RegisterNode(name, 1, ("worker",), None, offered, (), "1"))
+    campaign(queue, "k", requirements=msgpack.packb({"gpu": {"min_vram_gb": 20}}))
+    assert gpu_share(queue.machine.tables, "hex8_2p") == 0.75
+    assert gpu_share(queue.machine.tables, "unknown_2p") == 0.0
+
+
+def wall(text: str) -> int:
+    return round(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp() * 1000)
+
+
+@pytest.mark.parametrize(
+    ("cron", "zone", "after", "expected"),
+    [
+        ("0 3 * * *", "UTC", "2026-01-01T02:59:59.500", "2026-01-01T03:00:00"),
+        ("0 3 * * *", "UTC", "2026-01-01T03:00:00", "2026-01-02T03:00:00"),
+        ("0 3 * * *", "Europe/Berlin", "2026-07-01T00:00:00", "2026-07-01T01:00:00"),
+        # Clocks go from 2 to 3: the time that does not exist comes right after.
+        ("30 2 * * *", "Europe/Berlin", "2026-03-28T12:00:00", "2026-03-29T01:00:00"),
+        # Clocks go from 3 to 2: the time that exists twice comes once.
+        ("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00", "2026-10-25T00:30:00"),
+        ("30 2 * * *", "Europe/Berlin", "2026-10-25T00:30:00", "2026-10-26T01:30:00"),
+        ("0 0 29 2 *", "UTC", "2026-01-01T00:00:00", "2028-02-29T00:00:00"),
+    ],
+)
+def test_cron_in_a_time_zone(cron: str, zone: str, after: str, expected: str) -> None:
+    order = ScheduleOrder(new_item(), cron, time_zone=zone)
+    assert next_after(order, wall(after)) == wall(expected)
+
+
+def test_time_zones_are_known_where_the_machine_has_no_tables() -> None:
+    zoneinfo.reset_tzpath(to=())
+    zoneinfo.ZoneInfo.clear_cache()
+    try:
+        for zone in ("UTC", "Europe/Berlin"):
+            check(ScheduleOrder(new_item(), "0 3 * * *", time_zone=zone))
+    finally:
+        zoneinfo.reset_tzpath()
+        zoneinfo.ZoneInfo.clear_cache()
+
+
+def test_intervals_keep_their_beat_and_bad_times_are_named() -> None:
+    order = ScheduleOrder(new_item(), every_ms=60_000)
+    assert next_after(order, 1_000) == 61_000
+    assert next_after(order, 250_000, from_wall_ms=1_000) == 301_000
+    bad = {"often": "/cron", "0 0 30 2 *": "/cron", "* * * * *": "/time_zone"}
+    for cron, pointer in bad.items():
+        wrong = ScheduleOrder(new_item(), cron, time_zone="UTC" if pointer == "/cron" else "../etc")
+        with pytest.raises(BadTimes) as caught:
+            check(wrong)
+        assert caught.value.pointer == pointer
+
+
+async def test_the_timetable_fires_once_and_passes_over_what_is_too_late() -> None:
+    queue = Queue(limits=LONG)
+    log = Log(queue)
+    order = ScheduleOrder(new_item(), every_ms=60_000, overlap="allow", catch_up_ms=120_000)
+    queue.done(standing.CreateSchedule(order, WALL_MS + 60_000, "s"))
+
+    def table(leads: bool = True) -> Timetable:
+        clock = SimpleNamespace(wall_ms=lambda: WALL_MS + queue.log_ms)
+        return Timetable(replica=log, consensus=log, clock=clock, leads=lambda: leads)  # type: ignore[arg-type]
+
+    await table().run()
+    assert log.proposed == []
+    queue.do(ops.Tick(), step_ms=60_000)
+    await table(leads=False).run()
+    await table().run()
+    await table().run()
+    assert (queue.machine.tables.schedules["s"].fired, len(log.proposed)) == (1, 1)
+    queue.do(ops.Tick(), step_ms=3_600_000)
+    for _ in range(5):
+        await table().run()
+    record = queue.machine.tables.schedules["s"]
+    assert (record.missed, record.fired) == (1, 1 + 3), "an hour late: one step over it, then what the window has"
+    assert record.due_wall_ms == WALL_MS + 3_660_000 + 60_000

@@ -1,0 +1,73 @@
+"""How the port of a node closes."""
+
+import asyncio
+import logging
+import time
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from ringraft.api.app import SERVICE
+from ringraft.config import load_settings
+from ringraft.node import server
+from ringraft.node.listener import bind
+from ringraft.node.server import Front
+from tests.api.fake_node import until
+
+CLOSE_S = 0.2
+
+
+@pytest.fixture
+def closing_soon(monkeypatch):
+    monkeypatch.setattr(server, "CLOSE_REQUESTS_S", CLOSE_S)
+
+
+async def opened(handler):
+    app = web.Application()
+    app[SERVICE] = None
+    app.router.add_get("/", handler)
+    bound = bind("127.0.0.1", 0)
+    return await Front.open(app, bound, load_settings({}, env={}).http), f"http://127.0.0.1:{bound.getsockname()[1]}/"
+
+
+async def test_a_request_that_ends_as_patience_does_is_answered(closing_soon, caplog):
+    """The loop stands still over both moments, so that both come in one turn."""
+    began = asyncio.Event()
+
+    async def ends_with_patience(request):
+        began.set()
+        await asyncio.sleep(CLOSE_S * 0.9)
+        return web.Response(text="done")
+
+    port, url = await opened(ends_with_patience)
+    async with aiohttp.ClientSession() as session:
+        asked = asyncio.create_task(session.get(url))
+        await began.wait()
+        asyncio.get_running_loop().call_later(CLOSE_S / 2, time.sleep, CLOSE_S)
+        with caplog.at_level(logging.ERROR):
+            await port.close()
+        async with await asked as answer:
+            assert await answer.text() == "done"
+    assert caplog.records == []
+
+
+async def test_what_outlives_its_connection_has_ended_when_the_port_has(closing_soon):
+    began, ended = asyncio.Event(), asyncio.Event()
+
+    async def tidies_up(request):
+        began.set()
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(CLOSE_S / 4)
+            ended.set()
+
+    port, url = await opened(tidies_up)
+    async with aiohttp.ClientSession() as session:
+        asked = asyncio.create_task(session.get(url))
+        await began.wait()
+        asked.cancel()
+        await until(lambda: not len(port.doors))
+        await port.close()
+    assert ended.is_set()

@@ -1,0 +1,115 @@
+"""The spool of local adds: whole or not there, once for each call, bounded, never handed in too late."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ringraft.base.clock import TurnableClock
+from ringraft.replica import offline_adds
+from ringraft.replica.offline_adds import KeyTaken, LocalAdd, LocalAdds, LocalFull, LocalState
+
+WALL_MS = 1_700_000_000_000
+
+
+def add(key: str, **fields: object) -> LocalAdd:
+    one = LocalAdd(0, "add", {"work_type": "selfplay"}, key, "p", "submitter", None, WALL_MS, 100)
+    return replace(one, **fields)  # type: ignore[arg-type]
+
+
+async def opened(path: Path, clock: TurnableClock | None = None) -> LocalAdds:
+    adds = LocalAdds(path, clock or TurnableClock())
+    await adds.open()
+    return adds
+
+
+async def test_what_was_kept_is_there_after_a_death(tmp_path: Path) -> None:
+    adds = await opened(tmp_path)
+    taken = [await adds.take(add(key)) for key in ("a", "b", "c")]
+    await adds.remove(taken[0])
+    await adds.end(taken[1], LocalState.REFUSED, "work_id_taken", "taken")
+    again = await opened(tmp_path)
+    assert again.listed() == adds.listed()
+    assert [(one.key, one.state) for one in again.listed()] == [("b", "refused"), ("c", "queued")]
+    assert again.next() == again.listed()[0], "its end was not told"
+    await again.told(again.listed()[0])
+    assert (await opened(tmp_path)).next() == taken[2]
+    assert (await again.take(add("d"))).number == 4
+
+
+async def test_a_call_is_kept_once(tmp_path: Path) -> None:
+    adds = await opened(tmp_path)
+    first, second = await asyncio.gather(adds.take(add("a")), adds.take(add("a")))
+    assert first == second and len(adds) == 1
+    with pytest.raises(KeyTaken):
+        await adds.take(add("a", body={"work_type": "training"}))
+    await adds.take(add("a", principal="q"))
+    await adds.remove(first)
+    assert (await adds.take(add("a", body={"work_type": "training"}))).number > first.number
+
+
+async def test_what_waits_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(offline_adds, "QUEUED_MAX", 3)
+    monkeypatch.setattr(offline_adds, "QUEUED_BYTES_MAX", 250)
+    adds = await opened(tmp_path)
+    first = await adds.take(add("a"))
+    await adds.take(add("b"))
+    with pytest.raises(LocalFull, match="250 bytes"):
+        await adds.take(add("c"))
+    await adds.take(add("c", size_bytes=50))
+    with pytest.raises(LocalFull, match="most are 3"):
+        await adds.take(add("d", size_bytes=0))
+    await adds.remove(first)
+    await adds.take(add("d"))
+
+
+async def test_of_what_ended_the_newest_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(offline_adds, "ENDED_MAX", 2)
+    adds = await opened(tmp_path)
+    await adds.take(add("waits"))
+    for key in "abcd":
+        await adds.end(await adds.take(add(key)), LocalState.REFUSED, "conflict", "")
+    assert [one.key for one in adds.listed()] == ["waits", "c", "d"]
+    assert (await opened(tmp_path)).listed() == adds.listed()
+
+
+async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
+    adds = await opened(tmp_path)
+    await adds.take(add("a"))
+    await adds.take(add("b"))
+    (tmp_path / "0000000000000001.json").write_bytes(b'{"version": 1}')
+    (tmp_path / "0000000000000003.json.tmp").write_bytes(b"{")
+    again = await opened(tmp_path)
+    assert [one.key for one in again.listed()] == ["b"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == [  # noqa: ASYNC240
+        "0000000000000001.damaged", "0000000000000002.json",
+    ]  # fmt: skip
+
+
+async def test_whoever_waits_may_go(tmp_path: Path) -> None:
+    adds = await opened(tmp_path)
+    waiting = asyncio.create_task(adds.take(add("a")))
+    await asyncio.sleep(0)
+    waiting.cancel()
+    async with asyncio.timeout(5):
+        await adds.changed.wait()
+    assert [one.key for one in adds.listed()] == ["a"]
+    assert len(list(tmp_path.glob("*.json"))) == 1  # noqa: ASYNC240
+
+
+@pytest.mark.parametrize(
+    ("step_ms", "wall_step_ms", "is_too_old"),
+    [(0, 0, False), (0, 499, False), (0, 500, True), (500, 0, True), (0, -60_000, False), (0, -60_001, True)],
+)
+async def test_an_add_is_too_old_by_any_clock(
+    tmp_path: Path, step_ms: int, wall_step_ms: int, is_too_old: bool
+) -> None:
+    clock = TurnableClock(wall_ms=WALL_MS)
+    adds = await opened(tmp_path, clock)
+    taken = await adds.take(add("a"))
+    clock.advance_ms(step_ms)
+    clock.set_wall_ms(WALL_MS + wall_step_ms)
+    assert adds.is_too_old(taken, 1000) == is_too_old

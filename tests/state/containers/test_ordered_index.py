@@ -1,0 +1,57 @@
+"""References by number say what a sorted list says, however their blocks came about."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ringraft.state.containers import ordered_index
+from ringraft.state.containers.ordered_index import Order
+
+numbers = st.integers(-(100 << 56), (1 << 56) - 1) | st.integers(0, 60)
+steps = st.lists(st.tuples(st.sampled_from(["put", "put", "remove"]), numbers), max_size=120)
+
+
+@given(steps, numbers)
+def test_it_says_what_a_sorted_list_says(drawn: list[tuple[str, int]], at: int) -> None:
+    kept: Order[str] = Order()
+    plain: dict[int, str] = {}
+    with patch.object(ordered_index, "BLOCK_MAX", 4):
+        for verb, number in drawn:
+            if verb == "put" and number not in plain:
+                kept.put(number, f"r{number}")
+                plain[number] = f"r{number}"
+            elif number in plain:
+                kept.remove(number)
+                del plain[number]
+            pairs = sorted(plain.items())
+            assert (len(kept), bool(kept)) == (len(pairs), bool(pairs))
+            assert kept.top() == (pairs[0] if pairs else None)
+            assert kept.last() == (pairs[-1][0] if pairs else None)
+    assert list(kept) == pairs if drawn else not list(kept)
+    for place in (at, *plain):
+        assert list(kept.after(place)) == [plain[one] for one in sorted(plain) if one > place]
+        assert kept.up_to(place) == next((plain[one] for one in sorted(plain, reverse=True) if one <= place), None)
+
+
+def test_orders_with_the_same_references_are_equal() -> None:
+    with patch.object(ordered_index, "BLOCK_MAX", 4):
+        one, other = Order[str](), Order[str]()
+        for number in range(40):
+            one.put(number, str(number))
+            other.put(39 - number, str(39 - number))
+        assert one == other
+        other.remove(7)
+        assert one != other
+
+
+def test_no_block_grows_beyond_its_bound() -> None:
+    kept: Order[int] = Order()
+    for number in (*range(0, 4000, 2), *range(3999, 0, -2)):
+        kept.put(number, number)
+    blocks = kept.holders()
+    assert sum(map(len, blocks)) == 4000
+    assert max(map(len, blocks)) <= ordered_index.BLOCK_MAX
+    assert not kept and not list(kept), "whoever takes it apart leaves an empty one"

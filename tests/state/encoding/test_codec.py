@@ -1,0 +1,438 @@
+"""The encoding of entries and snapshots: golden bytes, round trips, and CodecError for anything else."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import fields, is_dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import msgpack
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from ringraft.state import commands as ops
+from ringraft.state import standing_commands as standing
+from ringraft.state.decide import preempt
+from ringraft.state.encoding.codec import (
+    decode_command,
+    decode_entry,
+    encode_command,
+    encode_entry,
+)
+from ringraft.state.encoding.fields import CodecError
+from ringraft.state.encoding.opcodes import COMMAND_VERSION, OPS
+from ringraft.state.encoding.snapshot import unpack_one
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
+from ringraft.state.record import BASELINE
+from ringraft.state.records import VoterRecord
+from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from tests.breadth import examples
+from tests.state.drive import WALL_START_MS, commands, entries_of, steps
+
+GOLDEN = Path(__file__).parents[2] / "golden"
+
+FULL_ITEM = NewItem(
+    work_type="selfplay",
+    config=msgpack.packb({"board_type": "hex8"}),
+    work_id="Item-1",
+    priority=70,
+    max_attempts=5,
+    timeout_ms=60_000,
+    depends_on=("a", "b"),
+    on_dependency_failure="wait",
+    not_before_wall_ms=WALL_START_MS,
+    requirements=msgpack.packb({"cpus": 4}),
+    target_node="w1",
+    excluded_nodes=("w2", "w3"),
+    unique_key="u",
+    group="g",
+    class_key="hex8_2p",
+    strict=True,
+)
+GANG_ITEM = NewItem("training", b"\x80", work_id="g", gang_size=2, gang_timeout_ms=90_000)
+EVERY_OP = (
+    ops.Add(FULL_ITEM),
+    ops.AddBatch((FULL_ITEM, NewItem("training", b"\x80"))),
+    ops.Claim("w1", ("selfplay",), 2, 30_000, b"\x80"),
+    ops.Start("a", 4097, "w1"),
+    ops.Renew("w1", (ops.LeaseRef("a", 4097, b"\x01"), ops.LeaseRef("b", 4098))),
+    ops.Complete("a", 4097, b"\x80", b"\x90", (NewItem("evaluation", b"\x80"),), NewItem("cmaes", b"\x80"), "w1"),
+    ops.CompleteBatch((ops.Complete("a", 4097),)),
+    ops.Fail("a", 4097, "it broke", False, "w1"),
+    ops.Release("a", 4097),
+    ops.Cancel(group="g"),
+    ops.Retry(work_id="a"),
+    ops.Tick(),
+    ops.RegisterNode("w1", 3, ("worker",), None, b"\x80", ("http://127.0.0.1:8770",), "0.1.0"),
+    ops.NodeStatus("w1", 3, False),
+    ops.Begin("n1"),
+    ops.Configure(Limits(items_max=5)),
+)
+FOUNDERS = (VoterRecord("n1", "a:1", "d1", 3, True, 2), VoterRecord("N2", "b:1", is_voter=True))
+EVERY_OP_SINCE_2 = (
+    ops.FormVoters("f", FOUNDERS),
+    ops.AnnounceVoter("n2", "d2", 1, 2, "c:1"),
+    ops.AdmitVoter("n2", "d2", 1, 2, "c:1", 5),
+    ops.AddLearner("n3", "d:1", 6),
+    ops.RemoveVoter("n3", 7),
+)
+"""The kinds that came with version 2 of the commands."""
+EVERY_OP_SINCE_3 = (
+    ops.SetMode("bully", "raft"),
+    ops.SetMembership("swim", "http"),
+    ops.LockRequest("train", "w1", 10_000, "lease-1"),
+    ops.LockRenew("train", 4097, "w1", "lease-1", 20_000),
+    ops.LockRelease("train", 4097, "w1", "lease-1"),
+    ops.SetPriority(90, group="g"),
+    ops.PauseType("selfplay"),
+    ops.SetWeights((("training", 40), ("sync", None)), (("hex8_2p", 5),)),
+    ops.ResumeType("selfplay"),
+    ops.LocalRefused("n1", "add", "k", "work_id_taken", "another item has this id"),
+    ops.Record(NewItem("elo_result", b"\x80", work_id="elo-1")),
+)
+"""The kinds that came with version 3 of the commands."""
+FULL_ORDER = CampaignOrder(
+    "training", b"\x80", "hex8_2p", 60, 5, 2, 60_000, b"\x81\xa4cpus\x02", "games", 7, 3, 1800, (0, 50, 50_000, 50_000),
+    2000, 600_000, 64,
+)  # fmt: skip
+MADE_AT = 15
+"""The entry of the story in which a campaign mints."""
+PACED = MADE_AT * 4096 + 2
+TIDY = ScheduleOrder(NewItem("sync", b"\x80"), every_ms=60_000)
+FULL_SCHEDULE = ScheduleOrder(FULL_ITEM, "*/5 * * * *", None, "Europe/Berlin", "queue", 3_600_000)
+EVERY_OP_SINCE_4 = (
+    ops.DrainNode("w1", "ops"), ops.UndrainNode("w1"), ops.LiftQuarantine("selfplay", "hex8_2p"),
+    ops.SetNodeLimits((("*", "selfplay", 4), ("w1", "training", None))),
+    ops.CreateToken("t1", bytes(32), "worker", "w1", "rig", 60_000, "ops"), ops.RevokeToken("t1", "ops"),
+    ops.Audit("admin", "POST /admin/drain", "{}", "n1", "r"), ops.ResetQueue(7),
+    standing.CreateCampaign(FULL_ORDER, "k"), standing.PauseCampaign("k"), standing.ResumeCampaign("k"),
+    standing.SetTarget("k", None), standing.EndCampaign("k", "enough", 7), standing.HoldCampaigns(True, 600),
+    standing.SetFactors((("selfplay", 60),), (("hex8_2p", 12, (("velocity", 400),)),)),
+    standing.SetCurriculum((("hex8_2p", 900), ("hex8_3p", None))),
+    standing.CreateSchedule(FULL_SCHEDULE, 5, "s"), standing.PauseSchedule("s"), standing.ResumeSchedule("s", 7),
+    standing.DeleteSchedule("s"), standing.FireSchedule("s", 1, 5, 9), standing.RunSchedule("s"),
+    ops.Claim("w1", None, 1, None, None, (("selfplay", "hex8_2p", 1500),)), ops.Add(GANG_ITEM),
+)  # fmt: skip
+"""The kinds that came with version 4 of the commands."""
+EVERY_OP_SINCE_5 = (
+    ops.ChangeLimits((("retention_ms", 7_200_000),)),
+    ops.PinFile(bytes(32), "the best of May", "ops"),
+    ops.UnpinFile(bytes(32)),
+    standing.PromoteModel("hex8_2p", bytes(32)),
+    ops.SetShares((("submitter:a", "weight", 20), ("*", "leases", None))),
+    ops.Add(FULL_ITEM, "submitter:a"),
+    ops.AddBatch((FULL_ITEM,), "submitter:a"),
+    ops.Add(FULL_ITEM, "", "4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7"),
+)
+"""The kinds that came with version 5, and older ones with a field that did."""
+
+
+NIM = standing.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
+EVERY_OP_SINCE_6 = (NIM, standing.RemoveGame("nim", "dev"), ops.Claim("w1", None, 1, None, None, (), b"\x80"))
+"""The same for version 6."""
+
+
+def every_entry(kinds: tuple[Any, ...] = EVERY_OP) -> Entry:
+    batch = tuple(Command(op, Key("p", "k", bytes(range(32)))) for op in kinds)
+    return Entry(12_345, WALL_START_MS, Epoch(1, 7), batch)
+
+
+def golden(name: str, now: bytes, request: pytest.FixtureRequest) -> bytes:
+    path = GOLDEN / name
+    if request.config.getoption("--rewrite") and not path.exists():
+        path.write_bytes(now)
+    return path.read_bytes()
+
+
+def test_every_command_has_an_encoding() -> None:
+    every = EVERY_OP + EVERY_OP_SINCE_2 + EVERY_OP_SINCE_3 + EVERY_OP_SINCE_4 + EVERY_OP_SINCE_5 + EVERY_OP_SINCE_6
+    assert {type(op) for op in every} == set(OPS.values()) == set(ops.Op.__args__)
+    assert all(decode_command(encode_command(Command(op))) == Command(op) for op in every)
+
+
+def test_entry_is_as_it_was_written_by_version_1(request: pytest.FixtureRequest) -> None:
+    kept = golden("entry_v1.msgpack", encode_entry(every_entry()), request)
+    assert decode_entry(kept) == every_entry()
+    assert encode_entry(every_entry()) == kept
+
+
+def test_commands_of_version_2_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_2)
+    kept = golden("entry_commands_v2.msgpack", encode_entry(entry), request)
+    assert decode_entry(kept) == entry
+    assert encode_entry(entry) == kept
+
+
+def test_commands_of_version_3_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_3)
+    kept = golden("entry_commands_v3.msgpack", encode_entry(entry), request)
+    assert decode_entry(kept) == entry
+    assert encode_entry(entry) == kept
+
+
+def test_commands_of_version_4_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_4)
+    kept = golden("entry_commands_v4.msgpack", encode_entry(entry), request)
+    assert decode_entry(kept) == entry
+    assert encode_entry(entry) == kept
+
+
+def test_commands_of_version_5_are_as_they_were_written(request: pytest.FixtureRequest) -> None:
+    entry = every_entry(EVERY_OP_SINCE_5)
+    kept = golden("entry_commands_v5.msgpack", encode_entry(entry), request)
+    assert decode_entry(kept) == entry
+    assert encode_entry(entry) == kept
+
+
+STORY_SINCE_5 = (
+    ops.Add(NewItem("training", msgpack.packb({"files": ["ab" * 32]}), work_id="learned", class_key="hex8_2p")),
+    ops.Claim("w3", ("training",), 1, None, None),
+    ops.Complete("learned", MADE_AT * 4096 + 8, msgpack.packb({"model": "cd" * 32})),
+    ops.PinFile(bytes(range(32)), "the best of May", "ops"),
+    ops.SetShares((("a", "weight", 20),)),
+    ops.Add(NewItem("selfplay", b"\x80", work_id="of-a"), "a"),
+    *(ops.Add(NewItem("selfplay", b"\x80", work_id=f"then{n}", depends_on=("of-a",)), "a") for n in range(3)),
+    ops.Cancel(work_id="of-a"),
+    ops.NodeStatus("w1", 1, False),
+    *(ops.RegisterNode(name, 1, ("worker",), ("data",), b"\x80", (), "0.1.0") for name in ("w8", "w9")),
+    ops.Add(NewItem("data", b"\x80", work_id="vain", gang_size=2, gang_timeout_ms=500)),
+    ops.Claim("w8", ("data",), 1, None, None),
+    ops.ChangeLimits((("preempt_margin", 1),)),
+    ops.RegisterNode("w7", 1, ("worker",), ("rare",), b"\x80", (), "0.1.0"),
+    ops.Add(NewItem("rare", b"\x80", work_id="gives")),
+    ops.Claim("w7", ("rare",), 1, None, None),
+    ops.Start("gives", MADE_AT * 4096 + 9),
+    ops.Add(NewItem("rare", b"\x80", work_id="wants", priority=90)),
+    ops.Renew("w7", (ops.LeaseRef("gives", MADE_AT * 4096 + 9, msgpack.packb({"files": ["ab"]})),)),
+)
+"""Operations after which there is a record of each kind, and each field, that came with version 5."""
+
+
+def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateMachine:
+    """A machine whose snapshot has a record of each kind, with as many fields set as one story allows.
+
+    The story is that of version 4 and stays; ``later`` goes on with it.
+    """
+    machine = StateMachine(strict=True, version=version)
+    node = ops.RegisterNode("W1", 2, ("worker",), ("selfplay",), b"\x80", ("http://127.0.0.1:8770",), "0.1.0")
+    spawn = NewItem("selfplay", b"\x80", work_id="s")
+    story: tuple[tuple[int, tuple[Any, ...]], ...] = (
+        (0, (ops.Begin("n1"), ops.Configure(Limits(timers_per_entry=1, key_grace_ms=500)), node)),
+        (1, (ops.Add(NewItem("selfplay", b"\x80", work_id="Root", priority=90)), ops.NodeStatus("w2", 1, True))),
+        (1, (ops.AddBatch((replace(FULL_ITEM, depends_on=("root",), strict=False),)),)),
+        (1, tuple(ops.Add(NewItem("selfplay", b"\x80", work_id=f"d{n}", depends_on=("root",))) for n in range(3))),
+        (2, (ops.Claim("W1", None, 1, None, None),)),
+        (3, (ops.Start("root", 5 * 4096), ops.Renew("W1", (ops.LeaseRef("root", 5 * 4096, b"\x32"),)))),
+        (4, (ops.Fail("root", 5 * 4096, "it broke"),)),
+        (4, (ops.Add(NewItem("sync", b"\x80", work_id="odd", class_key="hex8_2p", max_attempts=1)),)),
+        (4, (ops.Claim("W2", ("sync",), 1, None, None), ops.Fail("odd", 9 * 4096, "it broke fast"))),
+        (4, (ops.Add(GANG_ITEM), ops.Add(replace(GANG_ITEM, work_id="h", work_type="sync", priority=10)))),
+        (4, (ops.Claim("g1", ("training",), 1, None, None), ops.Claim("g2", ("training",), 1, None, None))),
+        (4, (ops.Claim("g3", ("sync",), 1, None, None),)),
+        (9, (ops.Claim("W1", None, 1, None, None), ops.Complete("root", 13 * 4096, b"\x01", b"\x90", (spawn,)))),
+        (9, (ops.FormVoters("f", FOUNDERS), ops.AnnounceVoter("n2", "d2", 1, 2, "c:1"))),
+        (
+            9,
+            (
+                ops.LockRequest("train", "w1", 10_000, "lease-1"),
+                ops.LockRequest("sync", "w2", 10_000),
+                ops.PauseType("t"),
+                ops.SetPriority(80, "s"),
+                ops.SetWeights((("training", 40),), (("hex8_2p", 5),)),
+                standing.CreateCampaign(FULL_ORDER, "Full"),
+                standing.CreateCampaign(CampaignOrder("selfplay", b"\x80", "hex8_2p", target=500), "games"),
+                standing.SetFactors((("selfplay", 30),), (("hex8_2p", 20, (("freshness", 700),)),)),
+                standing.SetCurriculum((("hex8_2p", 900),)),
+                standing.CreateSchedule(TIDY, WALL_START_MS, "tidy"),
+                ops.Claim("W1", ("selfplay",), 6, None, None),
+                ops.Start(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
+                ops.Complete(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
+                standing.HoldCampaigns(True, 600),
+                ops.DrainNode("w1", "ops"),
+                ops.SetNodeLimits((("*", "selfplay", 4), ("W1", "training", 2))),
+                ops.CreateToken("t1", bytes(range(32)), "worker", "w1", "rig", 60_000, "ops"),
+                ops.Audit("admin", "POST /admin/drain", "{}", "n1", "r"),
+                *later,
+            ),
+        ),
+    )
+    if later:
+        story += ((10, (ops.Claim("g3", ("sync",), 1, None, None),)),)
+    for index, (second, batch) in enumerate(story, 1):
+        keyed = tuple(Command(op, Key("p", f"{index}-{n}", b"body")) for n, op in enumerate(batch))
+        entry = Entry(second * 1000, WALL_START_MS + second * 1000, Epoch(1, 7), keyed)
+        for outcome in machine.apply(index, entry).outcomes:
+            assert isinstance(outcome, Done), outcome
+    return machine
+
+
+def test_snapshot_of_version_4_is_read_and_written(request: pytest.FixtureRequest) -> None:
+    machine = every_record()
+    kept = golden("snapshot_v4.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([kept])
+    assert restored.digest() == machine.digest()
+    assert b"".join(restored.snapshot()) == kept
+
+
+def test_archived_items_of_version_4_are_read(request: pytest.FixtureRequest) -> None:
+    """Nodes keep them in their archives, and backups have them, for longer than any release runs."""
+    machine = every_record()
+    items = [machine.tables.items[name] for name in ("root", "odd", "g")]
+    kept = golden("items_v4.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
+
+
+def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, monkeypatch):
+    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    machine = every_record(5, STORY_SINCE_5)
+    kept = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
+    restored = StateMachine.restore([kept])
+    assert restored.digest() == machine.digest()
+    assert b"".join(restored.snapshot()) == kept
+    items = [machine.tables.items[name] for name in ("learned", "of-a", "gives")]
+    kept = golden("items_v5.msgpack", msgpack.packb([machine.pack(item) for item in items]), request)
+    assert [unpack_one(row) for row in msgpack.unpackb(kept)] == items
+
+
+def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    machine = every_record(
+        COMMAND_VERSION, (*STORY_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
+    )
+    tables = machine.tables
+    assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
+    assert all(tables.kept.values()), "a kind of record is not in the story"
+    assert any(item.spec.minted for item in tables.items.values())
+    assert tables.items["s"].set_priority == 80
+    assert len(tables.items["g"].members) == 2
+    image = b"".join(machine.snapshot())
+    restored = StateMachine.restore([image])
+    assert restored.digest() == machine.digest()
+    assert restored.voter_table.version == COMMAND_VERSION
+    assert b"".join(restored.snapshot()) == image
+
+
+def test_a_snapshot_that_is_not_known_is_named() -> None:
+    image = b"".join(every_record().snapshot())
+    for old, new, told in (
+        (b"\xaeringraft state\x04", b"\xaeringraft state\x63", "version 99, and this program knows"),
+        (b"\xaeringraft state\x04", b"\xaeringraft state\x03", "version 3; this program reads 4"),
+        (b"\xa5class", b"\xa5klass", "unknown kind 'klass'"),
+        (b"COMPLETED", b"COMPLETEE", "no WorkState"),
+        (b"it broke", b"it brake", "digest"),
+    ):
+        assert old in image
+        with pytest.raises(CodecError, match=told):
+            StateMachine.restore([image.replace(old, new)])
+
+
+@settings(max_examples=examples(200), deadline=None, derandomize=True)
+@given(commands)
+def test_a_command_survives_its_encoding(command: Command) -> None:
+    assert decode_command(encode_command(command)) == command
+
+
+class Text(str):
+    """A string that is not quite one."""
+
+
+ODD = (
+    None, True, 0, 1, -1, 1 << 55, 1 << 57, 1.0, float("nan"), "", "a", "\ud800", Text("a"), WorkState.FAILED, b"",
+    b"a", bytearray(b"a"), (), ("a",), (b"a",), (1,), ("\ud800",), [], ["a"], {}, Epoch(1, 1), (1, 1), FULL_ITEM,
+    (FULL_ITEM,),
+    Key("p", "k", b"d"), ops.Tick(), ops.LeaseRef("a", 1), (ops.LeaseRef("a", 1),), (ops.Complete("a", 1),), Limits(),
+)  # fmt: skip
+
+
+def with_odd_parts(value: Any) -> Iterator[Any]:
+    """Copies of a record in which one part, however deep, is something odd."""
+    if isinstance(value, tuple) and type(value) is tuple:
+        for place, part in enumerate(value):
+            yield from ((*value[:place], other, *value[place + 1 :]) for other in with_odd_parts(part))
+    elif is_dataclass(value) and not isinstance(value, type):
+        for one in fields(value):
+            for odd in (*ODD, *with_odd_parts(getattr(value, one.name))):
+                yield replace(value, **{one.name: odd})
+
+
+def test_what_the_encoder_writes_every_replica_reads_alike() -> None:
+    written = refused = 0
+    whole = every_entry()
+    entries = [replace(whole, commands=(odd,)) for command in whole.commands for odd in with_odd_parts(command)]
+    stamped = [replace(whole, **{name: odd}) for name in ("log_ms", "wall_ms", "epoch") for odd in ODD]
+    for entry in entries + stamped:
+        try:
+            encoded = encode_entry(entry)
+        except ValueError:
+            refused += 1
+            continue
+        # By their texts too: True equals 1, and a string's heir equals a string.
+        assert (back := decode_entry(encoded)) == entry and repr(back) == repr(entry)
+        written += 1
+    assert written > 200
+    assert refused > 2000
+
+
+def test_what_has_its_default_costs_nothing() -> None:
+    assert len(encode_command(Command(ops.Add(NewItem("selfplay", b"\x80"))))) < 48
+
+
+@pytest.mark.parametrize(
+    ("value", "told"),
+    [
+        ([2, 0, 0, [1, 1], []], "version 2"),
+        ([1, 0, 0, [1, 1], [["explode", {}]]], "verb 'explode'"),
+        ([1, 0, 0, [1, 1], [["begin", {"leader_id": "n1", "mood": 1}]]], "unknown field 'mood'"),
+        ([1, 0, 0, [1, 1], [["begin", {}]]], "lacks leader_id"),
+        ([1, 0, 0, [1, 1], [["add", {"item": {"work_type": 7, "config": b""}}]]], "item.work_type is int, not str"),
+        ([1, 0, 0, [1], []], "epoch"),
+        ([1, True, 0, [1, 1], []], "log_ms is bool"),
+        ([1, 1 << 60, 0, [1, 1], []], "beyond"),
+        ({}, "not a list"),
+    ],
+)
+def test_what_is_unknown_is_named(value: object, told: str) -> None:
+    with pytest.raises(CodecError, match=told):
+        decode_entry(msgpack.packb(value))
+
+
+@settings(max_examples=examples(300), deadline=None, derandomize=True)
+@given(st.binary(max_size=200))
+def test_garbage_is_refused_by_one_error(data: bytes) -> None:
+    for read in (decode_entry, decode_command, lambda chunk: StateMachine.restore([chunk])):
+        with pytest.raises(CodecError):
+            read(data)
+
+
+@settings(max_examples=examples(300), deadline=None, derandomize=True)
+@given(st.data())
+def test_a_damaged_entry_is_refused_or_read(data: st.DataObject) -> None:
+    encoded = bytearray(encode_entry(every_entry()))
+    encoded[data.draw(st.integers(0, len(encoded) - 1))] = data.draw(st.integers(0, 255))
+    try:
+        decode_entry(bytes(encoded))
+    except CodecError:
+        pass
+
+
+@settings(max_examples=examples(150), deadline=None, derandomize=True)
+@given(st.lists(steps, min_size=3, max_size=8).map(entries_of), st.data())
+def test_a_damaged_or_cut_snapshot_is_refused_or_says_the_same(log: list[Entry], data: st.DataObject) -> None:
+    machine = StateMachine(strict=True)
+    for index, entry in enumerate(log, 1):
+        machine.apply(index, entry)
+    image = bytearray(b"".join(machine.snapshot()))
+    at = data.draw(st.integers(0, len(image) - 1))
+    with pytest.raises(CodecError):
+        StateMachine.restore([bytes(image[:at])])
+    changed = data.draw(st.integers(0, 255).filter(lambda byte: byte != image[at]))
+    whole, image[at] = bytes(image), changed
+    try:
+        restored = StateMachine.restore([bytes(image)])
+    except CodecError:
+        return
+    # A number can be written in more than one way: then nothing at all is different.
+    assert b"".join(restored.snapshot()) == whole

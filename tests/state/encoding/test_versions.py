@@ -1,0 +1,101 @@
+"""What is newer than a voter waits until every voter knows it; what is worth less than its command is left out."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import pytest
+
+from ringraft.state import commands as ops
+from ringraft.state.encoding import versions
+from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
+from ringraft.state.encoding.versions import fitted
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Command, Entry, Epoch, Key, Rejected
+from ringraft.state.record import BASELINE, Since, record
+from ringraft.state.records import VoterRecord, VoterTable
+
+OLD = COMMAND_VERSION - 1
+KEY = Key("p", "k", b"")
+
+
+@record
+class Lane:
+    """A part of a command, as a later release might have it."""
+
+    name: str
+    width: Annotated[int, Since(COMMAND_VERSION)] = 1
+    note: Annotated[str, Since(COMMAND_VERSION, is_hint=True)] = ""
+
+
+@record
+class Lay:
+    lanes: tuple[Lane, ...]
+
+
+def row(name: str, version: int, data_id: str = "d", is_voter: bool = True) -> VoterRecord:
+    return VoterRecord(name, f"{name}:1", data_id, 1, is_voter, version)
+
+
+def table(version: int) -> VoterTable:
+    return VoterTable({"n1": row("n1", COMMAND_VERSION), "n2": row("n2", version)}, "f", 1, version)
+
+
+def test_a_field_that_a_voter_does_not_know_makes_its_command_wait_however_deep_it_is() -> None:
+    command = Command(Lay((Lane("a"), Lane("b", 2))), KEY)
+    refused = fitted(command, table(OLD))
+    assert isinstance(refused, Rejected) and refused.code == "upgrading"
+    assert refused.detail.startswith(f"Lane.width came with version {COMMAND_VERSION}")
+    assert refused.detail.endswith("upgrade n2, then send it again")
+    assert fitted(command, table(COMMAND_VERSION)) is command
+
+
+def test_a_field_with_its_default_is_known_to_everybody() -> None:
+    command = Command(Lay((Lane("a", 1, ""),)))
+    assert fitted(command, table(OLD)) is command
+
+
+def test_a_hint_is_left_out_until_everybody_knows_it() -> None:
+    command = Command(Lay((Lane("a", note="wide"), Lane("b"))), KEY)
+    assert fitted(command, table(OLD)) == Command(Lay((Lane("a"), Lane("b"))), KEY)
+    assert fitted(command, table(COMMAND_VERSION)) is command
+
+
+def test_a_kind_that_a_voter_does_not_know_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(SINCE, ops.PauseType, COMMAND_VERSION)
+    refused = fitted(Command(ops.PauseType("selfplay")), table(OLD))
+    assert isinstance(refused, Rejected) and "PauseType came with" in refused.detail
+
+
+def test_the_agreed_version_rises_when_the_last_voter_has_announced_it_and_never_falls() -> None:
+    machine, log_ms = StateMachine(strict=True, version=BASELINE), 0
+
+    def apply(*batch: object) -> int:
+        nonlocal log_ms
+        log_ms += 1
+        entry = Entry(log_ms, log_ms, Epoch(1, 1), tuple(Command(op) for op in batch))
+        applied = machine.apply(machine.index + 1, entry)
+        assert not any(isinstance(outcome, Rejected) for outcome in applied.outcomes), applied
+        events = [event.data["version"] for event in applied.events if event.type == "VERSION_AGREED"]
+        assert events == ([] if machine.voter_table.version == before else [machine.voter_table.version])
+        return machine.voter_table.version
+
+    before = BASELINE
+    apply(ops.Begin("n1"))
+    founders = (row("n1", BASELINE + 1), row("n2", BASELINE), row("n3", 0, data_id=""))
+    assert apply(ops.FormVoters("f", founders)) == BASELINE
+    assert apply(ops.AddLearner("n4", "n4:1", machine.tables.voters_index)) == BASELINE
+    assert apply(ops.AnnounceVoter("n2", "d", 2, BASELINE + 1, "")) == BASELINE + 1
+    before, agreed_index = BASELINE + 1, machine.index
+    assert machine.tables.config_version == agreed_index, "when the settings were changed before, nobody kept"
+    assert apply(ops.AnnounceVoter("n1", "d", 2, BASELINE, "")) == BASELINE + 1
+    assert machine.tables.config_version == agreed_index
+    restored = StateMachine.restore(machine.snapshot())
+    assert restored.voter_table == machine.voter_table
+    assert restored.digest() == machine.digest()
+
+
+def test_a_voter_that_was_never_there_has_no_say() -> None:
+    assert versions.agreed_version([row("n1", 7), row("n2", 0, data_id="")], BASELINE) == 7
+    assert versions.agreed_version([row("n1", 7), row("n2", 5, is_voter=False)], BASELINE) == 7
+    assert versions.agreed_version([], BASELINE) == BASELINE

@@ -1,0 +1,213 @@
+"""Who is granted what while gangs come together, beside a naive model that is written from ``gang.py``'s theory.
+
+Workers that are always up, one class, one submitter with a limit of leases: turns and requirements have tests of their
+own. Every claim gives the same on both sides, whatever came before.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import pytest
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
+
+from ringraft.state import commands as ops
+from ringraft.state.decide.gang import GATHER_MS_MAX
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Limits
+from tests.breadth import examples
+from tests.state.test_model_properties import PROFILE, Queue, new_item
+
+NODES = ("n1", "n2", "n3", "n4")
+GATHER_MS = 10_000
+LIMITS = Limits(lease_default_ms=3_600_000, backoff_cap_ms=20_000, retention_ms=1_000_000_000)
+
+node_ids = st.sampled_from(NODES)
+steps_ms = st.sampled_from([0, 0, 100, 3_000, GATHER_MS])
+
+
+@dataclass
+class Item:
+    name: str
+    size: int
+    """0: for one worker, and no gang."""
+    priority: int
+    entry: int
+    """With which it came."""
+    back_ms: int = 0
+    """Until when it has stepped back."""
+    workers: list[str] = field(default_factory=list)
+    """Whose leases on it live, by rank."""
+    leader: str = ""
+    untold: set[str] = field(default_factory=set)
+    is_done: bool = False
+
+
+class Naive:
+    """All of it in plain lists; ``now_ms`` is the log time."""
+
+    def __init__(self, most: int | None) -> None:
+        self.most = 99 if most is None else most
+        self.now_ms = 0
+        self.items: list[Item] = []
+        self.gathered: Item | None = None
+        self.until_ms = 0
+        self.offers: list[str] = []
+        self.rest_until_ms = 0
+        self.others_until_ms = 0
+        self.vain: dict[int, tuple[int, int]] = {}
+        """Size of a gang -> (entry, for how long): workers were held back in vain, and none has come together since."""
+
+    def ready(self) -> list[Item]:
+        found = [item for item in self.items if not (item.is_done or item.workers or item.back_ms > self.now_ms)]
+        return sorted(found, key=lambda item: -item.priority)
+
+    def free_leases(self) -> int:
+        return self.most - sum(len(item.workers) for item in self.items)
+
+    def can_come(self, item: Item) -> bool:
+        return item.size <= min(self.most, len(NODES))
+
+    def waits_since(self, item: Item) -> int:
+        """The entry; the first of its size stands for all."""
+        first = next(one for one in self.ready() if one.size == item.size)
+        return self.vain.get(item.size, (first.entry, 0))[0]
+
+    def lets_others_first(self, item: Item) -> bool:
+        others = [one for one in self.ready() if one.size not in (0, item.size) and self.can_come(one)]
+        is_behind = any(self.waits_since(one) < self.vain.get(item.size, (0, 0))[0] for one in others)
+        return is_behind and self.now_ms < self.others_until_ms
+
+    def is_firm(self, item: Item | None) -> bool:
+        has_rested = self.now_ms >= self.rest_until_ms
+        return item is not None and has_rested and self.can_come(item) and not self.lets_others_first(item)
+
+    def gather_ms(self, item: Item) -> int:
+        return min(2 * self.vain[item.size][1], GATHER_MS_MAX) if item.size in self.vain else GATHER_MS
+
+    def let_pass(self, step_ms: int, entry: int) -> None:
+        self.now_ms += step_ms
+        item = self.gathered
+        if item is None or self.until_ms > self.now_ms:
+            return
+        if self.can_come(item) and not self.lets_others_first(item):
+            lasted_ms = self.gather_ms(item)
+            item.back_ms = self.rest_until_ms = self.now_ms + lasted_ms
+            self.others_until_ms = self.now_ms + 3 * lasted_ms
+            self.vain[item.size] = entry, lasted_ms
+        else:
+            item.back_ms = self.now_ms + GATHER_MS
+        self.gathered = None
+
+    def claim(self, node_id: str) -> list[str]:
+        for item in self.items:
+            if node_id in item.untold:
+                item.untold.remove(node_id)
+                return [item.name]
+        if self.is_firm(self.gathered) and self.is_wanted(node_id):
+            return self.offer(node_id, self.gathered)
+        kept = self.gathered.size if self.gathered is not None and self.is_firm(self.gathered) else 0
+        open_items = self.ready() if self.free_leases() - kept > 0 else []
+        for item in open_items:
+            if not item.size:
+                self.withdraw(node_id)
+                item.workers, item.leader = [node_id], node_id
+                return [item.name]
+            if self.is_firm(item) and not self.is_firm(self.gathered):
+                return self.offer(node_id, item)
+        if self.gathered is not None:
+            return self.offer(node_id, self.gathered) if self.is_wanted(node_id) else []
+        gangs = [item for item in open_items if item.size <= self.most]
+        return self.offer(node_id, gangs[0]) if gangs else []
+
+    def is_wanted(self, node_id: str) -> bool:
+        assert self.gathered is not None
+        has_room = self.free_leases() >= self.gathered.size or len(self.offers) < self.gathered.size
+        return node_id in self.offers or has_room
+
+    def offer(self, node_id: str, item: Item | None) -> list[str]:
+        assert item is not None
+        if item is not self.gathered:
+            if item.size == 1 and self.free_leases() >= 1:
+                # It needs nobody else, so no workers are gathered for it, and those that are stay so.
+                item.workers, item.leader = [node_id], node_id
+                self.vain.pop(item.size, None)
+                return [item.name]
+            self.gathered, self.offers = item, []
+            self.until_ms = max(self.now_ms, self.rest_until_ms) + self.gather_ms(item)
+        self.offers = [one for one in self.offers if one != node_id] + [node_id]
+        if len(self.offers) < item.size or self.free_leases() < item.size:
+            return []
+        item.workers = self.offers[-item.size :]
+        item.leader, item.untold = item.workers[0], set(item.workers) - {node_id}
+        self.vain.pop(item.size, None)
+        self.gathered = None
+        return [item.name]
+
+    def withdraw(self, node_id: str) -> None:
+        if self.gathered is not None and node_id in self.offers:
+            self.offers.remove(node_id)
+            self.gathered = self.gathered if self.offers else None
+
+    def complete(self, item: Item, node_id: str) -> None:
+        """Rank 0 speaks for all; another ends its own part."""
+        item.workers.remove(node_id)
+        item.untold.discard(node_id)
+        if node_id == item.leader:
+            item.is_done, item.workers, item.untold = True, [], set()
+
+
+class GangsBesideModel(RuleBasedStateMachine):
+    @initialize(most=st.sampled_from([None, 2, 3, 4]))
+    def begin(self, most: int | None) -> None:
+        self.queue, self.naive = Queue(LIMITS), Naive(most)
+        self.queue.done(ops.SetShares((("*", "leases", most),)))
+        for node_id in NODES:
+            self.queue.done(ops.RegisterNode(node_id, 1, ("worker",), None, b"\x80", (), "1"))
+
+    def let_pass(self, step_ms: int) -> None:
+        self.naive.let_pass(step_ms, self.queue.index + 1)
+
+    @rule(size=st.sampled_from([0, 0, 0, 1, 2, 3, 4, 5]), priority=st.sampled_from([50, 50, 90]), step_ms=steps_ms)
+    def add(self, size: int, priority: int, step_ms: int) -> None:
+        self.let_pass(step_ms)
+        name = f"i{len(self.naive.items)}"
+        gang = {"gang_size": size, "gang_timeout_ms": GATHER_MS} if size else {}
+        self.queue.done(ops.Add(new_item(name, priority=priority, **gang)), step_ms)
+        self.naive.items.append(Item(name, size, priority, self.queue.index))
+
+    @rule(node_id=node_ids, step_ms=steps_ms)
+    def claim(self, node_id: str, step_ms: int) -> None:
+        self.let_pass(step_ms)
+        told = self.queue.done(ops.Claim(node_id, None, 1, None, None), step_ms)["claimed"]
+        assert told == self.naive.claim(node_id)
+
+    @rule(order=st.permutations(NODES))
+    def all_claim(self, order: list[str]) -> None:
+        for node_id in order:
+            self.claim(node_id, 0)
+
+    @rule(pick=st.integers(0, 20), rank=st.sampled_from([0, 0, 1]), step_ms=steps_ms)
+    def complete(self, pick: int, rank: int, step_ms: int) -> None:
+        self.let_pass(step_ms)
+        leased = [item for item in self.naive.items if item.workers]
+        if not leased:
+            self.queue.do(ops.Tick(), step_ms)
+            return
+        item = leased[pick % len(leased)]
+        node_id = item.workers[rank % len(item.workers)]
+        record = self.queue.machine.tables.items[item.name]
+        tokens = {member.node_id: member.token for member in record.members}
+        token = tokens[node_id] if tokens else record.grant.token  # type: ignore[union-attr]
+        self.queue.done(ops.Complete(item.name, token), step_ms)
+        self.naive.complete(item, node_id)
+
+    @rule()
+    def go_on_from_a_snapshot(self) -> None:
+        self.queue.machine = StateMachine.restore(self.queue.machine.snapshot(), strict=True)
+
+
+TestGangs = pytest.mark.timeout(3600)(GangsBesideModel.TestCase)
+TestGangs.settings = settings(PROFILE, max_examples=examples(150))

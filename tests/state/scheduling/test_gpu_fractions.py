@@ -1,0 +1,155 @@
+"""Items share a GPU by fractions, and whatever is granted finds a card on the worker at once."""
+
+from __future__ import annotations
+
+import asyncio
+from fractions import Fraction
+
+import msgpack
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from ringraft.state import commands as ops
+from ringraft.state import invariants, view
+from ringraft.state.encoding.versions import fitted
+from ringraft.state.machine import StateMachine
+from ringraft.state.model import Command, Rejected
+from ringraft.state.records import VoterTable
+from ringraft.state.scheduling.matching import fits_gpu
+from ringraft.worker.gpus import Gpus
+from tests.breadth import examples
+from tests.state.encoding.test_versions import row
+from tests.state.test_model_properties import Queue, new_item
+
+H100 = {"name": "NVIDIA H100 80GB HBM3", "vram_gb": 80}
+RTX = {"name": "NVIDIA GeForce RTX 4090", "vram_gb": 24}
+
+
+def needing(count, **more):
+    return new_item(requirements=msgpack.packb({"gpu": {"count": count}}), **more)
+
+
+class Cluster(Queue):
+    """A queue whose workers all have the same cards."""
+
+    def __init__(self, cards, workers=("w1",)):
+        super().__init__()
+        for name in workers:
+            self.done(ops.RegisterNode(name, 1, ("worker",), None, msgpack.packb({"gpus": cards}), (), "1"))
+
+    def add(self, *counts):
+        self.done(ops.AddBatch(tuple(needing(count) for count in counts)))
+
+    def granted(self, node_id="w1", most=50):
+        """The new leases as the worker sees them."""
+        told = self.done(ops.Claim(node_id, None, most, None, None))
+        invariants.check(self.machine)
+        grants = zip(told["claimed"], told["tokens"], strict=True)
+        return [view.item(self.machine.tables.item(work_id), token) for work_id, token in grants]
+
+    def end(self, item):
+        self.done(ops.Start(item["work_id"], item["lease"]["token"]))
+        self.done(ops.Complete(item["work_id"], item["lease"]["token"]))
+
+
+def counts_of(items):
+    return [item["requirements"]["gpu"]["count"] for item in items]
+
+
+@pytest.mark.parametrize(
+    ("cards", "asked", "granted"),
+    [
+        (1, [0.25] * 5, [0.25] * 4),
+        (1, [0.1] * 11, [0.1] * 10),
+        (1, [1 / 6] * 7, [1 / 6] * 6),
+        (1, [0.3334] * 3, [0.3334] * 2),
+        (1, [0.7, 0.2, 0.1, 0.001], [0.7, 0.2, 0.1]),
+        (1, [0.25, 1], [0.25]),
+        (1, [1, 0.25], [1]),
+        (2, [0.6] * 3, [0.6] * 2),
+        (2, [0.6, 0.6, 0.4, 0.4, 0.1], [0.6, 0.6, 0.4, 0.4]),
+        (2, [0.5, 1, 0.5, 0.5], [0.5, 1, 0.5]),
+        (3, [0.25, 0.25, 0.25, 2, 1], [0.25, 0.25, 0.25, 2]),
+        (0, [0.5], []),
+    ],
+)
+@pytest.mark.parametrize("at_once", [1, 50])
+def test_fractions_on_one_card_add_up_to_at_most_one(cards, asked, granted, at_once):
+    cluster = Cluster([H100] * cards)
+    cluster.add(*asked)
+    assert counts_of(item for _ in asked for item in cluster.granted(most=at_once)) == granted
+
+
+def test_halves_left_on_two_cards_make_no_whole_card_even_after_a_restore():
+    cluster = Cluster([H100] * 2)
+    cluster.add(*[0.5] * 4)
+    first, second, third, _ = cluster.granted()
+    cluster.end(first)
+    cluster.end(third)
+    cluster.done(ops.Start(second["work_id"], second["lease"]["token"]))
+    cluster.done(ops.Renew("w1", (ops.LeaseRef(second["work_id"], second["lease"]["token"]),)))
+    cluster.machine = StateMachine.restore(cluster.machine.snapshot(), strict=True)
+    cluster.add(1)
+    assert cluster.granted() == []
+    cluster.end(second)
+    assert counts_of(cluster.granted()) == [1]
+
+
+def test_each_member_of_a_gang_shares_a_card_of_its_own_node():
+    cluster = Cluster([H100], ("w1", "w2"))
+    cluster.add(0.5)
+    [alone] = cluster.granted("w2")
+    cluster.done(ops.Add(needing(0.5, gang_size=2, gang_timeout_ms=10_000)))
+    assert cluster.granted("w1") == []
+    [joined], [opened] = cluster.granted("w2"), cluster.granted("w1")
+    assert joined["lease"]["shared_gpu"] == alone["lease"]["token"]
+    assert opened["lease"]["shared_gpu"] == opened["lease"]["token"]
+    cluster.add(0.5, 0.5)
+    assert (len(cluster.granted("w2")), len(cluster.granted("w1"))) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    "op", [ops.Add(needing(0.5)), ops.AddBatch((needing(1), needing(0.5))), ops.Complete("a", 1, spawn=(needing(0.5),))]
+)
+def test_a_fraction_is_refused_until_every_voter_knows_it(op):
+    table = VoterTable({"n2": row("n2", 5)}, "", 0, 5)
+    refused = fitted(Command(op), table)
+    assert isinstance(refused, Rejected) and refused.code == "upgrading"
+    assert "requirements.gpu.count" in refused.detail and "upgrade n2" in refused.detail
+    assert isinstance(fitted(Command(ops.Add(needing(2))), table), Command)
+
+
+wanted_gpus = st.fixed_dictionaries(
+    {"count": st.sampled_from([0.1, 0.25, 0.4, 0.5, 0.6, 0.75, 1, 2])},
+    optional={"names": st.sampled_from([["H100"], ["4090"]])},
+)
+
+
+@settings(max_examples=examples(150), derandomize=True, deadline=None)
+@given(
+    st.lists(st.sampled_from([H100, H100, RTX]), min_size=1, max_size=4),
+    st.lists(wanted_gpus | st.integers(0, 9), min_size=10, max_size=30),
+)
+def test_whatever_is_granted_finds_a_card_at_once_and_no_card_is_overfilled(cards, steps):
+    asyncio.run(_add_and_end(cards, steps))
+
+
+async def _add_and_end(cards, steps):
+    cluster, gpus, running = Cluster(cards), Gpus(cards, [str(place) for place in range(len(cards))]), []
+    for step in steps:
+        if isinstance(step, dict):
+            cluster.done(ops.Add(new_item(requirements=msgpack.packb({"gpu": step}))))
+        elif running:
+            item, _ = running.pop(step % len(running))
+            gpus.give_back(item["lease"]["token"])
+            cluster.end(item)
+        for item in cluster.granted():
+            wanted, lease = item["requirements"]["gpu"], item["lease"]
+            assert gpus.reserve(lease["token"], wanted, lease.get("shared_gpu"))
+            ids = await gpus.take(lease["token"], wanted)
+            assert len(set(ids)) == max(1, wanted["count"]) and all(fits_gpu(wanted, cards[int(one)]) for one in ids)
+            running.append((item, ids))
+        for place in range(len(cards)):
+            counts = counts_of(item for item, ids in running if str(place) in ids)
+            assert sum(min(1, Fraction(str(count))) for count in counts) <= 1

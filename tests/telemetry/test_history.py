@@ -1,0 +1,49 @@
+"""Figures of the last hours: there after a restart, and never in the way of a start."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from ringraft.base.clock import TurnableClock
+from ringraft.state.machine import StateMachine
+from ringraft.telemetry.history import FIELDS, ROWS_MAX, WRITE_EVERY, History, view
+from ringraft.telemetry.metrics import Snapshot
+
+
+def look() -> Snapshot:
+    return Snapshot(None, StateMachine().work_status(), {}, {"alive": 2}, gauges={"loop_lag_seconds": 0.25})
+
+
+async def test_a_restart_goes_on_where_the_last_one_ended(tmp_path: Path) -> None:
+    clock, path = TurnableClock(), tmp_path / "metrics.json"
+    first = History(path, look, lambda: {"completed_per_minute": 5.0}, clock)
+    for _ in range(WRITE_EVERY):
+        await first.sample()
+        clock.advance_ms(10_000)
+    second = History(path, look, dict, clock)
+    await second.sample()
+    rows = [dict(zip(FIELDS, row, strict=True)) for row in second.since(0)["rows"]]
+    assert len(rows) == WRITE_EVERY + 1
+    assert [row["completed_per_minute"] for row in rows[-2:]] == [5.0, 0]
+    assert (rows[0]["waiting"], rows[0]["workers_alive"], rows[0]["loop_lag_s"], rows[0]["term"]) == (0, 2, 0.25, None)
+    assert rows == sorted(rows, key=lambda row: row["at_s"])
+    assert len(second.since(rows[-2]["at_s"])["rows"]) == 2
+
+
+@pytest.mark.parametrize("kept", [b"{", b"[]", b'{"fields":[],"rows":[[1]]}', b'{"rows":{"a":1},"fields":1}'])
+async def test_a_file_of_another_form_is_left_out(tmp_path: Path, kept: bytes) -> None:
+    (tmp_path / "metrics.json").write_bytes(kept)
+    history = History(tmp_path / "metrics.json", look, dict, TurnableClock())
+    await history.sample()
+    assert len(history.since(0)["rows"]) == 1
+
+
+async def test_no_more_is_kept_than_there_is_room_for(tmp_path: Path) -> None:
+    rows = [[float(at), *[None] * (len(FIELDS) - 1)] for at in range(ROWS_MAX + 5)]
+    (tmp_path / "metrics.json").write_text(json.dumps(view(rows)))
+    history = History(tmp_path / "metrics.json", look, dict, TurnableClock())
+    await history.sample()
+    assert len(history.since(0)["rows"]) == ROWS_MAX

@@ -1,0 +1,127 @@
+"""A control group for each item: limits that hold, and an end for all that its programs began."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringraft.worker.cgroups import CONTROLLERS, Group, Groups, NoGroups, take
+from ringraft.worker.container import own_folders
+from tests.integration.cluster import Cluster, refused_start
+from tests.worker.kit import Config, alive
+
+PROCESSES_MAX = 24
+
+
+def places() -> dict[str, Path]:
+    """Where this machine's groups begin, by controller."""
+    root = Path("/sys/fs/cgroup")
+    if (root / "cgroup.subtree_control").exists():
+        return {name: root for name in CONTROLLERS if name in (root / "cgroup.subtree_control").read_text().split()}
+    return {name: root / name for name in CONTROLLERS if (root / name / "cgroup.procs").exists()}
+
+
+def why_not() -> str | None:
+    if os.geteuid() != 0:
+        return "only root can make the control group that a worker divides"
+    lacking = set(CONTROLLERS) - places().keys()
+    if lacking:
+        return f"no control groups here for {', '.join(sorted(lacking))}"
+    return None if os.access(places()["pids"], os.W_OK) else "control groups cannot be written here"
+
+
+WHY_NOT = why_not()
+live = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
+
+EXECUTORS = {
+    "t-daemon": {"command": ["/bin/sh", "-c", "setsid sleep 1000 & echo $!"]},
+    "t-hungry": {"command": [sys.executable, "-c", "b'x' * (1 << 30)"]},
+    "t-forks": {
+        "command": [sys.executable, "-c", "import subprocess\nwhile True: subprocess.Popen(['sleep', '1000'])"]
+    },
+}
+
+
+@pytest.fixture(scope="module")
+def own() -> Iterator[Group]:
+    """The group that the worker is started in."""
+    group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in places().items()})
+    group.make({})
+    yield group
+    asyncio.run(group.end())
+    assert not any(path.exists() for path in group.paths)
+
+
+@pytest.fixture(scope="module")
+def cluster(own: Group, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path_factory.mktemp("groups"), voters=1).start()
+    try:
+        cluster.worker("w1", "--set", f"worker.executors={json.dumps(EXECUTORS)}", "--set", "worker.groups=required",
+                       "--set", "worker.item_memory_gb=0.1", "--set", f"worker.item_processes_max={PROCESSES_MAX}",
+                       within=("tests.worker.confined", ",".join(map(str, own.paths))))  # fmt: skip
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def ended(cluster: Cluster, work_type: str) -> dict[str, Any]:
+    work_id = cluster.add(work_type=work_type, max_attempts=1)
+    item: dict[str, Any] = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
+    return item
+
+
+@live
+def test_a_program_that_left_its_session_ends_with_its_item(cluster: Cluster) -> None:
+    item = ended(cluster, "t-daemon")
+    assert item["state"] == "COMPLETED"
+    assert not alive(int(cluster.get("n1", f"/work/item/{item['work_id']}/log").raw))
+
+
+@live
+def test_an_item_that_needs_more_memory_than_it_may_have_says_so(cluster: Cluster) -> None:
+    item = ended(cluster, "t-hungry")
+    assert item["state"] == "FAILED"
+    assert "for lack of memory; one item may have 0.1 GiB here (worker.item_memory_gb)" in item["error"]
+    assert cluster.nodes["w1"].alive
+
+
+@live
+def test_an_item_begins_no_more_processes_than_it_may(cluster: Cluster) -> None:
+    item = ended(cluster, "t-forks")
+    assert "Resource temporarily unavailable" in str(item["error"]), (item, cluster.nodes["w1"].errors())
+
+
+def test_who_requires_groups_starts_nowhere_else(tmp_path: Path) -> None:
+    said = refused_start("ringraft.cli.worker", "--node-id", "w1", "--bind", "127.0.0.1:0", "--join", "127.0.0.1:1",
+                         "--data-dir", str(tmp_path / "w1"), "--set", "worker.groups=required")  # fmt: skip
+    assert "worker.groups is required" in said
+    assert "Delegate=yes" in said
+
+
+def test_a_group_that_others_are_in_is_not_divided() -> None:
+    with pytest.raises(NoGroups, match=r"is not the worker's alone|no controller"):
+        take(own_folders())
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_limits_are_written_as_each_version_has_them(tmp_path: Path, version: int) -> None:
+    own = {name: tmp_path / name if version == 1 else tmp_path for name in CONTROLLERS}
+    for folder in own.values():
+        folder.mkdir(exist_ok=True)
+    config = replace(Config(), item_memory_gb=1.0, item_processes_max=64, item_cpus=1.5)
+    Groups(own, config).make("w.1")
+    written = {path.name: path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
+    assert written == {
+        1: {"memory.limit_in_bytes": str(1 << 30), "pids.max": "64", "cpu.shares": "335",
+            "cpu.cfs_period_us": "100000", "cpu.cfs_quota_us": "150000"},
+        2: {"memory.max": str(1 << 30), "memory.oom.group": "1", "pids.max": "64", "cpu.weight": "33",
+            "cpu.max": "150000 100000"},
+    }[version]  # fmt: skip
