@@ -1,9 +1,13 @@
-"""The cluster as a client sees it: REST calls and the pipelined ``/work/stream``.
+"""The Python client: REST calls and the pipelined ``/work/stream``.
 
-A write has three endings, and so has a call here: an answer, ``ApiError`` or ``Unreachable`` with
-``outcome`` "not_applied", or one of them with "unknown". Only what is safe is repeated: what the
-cluster says it did not apply, and whatever carries an idempotency key (or is idempotent by token)
-with that same key, through whichever address answers.
+A write ends in one of three ways: it returns an answer, it raises with ``outcome`` "not_applied", or it raises with
+``outcome`` "unknown". The exception is ``ApiError`` or ``Unreachable``.
+
+The client retries only when that is safe: the cluster reported that it did not apply the write, the write has an
+idempotency key (which the retry reuses), or a fencing token makes it idempotent. A retry may go to any address.
+
+Events are read by long polling. A stream of server-sent events that breaks before its first event leaves no position to
+resume from.
 """
 
 from ringraft.client.blocking import SyncQueue

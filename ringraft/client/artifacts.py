@@ -31,7 +31,7 @@ class _Paths:
         self._directories: set[Path] = set()
 
     def take(self, name: str) -> Path:
-        """``..`` and a leading ``/`` are dropped. A name that is taken gets a number: ``model.2.pt``."""
+        """A free path for ``name``, without ``..`` or a leading ``/``. A taken name gets a number: ``model.2.pt``."""
         *parents, last = [part for part in map(safe_name, name.split("/")) if part] or ["artifact"]
         path = self._directory
         for part in parents:
@@ -51,7 +51,7 @@ def _numbered(directory: Path, name: str) -> Iterator[Path]:
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """A file of an item, and its place on this machine."""
+    """An artifact of an item, and the local path that it is saved to."""
 
     work_id: str
     name: str
@@ -59,20 +59,20 @@ class Artifact:
     size_bytes: int
     path: Path
     unpack_to: _Paths | None = None
-    """Set for the archive of the files that the item's list had no room for."""
+    """Set when this artifact is the archive of the files that did not fit into the item's artifact list."""
 
 
 def completed(item: Item) -> Item:
-    """``item`` itself. Raises TransferError unless it is completed."""
+    """Return ``item``. Raises TransferError unless it is completed."""
     if item["state"] != "COMPLETED":
         raise TransferError(f"item {item['work_id']} is {item['state']}; only a completed item has artifacts")
     return item
 
 
 async def group_items(client: Client, group: str) -> list[Item]:
-    """The items of a group, the archived ones too. Raises TransferError when it has none."""
+    """The items of a group, including archived ones. Raises TransferError when there are none."""
     found: dict[str, Item] = {}
-    # The live ones first: an item that is retired in between is then in the archive.
+    # Read the queue first, so that an item retired between the two reads is found in the archive.
     for path, fresh in (("/work/items", {"consistency": "leader"}), ("/work/history", {})):
         query = {"group": group, "limit": str(PAGE_MAX), **fresh}
         while True:
@@ -103,21 +103,24 @@ def plan(items: Iterable[Item], to: Path, *, by_item: bool) -> list[Artifact]:
 
 
 async def download(client: Client, wanted: list[Artifact], to: Path, progress: Progress | None) -> list[Artifact]:
-    """Download them, except those that are there already. Files that no node has are reported after the rest."""
+    """Download the artifacts that are not on disk yet.
+
+    Files that no node has are reported after the others are saved.
+    """
     total, done = sum(artifact.size_bytes for artifact in wanted), 0
     saved: list[Artifact] = []
     missing: list[Artifact] = []
 
-    def tell(part: int, _size: int = 0) -> None:
+    def report(part: int, _size: int = 0) -> None:
         if progress is not None:
             progress(done + part, max(total, done + part))
 
     await asyncio.to_thread(to.mkdir, parents=True, exist_ok=True)
     for artifact in wanted:
-        await asyncio.to_thread(_make_room, artifact.path, to)
+        await asyncio.to_thread(_make_parent, artifact.path, to)
         try:
-            if not await asyncio.to_thread(_is_there, artifact):
-                await get_file(client, artifact.sha256, artifact.path, tell)
+            if not await asyncio.to_thread(_is_downloaded, artifact):
+                await get_file(client, artifact.sha256, artifact.path, report)
         except ApiError as error:
             if error.status != 404:
                 raise
@@ -125,7 +128,7 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
         else:
             saved += await asyncio.to_thread(_unpack, artifact, to) if artifact.unpack_to else [artifact]
         done += artifact.size_bytes
-        tell(0)
+        report(0)
     if missing:
         names = ", ".join(f"{one.name} of {one.work_id}" for one in missing[:MISSING_SHOWN])
         raise TransferError(
@@ -135,8 +138,8 @@ async def download(client: Client, wanted: list[Artifact], to: Path, progress: P
     return saved
 
 
-def _make_room(path: Path, to: Path) -> None:
-    """Make the directory of ``path``. A link that is already in ``to`` must not lead out of it."""
+def _make_parent(path: Path, to: Path) -> None:
+    """Create the parent directory of ``path``. An existing symbolic link in ``to`` must not lead out of ``to``."""
     if not path.parent.resolve().is_relative_to(to.resolve()):
         raise TransferError(f"{path.parent} leads out of {to} by a symbolic link; download into another directory")
     if path.is_dir():
@@ -144,7 +147,7 @@ def _make_room(path: Path, to: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
 
 
-def _is_there(artifact: Artifact) -> bool:
+def _is_downloaded(artifact: Artifact) -> bool:
     if not artifact.path.is_file() or artifact.path.stat().st_size != artifact.size_bytes:
         return False
     with artifact.path.open("rb") as file:
@@ -152,7 +155,7 @@ def _is_there(artifact: Artifact) -> bool:
 
 
 def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
-    """Replace the archive by its files. It is not compressed, so they are no larger than it is."""
+    """Replace the archive by its files. The archive is uncompressed, so its size bounds theirs."""
     assert archive.unpack_to is not None
     saved = []
     try:
@@ -162,7 +165,7 @@ def _unpack(archive: Artifact, to: Path) -> list[Artifact]:
                 if content is None:
                     raise tarfile.ReadError(f"{member.name!r} is not a regular file")
                 path = archive.unpack_to.take(member.name)
-                _make_room(path, to)
+                _make_parent(path, to)
                 path.unlink(missing_ok=True)
                 with path.open("x+b") as file:
                     shutil.copyfileobj(content, file)

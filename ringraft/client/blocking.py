@@ -1,4 +1,4 @@
-"""The queue for programs without an event loop: each call returns when it is done."""
+"""A blocking version of ``Queue``, for programs without an event loop."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ def _blocking(
 
 
 class SyncQueue:
-    """``Queue`` on a thread of its own, which lives until ``close``. May be used from several threads at once."""
+    """Runs a ``Queue`` on its own thread until ``close``. Thread-safe."""
 
     def __init__(self, addresses: Iterable[str], **options: Any) -> None:
-        """``options`` as those of ``Client``."""
+        """``options`` are passed to ``Client``."""
         self.queue = Queue(Client(addresses, **options))
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="ringraft-client", daemon=True)
@@ -51,18 +51,18 @@ class SyncQueue:
     download = _blocking(Queue.download)
 
     def events(self, *, since: int | None = None) -> Iterator[Event]:
-        """As ``Queue.events``."""
+        """See ``Queue.events``."""
         found = self.queue.events(since=since)
 
-        async def following() -> Event:
+        async def next_event() -> Event:
             return await anext(found)
 
         while True:
-            yield self.wait_for(following())
+            yield self.wait_for(next_event())
 
     @contextmanager
     def claim(self, node_id: str, work_types: Iterable[str], **options: Any) -> Iterator[Work | None]:
-        """Claim an item for the length of the block, which gets None when there is none; see ``Work``."""
+        """Claim an item for the duration of the block. Yields None when no item is available. See ``Work``."""
         work = self.wait_for(self.queue.claim(node_id, work_types, **options))
         if work is None:
             yield None
@@ -75,9 +75,9 @@ class SyncQueue:
             raise
         self.wait_for(work.__aexit__(None, None, None))
 
-    def wait_for(self, asked: Coroutine[Any, Any, T]) -> T:
-        """What a coroutine of the client's loop returns, such as ``queue.client.get("/status")``."""
-        answer = asyncio.run_coroutine_threadsafe(asked, self._loop)
+    def wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine, such as ``queue.client.get("/status")``, on the client's loop and return its result."""
+        answer = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return answer.result()
         except BaseException:
@@ -85,7 +85,7 @@ class SyncQueue:
             raise
 
     def close(self) -> None:
-        """End the connections and the thread."""
+        """Close the connections and stop the thread."""
         self.wait_for(self.queue.client.close())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()

@@ -1,4 +1,4 @@
-"""REST calls to a cluster, through whichever of its addresses answers."""
+"""REST calls to a cluster, with retries and failover between its addresses."""
 
 from __future__ import annotations
 
@@ -28,41 +28,41 @@ from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.tls.channel import trusting
 
 TIMEOUT_S: Final = 10.0
-"""How long a call is tried when the caller does not say."""
+"""Default deadline of a call, including retries."""
 TRY_S: Final = 3.0
-"""How long one address may take while there is another to ask; a paused node costs at most this."""
+"""Timeout for one address while others remain to be tried. A paused node delays a call by at most this."""
 ANSWER_MARGIN_S: Final = 0.25
-"""The node is asked to answer this much before the client gives up, so that its reason arrives."""
+"""The node's timeout is shorter than the client's by this margin, so that the node's error arrives in time."""
 NODE_TIMEOUT_MAX_S: Final = 30.0
-"""What a node accepts as a request's timeout at most."""
+"""The largest request timeout that a node accepts."""
 CONNECTIONS_MAX: Final = 256
-PLAIN_HINT: Final = "; a node with certificates wants https:// and --ca-file"
+PLAIN_HINT: Final = "; a node with certificates needs https:// and --ca-file"
 READS: Final = frozenset({"GET", "HEAD"})
 CLUSTER_HEADER: Final = "X-Ringraft-Cluster"
 FOUNDING_HEADER: Final = "X-Ringraft-Founding"
-"""The id of the cluster that a request is for; any other refuses it."""
+"""These two headers identify the cluster that a request is for. Any other cluster refuses the request."""
 BY_TOKEN: Final = frozenset({"/work/start", "/work/complete", "/work/fail", "/work/release"})
-"""Writes that a token makes idempotent, as far as the item is not another's by then."""
+"""Writes that the fencing token makes idempotent, unless the item has been granted again in the meantime."""
 KEYED_PATHS: Final = ("/work/", "/nodes/", "/lease/")
-"""Writes that a node recognises as repeats: by key, by token or by incarnation."""
+"""Writes whose repeats a node recognises by idempotency key, fencing token or incarnation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A success. ``body`` is parsed JSON, or text when it is not JSON."""
+    """A successful response. ``body`` is parsed JSON, or text when the response is not JSON."""
 
     status: int
     headers: Mapping[str, str]
     body: Any
     content: bytes = field(default=b"", repr=False, compare=False)
-    """The body as it came."""
+    """The raw body."""
 
 
 class Client:
-    """One cluster, by any of its addresses (``host:port`` or a URL). One session, closed with ``close``.
+    """A connection to one cluster through any of its addresses (``host:port`` or a URL). Close it with ``close``.
 
-    Addresses are used in the order given; the one that answered last is asked first, those that gave
-    no answer several times in a row last.
+    Addresses are tried in the given order, starting with the one that answered last. Addresses that failed several
+    times in a row are tried last.
     """
 
     def __init__(
@@ -77,9 +77,12 @@ class Client:
         timeout_s: float = TIMEOUT_S,
         rng: random.Random | None = None,
     ) -> None:
-        """``ca_file`` is the authority of the cluster's certificates: ``host:port`` means https with it, and only
-        who has one of them is believed. ``tls`` gives what connections are made with instead. ``cluster_id`` and
-        ``founding_id`` are those that requests are for: who took over an address of them refuses. Raises OSError."""
+        """Raises OSError when ``ca_file`` cannot be read.
+
+        ``ca_file`` is the cluster's certificate authority. With it, ``host:port`` means https and only certificates
+        from that authority are accepted. ``tls`` supplies an SSL context instead. ``cluster_id`` and ``founding_id``
+        are sent with each request, so that another cluster at a reused address refuses the request.
+        """
         if ca_file is not None:
             context = trusting(ca_file)
             tls = lambda: context  # noqa: E731
@@ -93,9 +96,9 @@ class Client:
         self.timeout_s = timeout_s
         self.rng = rng or random.Random()
         self._token = token if callable(token) else _credential(token)
-        self._meant = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
+        self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
-        self._book = Book(time.monotonic, self.rng)
+        self._address_health = Book(time.monotonic, self.rng)
         self._session: aiohttp.ClientSession | None = None
         self._key_prefix = secrets.token_hex(8)
         self._keys = 0
@@ -109,22 +112,22 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """End the session; streams are closed by their owners before."""
+        """Close the HTTP session. Close any streams first."""
         if self._session is not None:
             await self._session.close()
             self._session = None
 
     def trust(self, addresses: Iterable[str]) -> None:
-        """Show the credential at ``addresses`` too.
+        """Also send the credential to ``addresses``.
 
-        Those of voters, as the log names them; never what a node says of itself, which may be anybody's.
+        Pass only voters' addresses from the Raft log. An address that a node advertises for itself could be anyone's.
         """
         self._trusted.update(base_url(address) for address in addresses)
 
     def _credential(self, base: str) -> dict[str, str]:
-        """What node ``base`` is shown: nothing unless it was named to us.
+        """The Authorization header for ``base``; empty unless that address is trusted.
 
-        Asked for with each request, so that a token may be replaced while the client lives.
+        The token is read for each request, so it can be replaced while the client is in use.
         """
         if base not in self._trusted:
             return {}
@@ -132,28 +135,28 @@ class Client:
         return {"Authorization": f"Bearer {token}"} if token else {}
 
     def url(self, address: str) -> str:
-        """The URL of another node of the cluster: it speaks like the first one. What it is worth is not looked at."""
+        """The URL of another node, with the scheme of the first address. The address is not validated."""
         return address if "://" in address else f"{self._scheme}://{address}"
 
     def _ssl(self) -> ssl.SSLContext | bool:
-        """Asked for with each request too; True is what the machine trusts."""
+        """The SSL context, read for each request. True means the system's trust store."""
         return self.tls() or True
 
     def new_key(self) -> str:
-        """An idempotency key that nobody else uses."""
+        """A new, unique idempotency key."""
         self._keys += 1
         return f"{self._key_prefix}-{self._keys}"
 
     def stream(self, *, window: int = STREAM_WINDOW) -> Stream:
-        """A pipelined connection to the queue; opened at the first call."""
+        """A pipelined connection to the queue. It connects at its first call."""
         return Stream(self, window=window)
 
     async def get(self, path: str, **options: Any) -> Any:
-        """The body of ``GET path``; options as in ``request``."""
+        """The response body of ``GET path``. See ``request`` for the options."""
         return (await self.request("GET", path, **options)).body
 
     async def post(self, path: str, body: Any = None, **options: Any) -> Any:
-        """The body of ``POST path``; options as in ``request``."""
+        """The response body of ``POST path``. See ``request`` for the options."""
         return (await self.request("POST", path, json=body, **options)).body
 
     async def request(
@@ -168,11 +171,11 @@ class Client:
         wait_s: float = 0.0,
         address: str | None = None,
     ) -> Answer:
-        """One call, repeated where that is safe until ``deadline_s`` from now is over.
+        """Make one call, and retry it for up to ``deadline_s`` seconds when that is safe.
 
-        ``wait_s`` is how long the node may hold the answer back on purpose (long polls); it is not
-        added to the request. ``address`` pins the call to one node, which sees the credential only if it is
-        one of ``addresses`` or was given to ``trust``. Raises ApiError, Unreachable.
+        ``wait_s`` allows extra time for a long poll; it is not added to the request. ``address`` pins the call to one
+        node, which gets the credential only if it is in ``addresses`` or was passed to ``trust``. Raises ApiError,
+        Unreachable.
         """
         data = None if json is None else jsonlib.dumps(json, separators=(",", ":"), allow_nan=False).encode()
         repeatable = method in READS or key is not None or path.startswith(KEYED_PATHS)
@@ -194,12 +197,12 @@ class Client:
             left_s = max(0.0, end_s - now_s())
             try_s = left_s if alone else min(left_s, wait_s + TRY_S)
             headers["X-Ringraft-Timeout"] = f"{min(NODE_TIMEOUT_MAX_S, max(0.1, try_s - wait_s - ANSWER_MARGIN_S)):g}"
-            # They may be learned while a call is repeated.
-            headers |= {name: told for name, meant in self._meant.items() if (told := meant())}
+            # The cluster's ids may become known between retries.
+            headers |= {name: value for name, read in self._cluster_headers.items() if (value := read())}
             failure: ClientError
             try:
-                url, shown = URL(target + path + query, encoded=True), headers | self._credential(target)
-                return await self._once(method, url, data, shown, try_s)
+                url, all_headers = URL(target + path + query, encoded=True), headers | self._credential(target)
+                return await self._once(method, url, data, all_headers, try_s)
             except Unreachable as error:
                 failure = error
                 unknown = unknown or error.outcome == "unknown"
@@ -210,11 +213,11 @@ class Client:
                 again = error.retryable and (repeatable or error.outcome == "not_applied")
             if not again:
                 if unknown and path in BY_TOKEN:
-                    # No key tells the repeat from the first try, which may be what it is refused for.
+                    # Without a key, the retry may have been refused because the first try was applied.
                     failure.outcome = "unknown"
                 raise failure
             if hint is None and address is None:
-                self._go_on(target)
+                self._next_address(target)
             tries += 1
             hint = self._hint(failure, target)
             pause_s = self._pause_s(failure, tries, alone) if hint is None else 0.0
@@ -227,10 +230,13 @@ class Client:
     async def send(
         self, method: str, address: str, target: str, data: bytes | None, headers: Mapping[str, str], timeout_s: float
     ) -> Answer:
-        """One try at one of ``addresses``; ``target`` is the path with its query. Raises ApiError, Unreachable."""
-        shown = {**headers, **passed_on(traced_request()), **self._credential(address)}
+        """Send one request to one of ``addresses``, without retries.
+
+        ``target`` is the path and query. Raises ApiError, Unreachable.
+        """
+        all_headers = {**headers, **passed_on(traced_request()), **self._credential(address)}
         body = None if data is None else io.BytesIO(data)  # aiohttp warns of large plain bytes
-        return await self._once(method, URL(address + target, encoded=True), body, shown, timeout_s)
+        return await self._once(method, URL(address + target, encoded=True), body, all_headers, timeout_s)
 
     async def download(
         self,
@@ -241,10 +247,10 @@ class Client:
         headers: Mapping[str, str] | None = None,
         stall_s: float | None = None,
     ) -> None:
-        """Hand the body of ``GET path`` to ``take``, piece by piece, from the first address that answers.
+        """Pass the body of ``GET path`` to ``take`` in chunks, from the first address that answers.
 
-        Raises ApiError; Unreachable when nobody answers, or when nothing comes for ``stall_s`` seconds (None: however
-        long that takes) or the connection breaks: what was taken until then is not whole.
+        Raises ApiError. Raises Unreachable when no address answers, no data arrives for ``stall_s`` seconds (None: no
+        limit), or the connection breaks; the data passed so far is then incomplete.
         """
         query = f"?{urlencode(params)}" if params else ""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=TRY_S, sock_read=stall_s)
@@ -273,28 +279,28 @@ class Client:
         assert failure is not None
         raise failure
 
-    def _go_on(self, failed: str) -> None:
-        """Go on to the next address, past those that are known to be silent while another is left."""
-        if self.addresses[self._current] == failed:  # else another call went on already
+    def _next_address(self, failed: str) -> None:
+        """Switch to the next address, skipping unresponsive ones unless all are."""
+        if self.addresses[self._current] == failed:  # Otherwise a concurrent call has switched already.
             self._current = self._index_from(self._current + 1)
 
     def _index_from(self, start: int) -> int:
-        """The first address from ``start`` on that is not known to be silent; ``start`` itself when all are."""
+        """The index of the first responsive address from ``start`` on; ``start`` itself when none is responsive."""
         count = len(self.addresses)
         following = [(start + step) % count for step in range(count)]
-        return next((i for i in following if self._book.admits(bare(self.addresses[i]))), following[0])
+        return next((i for i in following if self._address_health.admits(bare(self.addresses[i]))), following[0])
 
     def _hint(self, failure: ClientError, asked: str) -> str | None:
-        """The leader's address when a refusal names one that was not just asked."""
+        """The leader's address from an error response, unless that address was just tried."""
         if not isinstance(failure, ApiError) or failure.leader_url is None:
             return None
         url = failure.leader_url.rstrip("/")
-        # The credential goes only where the transport is the one that was configured.
+        # Follow only to a configured address with the same scheme, because the credential is sent there.
         same_scheme = urlsplit(url).scheme == urlsplit(asked).scheme
         return url if same_scheme and url != asked and url in self.addresses else None
 
     def _pause_s(self, failure: ClientError, tries: int, alone: bool) -> float:
-        """Full jitter, never below what the cluster asks for; none while another address is untried."""
+        """Backoff with full jitter and at least the cluster's Retry-After; 0 while an address is still untried."""
         busy = isinstance(failure, ApiError) and failure.status == 429
         if not alone and not busy and tries % len(self.addresses):
             return 0.0
@@ -302,13 +308,12 @@ class Client:
         return self.backoff_s(rounds, failure.retry_after_s if isinstance(failure, ApiError) else 0.0)
 
     def backoff_s(self, rounds: int, retry_after_s: float = 0.0) -> float:
-        """How long to wait after ``rounds`` failures in a row."""
+        """The delay after ``rounds`` consecutive failures."""
         return pause_s(rounds, self.rng.random(), retry_after_s)
 
     async def _once(
         self, method: str, url: URL, data: bytes | io.BytesIO | None, headers: Mapping[str, str], try_s: float
     ) -> Answer:
-        """One request to one address."""
         session, address, begun_s = self.session(), url.authority, time.monotonic()
         try:
             async with (
@@ -318,24 +323,24 @@ class Client:
                 ) as response,
             ):
                 raw = await response.read()
-                self._book.succeeded(address, time.monotonic() - begun_s)
+                self._address_health.succeeded(address, time.monotonic() - begun_s)
                 body = _parse(raw, response.content_type)
                 if response.status >= 400:
                     raise ApiError(response.status, body, response.headers)
                 return Answer(response.status, response.headers, body, raw)
         except aiohttp.ClientConnectorError as error:
-            self._book.failed(address)
+            self._address_health.failed(address)
             raise Unreachable(f"cannot connect to {address}: {why_not(error)}", "not_applied") from error
         except TimeoutError as error:
-            self._book.failed(address)
+            self._address_health.failed(address)
             raise Unreachable(f"{address} gave no answer within {try_s:.1f} s", "unknown") from error
         except (aiohttp.ClientError, OSError) as error:
-            self._book.failed(address)
+            self._address_health.failed(address)
             hint = PLAIN_HINT if url.scheme == "http" and isinstance(error, aiohttp.ServerDisconnectedError) else ""
             raise Unreachable(f"{address}: {error or type(error).__name__}{hint}", "unknown") from error
 
     def session(self) -> aiohttp.ClientSession:
-        """The one HTTP session, made inside the running loop."""
+        """The shared HTTP session, created on first use inside the running loop."""
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=CONNECTIONS_MAX)
             timeout = aiohttp.ClientTimeout(total=None)
@@ -343,7 +348,7 @@ class Client:
         return self._session
 
     async def connect(self, attempt: int) -> aiohttp.ClientWebSocketResponse:
-        """Open ``/work/stream`` at an address; another one for each ``attempt``. Raises aiohttp's errors."""
+        """Open ``/work/stream``, at a different address for each ``attempt``. Raises aiohttp's errors."""
         index = self._index_from(self._current + attempt)
         base = self.addresses[index]
         try:
@@ -358,14 +363,14 @@ class Client:
                     ssl=self._ssl(),
                 )
         except (aiohttp.ClientConnectorError, TimeoutError):
-            self._book.failed(bare(base))
+            self._address_health.failed(bare(base))
             raise
         self._current = index
         return ws
 
 
 def base_url(address: str, scheme: str = "http") -> str:
-    """``host:port`` or a URL as ``scheme://host:port``; ValueError for anything else."""
+    """Normalise ``host:port`` or a URL to ``scheme://host:port``. Raises ValueError for anything else."""
     text = address if "://" in address else f"{scheme}://{address}"
     parts = urlsplit(text)
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.path not in ("", "/") or parts.query:
@@ -374,12 +379,12 @@ def base_url(address: str, scheme: str = "http") -> str:
 
 
 def why_not(error: aiohttp.ClientConnectorError) -> str:
-    """Why a connection did not come about, and what to do where TLS is the reason."""
+    """The reason for a failed connection, with the fix when the reason is TLS."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        said = getattr(error.certificate_error, "verify_message", "") or str(error.certificate_error)
-        return f"its certificate is not believed ({said.rstrip('.')}); --ca-file names the cluster's authority"
+        reason = getattr(error.certificate_error, "verify_message", "") or str(error.certificate_error)
+        return f"its certificate is not trusted ({reason.rstrip('.')}); pass the cluster's CA with --ca-file"
     if isinstance(error, aiohttp.ClientConnectorSSLError):
-        return f"no TLS connection comes about ({error.os_error}); a node without certificates wants http://"
+        return f"the TLS handshake failed ({error.os_error}); a node without certificates needs http://"
     return str(error.os_error)
 
 
@@ -393,7 +398,7 @@ def _parse(raw: bytes, content_type: str) -> Any:
 
 
 def _credential(token: str | None) -> str | None:
-    """The credential to show; ``token`` may be the whole text of a token file or secret file. Raises ValueError."""
+    """The credential in ``token``, which may be the whole text of a token file or secret file. Raises ValueError."""
     try:
         return parse_value(token)[0] if token and not token.isspace() else None
     except CredentialError as error:

@@ -1,4 +1,4 @@
-"""The endings of a call that brought no success."""
+"""The exceptions that client calls raise."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from ringraft.reach.backoff import retry_after_s
 
 
 class ClientError(Exception):
-    """A call that brought no success. ``outcome``: not_applied, applied or unknown."""
+    """A call failed. ``outcome`` says whether its write took effect: not_applied, applied or unknown."""
 
     outcome: str = "unknown"
 
 
 class Unreachable(ClientError):
-    """No address gave an answer before the deadline."""
+    """No address answered before the deadline."""
 
     def __init__(self, detail: str, outcome: str) -> None:
         super().__init__(detail)
@@ -23,13 +23,13 @@ class Unreachable(ClientError):
 
 
 class TransferError(ClientError):
-    """A file was not uploaded or downloaded, for a reason other than a node's refusal or silence."""
+    """An upload or download failed for a reason other than an error response or an unreachable node."""
 
     outcome = "not_applied"
 
 
 class ApiError(ClientError):
-    """The cluster's refusal: a problem document with its status."""
+    """An error response: the HTTP status and the fields of its problem document."""
 
     def __init__(self, status: int, body: Any, headers: Mapping[str, str] | None = None) -> None:
         problem = body if isinstance(body, dict) else {}
@@ -42,18 +42,18 @@ class ApiError(ClientError):
         self.errors: list[dict[str, str]] = problem.get("errors") or []
         self.retryable: bool = problem.get("retryable") is True
         self.outcome = problem.get("outcome") or "unknown"
-        # A detail that gives its faults need not be followed by them.
-        unsaid = [e for e in self.errors if str(e.get("message")) not in self.detail]
-        where = "; ".join(f"{e.get('pointer')}: {e.get('message')}" for e in unsaid)
+        # Append only the field errors that the detail does not already contain.
+        extra = [e for e in self.errors if str(e.get("message")) not in self.detail]
+        where = "; ".join(f"{e.get('pointer')}: {e.get('message')}" for e in extra)
         super().__init__(f"{status} {self.code}: {self.detail}" + (f" ({where})" if where else ""))
 
     @property
     def retry_after_s(self) -> float:
-        """Seconds the cluster asks to wait, 0 when it says nothing."""
+        """The delay that the cluster asks for before a retry; 0 when it gives none."""
         return retry_after_s(self.headers, self.problem)
 
     @property
     def leader_url(self) -> str | None:
-        """Where the answering node believes the leader is."""
+        """The leader's URL, as far as the responding node knows it."""
         leader = self.problem.get("leader")
         return leader.get("url") if isinstance(leader, dict) else None

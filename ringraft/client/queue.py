@@ -1,4 +1,4 @@
-"""The work queue with names and types instead of paths and documents."""
+"""A typed interface to the work queue."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
 
 PAGE_MAX: Final = 1000
-"""Items in one page or batch, by the REST contract."""
+"""The most items that the REST API allows in one page or batch."""
 LONG_POLL_S: Final = 20.0
-"""How long a node is asked to hold an answer back at a time."""
+"""The duration of one long poll."""
 
 
 class Queue:
-    """Adds, reads, claims. Every write may be repeated and is, with its key, until it is known to be done.
+    """Adds, reads and claims work items. Writes are retried with the same idempotency key.
 
-    Each raises ApiError for a refusal, Unreachable when nobody answered in time; their ``outcome`` says whether the
-    write may have happened all the same. With the same ``key`` it can be asked for again whatever that says.
+    Each method raises ApiError for an error response and Unreachable when no node answers in time. The exception's
+    ``outcome`` says whether the write may have been applied. Calling again with the same ``key`` is always safe.
     """
 
     def __init__(self, client: Client) -> None:
@@ -44,7 +44,7 @@ class Queue:
     async def add_many(
         self, work_type: str, configs: Iterable[Mapping[str, Any]], **fields: Unpack[ItemFields]
     ) -> list[Added]:
-        """Add an item for each config, a thousand at a time; each thousand is there whole or not at all."""
+        """Add one item for each config, in atomic batches of 1,000."""
         items = [_item(work_type, config, fields) for config in configs]
         added: list[Added] = []
         for first in range(0, len(items), PAGE_MAX):
@@ -53,11 +53,11 @@ class Queue:
         return added
 
     async def item(self, work_id: str) -> WorkItem:
-        """The item as it is now."""
+        """The item's current state."""
         return WorkItem.of(await self.client.get(f"/work/item/{work_id}"))
 
     async def wait(self, work_id: str, *, wait_s: float | None = None) -> WorkItem:
-        """The item once it is final. Raises TimeoutError after ``wait_s``; None waits for as long as that takes."""
+        """Wait until the item is final and return it. Raises TimeoutError after ``wait_s`` (None: no limit)."""
         async with asyncio.timeout(wait_s):
             while True:
                 query = {"wait_s": f"{LONG_POLL_S:g}"}
@@ -69,7 +69,7 @@ class Queue:
         self, *, state: str | None = None, work_type: str | None = None, group: str | None = None,
         node_id: str | None = None,
     ) -> list[WorkItem]:  # fmt: skip
-        """Those that are live or final since a short time, oldest first."""
+        """The matching items that are live or recently finished, oldest first."""
         wanted = {"state": state, "work_type": work_type, "group": group, "node_id": node_id}
         query = {name: value for name, value in wanted.items() if value is not None} | {"limit": str(PAGE_MAX)}
         found: list[WorkItem] = []
@@ -81,16 +81,16 @@ class Queue:
             query["cursor"] = page["next_cursor"]
 
     async def cancel(self, work_id: str | None = None, *, group: str | None = None) -> int:
-        """End an item, or a group, for good; how many."""
+        """Cancel an item or a group. Returns the number of items cancelled."""
         return await self._change("/work/cancel", work_id, group)
 
     async def retry(self, work_id: str | None = None, *, group: str | None = None) -> int:
-        """Take FAILED and CANCELLED items back, with new attempts; how many."""
+        """Requeue a FAILED or CANCELLED item, or those of a group, with new attempts. Returns their number."""
         return await self._change("/work/retry", work_id, group)
 
     async def _change(self, path: str, work_id: str | None, group: str | None) -> int:
         if (work_id is None) == (group is None):
-            raise ValueError("name an item or a group, one of them")
+            raise ValueError("give either work_id or group")
         body = {"work_id": work_id} if group is None else {"group": group}
         return int((await self.client.post(path, body))["count"])
 
@@ -116,12 +116,12 @@ class Queue:
         group: str | None = None,
         progress: Progress | None = None,
     ) -> list[Path]:
-        """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``; the paths of the files.
+        """Download an item's artifacts into ``to``, or a group's into ``to/<work_id>``. Returns the files' paths.
 
-        Of a group, the completed items count. Raises TransferError and OSError too.
+        Only the completed items of a group have artifacts. Also raises TransferError and OSError.
         """
         if (work_id is None) == (group is None):
-            raise ValueError("name an item or a group, one of them")
+            raise ValueError("give either work_id or group")
         if group is None:
             items = [artifacts.completed(await self.client.get(f"/work/item/{work_id}"))]
         else:
@@ -133,7 +133,7 @@ class Queue:
         self, node_id: str, work_types: Iterable[str], *, lease_s: float = LEASE_S, wait_s: float = 0.0,
         capabilities: Mapping[str, Any] | None = None,
     ) -> Work | None:  # fmt: skip
-        """An item to work on, as a context (see ``Work``); None when there is none after ``wait_s``."""
+        """Claim an item as a context manager (see ``Work``). Returns None when none is available within ``wait_s``."""
         body: dict[str, Any] = {"node_id": node_id, "work_types": list(work_types), "lease_s": lease_s}
         if capabilities is not None:
             body["capabilities"] = capabilities
@@ -143,7 +143,7 @@ class Queue:
         return Work(self.client, answer["items"][0], node_id, lease_s) if answer["items"] else None
 
     async def events(self, *, since: int | None = None) -> AsyncIterator[Event]:
-        """What happens from now on, or after event ``since``, in order and once each, over failovers too."""
+        """Yield events from now on, or after event ``since``: in order, once each, and across failovers."""
         seq = await self._newest() if since is None else since
         while True:
             query = {"since": str(seq), "wait_s": f"{LONG_POLL_S:g}"}
@@ -164,5 +164,5 @@ class Queue:
 
 
 def _item(work_type: str, config: Mapping[str, Any] | None, fields: ItemFields) -> dict[str, Any]:
-    said = {name: value.isoformat() if isinstance(value, datetime) else value for name, value in fields.items()}
-    return {"work_type": work_type, "config": dict(config or {}), **said}
+    values = {name: value.isoformat() if isinstance(value, datetime) else value for name, value in fields.items()}
+    return {"work_type": work_type, "config": dict(config or {}), **values}

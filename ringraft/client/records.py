@@ -1,4 +1,4 @@
-"""What the cluster answers, as records. ``raw`` has all that the answer had, also what this version has no name for."""
+"""Typed records of the cluster's responses. ``raw`` holds the whole response, including fields unknown here."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FINAL: Final = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """Who holds an item until when. Of two tokens of one item the higher one counts."""
+    """The node that holds an item, and until when. Of two fencing tokens for one item, the higher one is valid."""
 
     node_id: str
     token: int
@@ -21,7 +21,7 @@ class Lease:
 
 @dataclass(frozen=True, slots=True)
 class WorkItem:
-    """A work item as it was when it was asked for."""
+    """A work item at the time it was read."""
 
     work_id: str
     work_type: str
@@ -58,7 +58,7 @@ class WorkItem:
 
     @property
     def is_final(self) -> bool:
-        """It will not change any more, unless somebody takes it back with ``retry``."""
+        """Whether the item has finished. Only ``retry`` changes a final item."""
         return self.state in FINAL
 
     @property
@@ -68,7 +68,7 @@ class WorkItem:
 
 @dataclass(frozen=True, slots=True)
 class Added:
-    """What became of an add. ``status``: ``added``, or ``exists`` when the same was there already."""
+    """The result of an add. ``status`` is ``added``, or ``exists`` when the same item was already there."""
 
     work_id: str
     status: str
@@ -81,9 +81,9 @@ class Added:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened, as the log has it; the same on every node.
+    """An event derived from the Raft log, and therefore the same on every node.
 
-    ``type`` is ``lost`` where the node asked no longer had what came next; then ``data`` is empty.
+    ``type`` is ``lost``, with empty ``data``, when the node no longer had the next events.
     """
 
     seq: int
@@ -97,7 +97,7 @@ class Event:
 
 
 class ItemFields(TypedDict, total=False):
-    """What an item may say beside its type and config; see ``POST /work/add``."""
+    """The optional fields of a new item. See ``POST /work/add``."""
 
     work_id: str
     priority: int
@@ -117,5 +117,5 @@ class ItemFields(TypedDict, total=False):
 
 
 def time_of(text: str | None) -> datetime | None:
-    """An RFC 3339 time; None stays so."""
+    """Parse an RFC 3339 time, or return None for None."""
     return None if text is None else datetime.fromisoformat(text)

@@ -1,4 +1,4 @@
-"""Functions that are told what happens in the cluster."""
+"""Dispatches cluster events to handler functions."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ logger = logging.getLogger(__name__)
 
 
 class Router:
-    """``router.subscribe("LEADER_ELECTED", tell)``, then ``await router.run()``.
+    """Use ``router.subscribe("LEADER_ELECTED", handler)``, then ``await router.run()``.
 
-    Each event comes once and in order, whichever node dies. One after another: a slow handler holds up the others.
+    Each event is delivered once and in order, also when a node fails. Handlers run one at a time, so a slow handler
+    delays the others.
     """
 
     def __init__(self, client: Client) -> None:
@@ -25,16 +26,16 @@ class Router:
         self._handlers: dict[str, list[Callable[[Event], Any]]] = {}
 
     def subscribe(self, event_type: str, handler: Callable[[Event], Any]) -> None:
-        """Have ``handler`` called, or awaited, with each event of this type; ``lost`` when some were missed."""
+        """Call or await ``handler`` for each event of this type. The type ``lost`` reports missed events."""
         self._handlers.setdefault(event_type, []).append(handler)
 
     async def run(self, *, since: int | None = None) -> None:
-        """Listen until cancelled: from now on, or after event ``since``. Raises ApiError, Unreachable."""
+        """Dispatch events from now on, or after event ``since``, until cancelled. Raises ApiError, Unreachable."""
         async for event in self._queue.events(since=since):
             for handler in self._handlers.get(event.type, ()):
                 try:
-                    told = handler(event)
-                    if inspect.isawaitable(told):
-                        await told
+                    returned = handler(event)
+                    if inspect.isawaitable(returned):
+                        await returned
                 except Exception:
                     logger.exception("a handler of %s failed action=handler_failed seq=%d", event.type, event.seq)

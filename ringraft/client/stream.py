@@ -1,4 +1,4 @@
-"""``/work/stream`` as a client sees it: many calls in flight over one WebSocket."""
+"""The client of ``/work/stream``: many concurrent calls over one WebSocket."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ logger = logging.getLogger(__name__)
 
 STREAM_PROTOCOL: Final = "ringraft.v1"
 STREAM_WINDOW: Final = 1024
-"""Calls in flight on one stream; the node refuses more."""
+"""The most calls in flight on one stream. The node refuses more."""
 STREAM_CALLS_MAX: Final = 65_536
-"""Calls a stream holds unanswered, sent or not."""
+"""The most unanswered calls that a stream holds, sent or not."""
 FRAME_BYTES: Final = 1 << 20
-"""A frame is closed when it reaches this; one large call may exceed it."""
+"""A frame is sent when it reaches this size. One large call may exceed it."""
 FRAME_BYTES_MAX: Final = 16 << 20
 STREAM_PING_S: Final = 2.0
-"""A stream whose peer answers no ping for half of this is dropped and opened elsewhere."""
+"""The ping interval. A connection without a pong for half of it is dropped and reopened at another address."""
 SWEEP_S: Final = 0.25
-"""How often a stream looks for calls past their deadline."""
+"""How often a stream checks for calls past their deadline."""
 KEYED_VERBS: Final = frozenset({"add", "add_batch", "claim", "cancel"})
-"""Verbs of the stream that need a key to be repeated; the others are idempotent by token."""
+"""Verbs that need an idempotency key to be retried. The others are idempotent by fencing token."""
 
 
 class Cluster(Protocol):
-    """What a stream needs of the client it belongs to."""
+    """The part of ``Client`` that a stream uses."""
 
     addresses: tuple[str, ...]
     timeout_s: float
@@ -49,7 +49,7 @@ class Cluster(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Call:
-    """One call of a stream until its answer."""
+    """A call that awaits its answer."""
 
     seq: int
     packed: bytes
@@ -61,10 +61,10 @@ class _Call:
 
 
 class Stream:
-    """Many calls in flight over one WebSocket.
+    """Many concurrent calls over one WebSocket.
 
-    Calls made in one turn of the event loop travel in one frame. When the connection breaks the
-    stream opens one to another address and sends what has no answer again, with the same keys.
+    Calls made in one iteration of the event loop share one frame. When the connection breaks, the stream connects to
+    another address and resends the unanswered calls with the same keys.
     """
 
     def __init__(self, client: Cluster, *, window: int = STREAM_WINDOW) -> None:
@@ -91,7 +91,7 @@ class Stream:
     def call(
         self, verb: str, body: Mapping[str, Any], key: str | None = None, *, deadline_s: float | None = None
     ) -> asyncio.Future[Any]:
-        """Await the result: the answer's body. Raises ApiError or Unreachable; ``body`` is not kept."""
+        """A future of the answer's body, which raises ApiError or Unreachable. ``body`` is serialised at once."""
         loop = asyncio.get_running_loop()
         if self._closed:
             raise Unreachable("the stream is closed", "not_applied")
@@ -114,12 +114,12 @@ class Stream:
         return call.future
 
     async def calls(self, calls: Iterable[tuple[str, Mapping[str, Any]]]) -> list[Any]:
-        """Make many calls; each place holds the body or the ClientError of that call."""
+        """Make many calls. Returns the body or the ClientError of each, in order."""
         futures = [self.call(verb, body) for verb, body in calls]
         return await asyncio.gather(*futures, return_exceptions=True)
 
     async def close(self) -> None:
-        """Close the connection; calls without an answer raise Unreachable."""
+        """Close the connection. Unanswered calls raise Unreachable."""
         self._closed = True
         if self._sweeper is not None:
             self._sweeper.cancel()
@@ -139,27 +139,27 @@ class Stream:
                 if error.status in (401, 403):
                     self._refuse_all(error.status)
                 failures += 1
-                await self._rest(failures)
+                await self._back_off(failures)
                 continue
             except (aiohttp.ClientError, OSError) as error:
                 failures += 1
                 logger.debug("stream did not open action=stream_connect_failed error=%r", error)
-                await self._rest(failures)
+                await self._back_off(failures)
                 continue
             answered = await self._serve(ws)
             failures = 1 if answered else failures + 1
             self._requeue()
             if not answered:
-                await self._rest(failures)
+                await self._back_off(failures)
 
-    async def _rest(self, failures: int) -> None:
-        """Pause after every address has failed once more."""
+    async def _back_off(self, failures: int) -> None:
+        """Back off each time all addresses have failed."""
         addresses = len(self._client.addresses)
         if failures % addresses == 0:
             await asyncio.sleep(self._client.backoff_s(failures // addresses))
 
     async def _serve(self, ws: aiohttp.ClientWebSocketResponse) -> bool:
-        """Send and receive until the connection ends; whether anything was answered."""
+        """Send and receive until the connection ends. Returns whether any call was answered."""
         answered = False
         sender = asyncio.create_task(self._send(ws))
         try:
@@ -168,7 +168,7 @@ class Stream:
                 if message.type is not aiohttp.WSMsgType.BINARY:
                     return answered
                 answered = True
-                self._take(message.data)
+                self._receive(message.data)
         finally:
             sender.cancel()
             await asyncio.gather(sender, return_exceptions=True)
@@ -203,12 +203,12 @@ class Stream:
             return None
         return b"".join((self._packer.pack_array_header(len(parts)), *parts))
 
-    def _take(self, data: bytes) -> None:
+    def _receive(self, data: bytes) -> None:
         """Resolve the calls that an answer frame answers."""
         for seq, status, body in msgpack.unpackb(data, raw=False):
             call = self._calls.get(seq)
             if call is None:
-                self._in_flight -= 1  # it ran out of time before
+                self._in_flight -= 1  # The call has already timed out.
                 continue
             self._in_flight -= 1
             if status >= 400:
@@ -221,7 +221,7 @@ class Stream:
             self._work.set()
 
     def _refused(self, call: _Call, error: ApiError) -> None:
-        """Try again what may be tried again in time; give the caller the rest."""
+        """Retry a retryable call if its deadline allows; otherwise raise the error to the caller."""
         loop = asyncio.get_running_loop()
         pause_s = self._client.backoff_s(call.tries, error.retry_after_s)
         if error.retryable and loop.time() + pause_s < call.end_s:
@@ -240,7 +240,7 @@ class Stream:
             self._work.set()
 
     def _requeue(self) -> None:
-        """After a broken connection everything without an answer goes again, oldest first."""
+        """Queue all unanswered calls again after a broken connection, oldest first."""
         self._in_flight = 0
         self._outbox = deque(call for call in self._calls.values() if not call.delayed)
         if self._outbox:
@@ -249,7 +249,7 @@ class Stream:
             self._work.clear()
 
     def _sweep(self) -> None:
-        """Give up calls past their deadline."""
+        """Fail the calls that are past their deadline."""
         now_s = asyncio.get_running_loop().time()
         late = [call for call in self._calls.values() if call.end_s <= now_s or call.future.cancelled()]
         for call in late:

@@ -28,9 +28,9 @@ _scope: Final[contextvars.ContextVar[_Scope | None]] = contextvars.ContextVar("r
 
 
 async def run_contained(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """The result of ``coroutine``, which runs in a task of its own and so cannot cancel the caller.
+    """Run ``coroutine`` in its own task, so that it cannot cancel the caller, and return its result.
 
-    When one of its tasks exits, it is cancelled and the SystemExit is raised here.
+    When one of its tasks calls ``sys.exit``, the coroutine is cancelled and the SystemExit is raised here.
     """
     loop, scope, context = asyncio.get_running_loop(), _Scope(), contextvars.copy_context()
     if not isinstance(factory := loop.get_task_factory(), _Factory):

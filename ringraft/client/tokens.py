@@ -1,4 +1,4 @@
-"""What a token looks like: ``rrt_ID_CHANCE``. Whoever makes one tells the cluster its id and its digest."""
+"""API tokens, of the form ``rrt_ID_RANDOM``. The cluster stores only a token's id and digest."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ import secrets
 
 TOKEN_PREFIX = "rrt"
 TOKEN_BYTES = 32
-"""Of chance in a token."""
+"""Random bytes in a token."""
 TOKEN_ID_BYTES = 5
-"""Of chance in an id that nobody chose."""
+"""Random bytes in a generated token id."""
 
 
 def make_token(token_id: str) -> str:
-    """A new token of that id. Only who is given it knows it."""
+    """Generate a token with this id."""
     return f"{TOKEN_PREFIX}_{token_id}_{secrets.token_urlsafe(TOKEN_BYTES)}"
 
 
 def digest_of(token: str) -> bytes:
-    """What the log knows of a token."""
+    """The digest that the Raft log stores in place of the token."""
     return hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()

@@ -1,4 +1,4 @@
-"""Uploading and downloading one file: in pieces, resumable, verified, through whichever address answers."""
+"""Uploads and downloads one file in chunks, with resumption, verification and failover between addresses."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 PIECE_BYTES_MIN: Final = 64 << 10
 PIECE_BYTES_MAX: Final = 4 << 20
 PIECE_S: Final = 1.0
-"""Pieces grow while they take less than this. A node allows a body 10 s, so a slow link needs small ones."""
+"""Chunks grow while they take less than this. A node allows 10 s for a body, so a slow link needs small chunks."""
 PIECE_TIMEOUT_S: Final = 12.0
 VERIFIED_BYTES_PER_S: Final = 20 << 20
-"""A node answers the last piece after it has hashed the whole file; a slow disk reads this much."""
+"""The read speed of a slow disk. A node hashes the whole file before it answers the last chunk."""
 REPLICATE_TIMEOUT_S: Final = 60.0
 LOCK_RETRY_S: Final = 0.2
 DOWNLOADS_MAX: Final = 4
-"""Tries at a file that does not match its hash: the first may resume a damaged part, the others skip damaged copies."""
+"""Attempts at a file that fails verification. The first may resume a damaged part; later ones skip damaged copies."""
 
 
 class _Session:
-    """The requests of one transfer: which address they go to, how large a piece is, and when to give up."""
+    """The state of one transfer: its current address, its chunk size and its failures."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._addresses = list(client.addresses)
-        """The one in use first."""
+        """The address in use comes first."""
         self._failures = 0
         self._progress_s = time.monotonic()
         self._took_s = 0.0
@@ -58,13 +58,13 @@ class _Session:
         return answer
 
     def advanced(self) -> None:
-        """The last request has moved the transfer forward."""
+        """Record that the last request made progress, and adapt the chunk size."""
         self._failures, self._progress_s = 0, time.monotonic()
         wanted = self.piece_bytes * 2 if self._took_s < PIECE_S else self.piece_bytes // 2
         self.piece_bytes = max(PIECE_BYTES_MIN, min(PIECE_BYTES_MAX, wanted))
 
     async def failed(self, error: ClientError, *, stays: bool = False) -> None:
-        """Wait and turn to the next address. Raises ``error`` once all have had their turn and the timeout is over."""
+        """Back off and switch to the next address. Raises ``error`` once all were tried and the timeout has passed."""
         if isinstance(error, ApiError) and error.status in (401, 403):
             raise error
         self._failures += 1
@@ -78,7 +78,7 @@ class _Session:
             await asyncio.sleep(self._client.backoff_s(rounds))
 
     def refused(self, error: ClientError) -> None:
-        """The address in use will never do it: drop it. Raises ``error`` when it is the last."""
+        """Drop the current address, which cannot serve this transfer. Raises ``error`` when it was the last one."""
         del self._addresses[0]
         if not self._addresses:
             raise error
@@ -94,7 +94,7 @@ def hash_file(file: BinaryIO) -> str:
 
 
 async def put_file(client: Client, path: Path, progress: Progress | None = None) -> str:
-    """Upload a file to one node and have that node replicate it; its SHA-256."""
+    """Upload a file to one node, have that node replicate it, and return its SHA-256."""
     with await asyncio.to_thread(_open_regular, path) as file:
         before = os.fstat(file.fileno())
         sha256 = await asyncio.to_thread(hash_file, file)
@@ -134,7 +134,7 @@ def _open_regular(path: Path) -> BinaryIO:
 async def _upload(
     session: _Session, file: BinaryIO, sha256: str, size: int, name: FileName | None, moved: Callable[[int], None]
 ) -> None:
-    """Send what the node lacks. It answers the first piece with the offset to resume from."""
+    """Send the part that the node lacks. The node answers the first chunk with the offset to resume from."""
     offset = 0
     while True:
         piece = await asyncio.to_thread(os.pread, file.fileno(), min(session.piece_bytes, size - offset), offset)
@@ -169,9 +169,9 @@ async def _replicate(session: _Session, sha256: str, name: FileName | None) -> b
 
 
 async def get_file(client: Client, sha256: str, to: Path, progress: Progress | None = None) -> Path:
-    """Download a file to ``to``, or under its original name into the directory ``to``; its path.
+    """Download a file to ``to``, or under its original name into the directory ``to``. Returns its path.
 
-    It grows in a hidden file beside its place, and takes that place only when it matches its hash.
+    The data goes into a hidden file in the same directory, which is renamed once it matches the hash.
     """
     if not SHA256.match(sha256 := sha256.lower()):
         raise ValueError(f"{sha256[:80]!r} is not a SHA-256: that has 64 hexadecimal digits")
@@ -190,7 +190,7 @@ async def get_file(client: Client, sha256: str, to: Path, progress: Progress | N
 
 
 async def _lock_partial(path: Path) -> BinaryIO:
-    """Open and lock it; waits for another download of the same file into the same directory."""
+    """Open and lock the partial file. Waits for another download of the same file into the same directory."""
     while True:
         file = await asyncio.to_thread(_try_partial, path)
         if file is not None:
@@ -236,7 +236,7 @@ async def _download_verified(client: Client, sha256: str, file: BinaryIO, progre
 async def _download(
     session: _Session, sha256: str, file: BinaryIO, skip: set[str], sources: set[str], progress: Progress
 ) -> FileName | None:
-    """Append what ``file`` lacks; the original name. ``sources`` gets the nodes that the bytes came from."""
+    """Append the bytes that ``file`` lacks and return the original name. Adds the serving nodes to ``sources``."""
     query = "?" + urlencode({"anywhere": "true"} | ({"skip": ",".join(sorted(skip))} if skip else {}))
     offset, name = max(0, file.tell() - 1), None
     file.truncate(offset)  # A whole file would leave no range to ask for, and so no answer with its name.

@@ -1,4 +1,4 @@
-"""Events posted to a URL as Standard Webhooks (standardwebhooks.com): signed, in order, again until they are taken."""
+"""Posts events to a URL as Standard Webhooks (standardwebhooks.com): signed, in order, and retried until accepted."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ PREFIX: Final = "whsec_"
 SECRET_BYTES: Final = 32
 SECRET_BYTES_MIN: Final = 24
 POST_S: Final = 15.0
-"""How long a receiver may take to answer."""
+"""Timeout of one POST."""
 PAUSE_MAX_S: Final = 300.0
 REFUSALS_MAX: Final = 8
-"""So often an event is offered to a receiver that refuses it; then the next one has its turn."""
+"""An event that the receiver rejects this many times is skipped."""
 BUSY: Final = (408, 425, 429)
-"""Client errors that say nothing against the event."""
+"""4xx statuses that mean "try later" and do not count as rejections."""
 GONE: Final = 410
 
 
 class NotWanted(Exception):
-    """The receiver answered 410: it wants no more events."""
+    """The receiver answered 410 Gone, which ends the subscription."""
 
 
 class Webhook:
-    """Posts events to one receiver. ``secret`` has a ``whsec_…`` a line: two while it is changed."""
+    """Posts events to one receiver. ``secret`` has one ``whsec_…`` per line; use two lines during a rotation."""
 
     def __init__(
         self,
@@ -49,40 +49,40 @@ class Webhook:
         sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
-        """``tell`` hears why an event was not taken. Raises ValueError for a secret that is none."""
+        """``tell`` is called with the reason for each failed delivery. Raises ValueError for an invalid secret."""
         self._session = session
         self._url = url
         self._keys = [_key(word) for line in parse_credentials(secret) for word in line.split()]
-        self._tell = tell
+        self._report = tell
         self._sleep = sleep
         self._wall_s = wall_s
 
     async def post(self, event: Mapping[str, Any]) -> bool:
-        """Offer an event, as ``/events`` shows it, until it is taken; False when it was refused too often.
+        """Post an event from ``/events`` until it is accepted. Returns False when it was rejected too often.
 
-        Raises NotWanted. The same event has the same ``webhook-id`` however often and by whom it is posted.
+        Raises NotWanted. An event always has the same ``webhook-id``, on every retry and from every sender.
         """
         body = json.dumps(event, separators=(",", ":")).encode()
         message_id = f"{event['seq']}-{hashlib.sha256(body).hexdigest()[:16]}"
         refusals = rounds = 0
         while True:
-            status, wait_s = await self._offer(message_id, body)
+            status, wait_s = await self._post_once(message_id, body)
             if 200 <= status < 300:
                 return True
             if status == GONE:
                 raise NotWanted(f"{self._url} wants no more events (410)")
             refusals += 300 <= status < 500 and status not in BUSY
-            said = f"answered {status}" if status else "did not answer"
+            response = f"answered {status}" if status else "did not answer"
             if refusals >= REFUSALS_MAX:
-                self._tell(f"{self._url} {said}; event {event['seq']} ({event['type']}) is left out")
+                self._report(f"{self._url} {response}; event {event['seq']} ({event['type']}) is left out")
                 return False
             pause_s = wait_s + min(PAUSE_MAX_S, 2.0 ** min(rounds, 16)) * random.uniform(0.5, 1.0)
             rounds += 1
-            self._tell(f"{self._url} {said}; event {event['seq']} is posted again in {pause_s:.0f} s")
+            self._report(f"{self._url} {response}; event {event['seq']} is posted again in {pause_s:.0f} s")
             await self._sleep(pause_s)
 
-    async def _offer(self, message_id: str, body: bytes) -> tuple[int, float]:
-        """The answer's status, 0 when there was none, and how long it asks to be left alone."""
+    async def _post_once(self, message_id: str, body: bytes) -> tuple[int, float]:
+        """Post once. Returns the response's status (0 without a response) and its Retry-After."""
         at_s = int(self._wall_s())
         headers = {
             "Content-Type": "application/json",
@@ -101,12 +101,12 @@ class Webhook:
 
 
 def make_secret() -> str:
-    """A new one, as a receiver's library takes it."""
+    """Generate a secret in the format of the Standard Webhooks libraries."""
     return PREFIX + base64.b64encode(secrets.token_bytes(SECRET_BYTES)).decode()
 
 
 def signature(key: bytes, message_id: str, at_s: int, body: bytes) -> str:
-    """What the receiver computes too, and compares."""
+    """The value of the ``webhook-signature`` header for one key."""
     signed = f"{message_id}.{at_s}.".encode() + body
     return "v1," + base64.b64encode(hmac.new(key, signed, hashlib.sha256).digest()).decode()
 

@@ -1,4 +1,4 @@
-"""One item held by this process: started, kept while it is worked on, and reported at the end."""
+"""The lease on one item in this process: starts the item, renews the lease and reports the result."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ logger = logging.getLogger(__name__)
 
 LEASE_S: Final = 30.0
 RENEW_SHARE: Final = 3
-"""A renewal begins when this part of the lease is over: two may fail."""
+"""The lease is renewed this many times per duration, so two renewals may fail."""
 GONE: Final = frozenset({"stale_token", "already_final", "not_found"})
 UNFIT: Final = frozenset({400, 413, 422})
-"""The cluster does not take this result as it is: repeating it, or the run, would change nothing."""
+"""Statuses for a result that the cluster cannot accept. Resending it or running the item again would not help."""
 ERROR_CHARS_SURE: Final = 64
-"""An error text that any cluster takes: the least that ``queue.error_chars_max`` may be."""
+"""The lowest allowed ``queue.error_chars_max``, so every cluster accepts an error of this length."""
 COMPLETE_S: Final = 600.0
-"""How long a result is offered to a cluster that does not take it."""
+"""How long a completion is retried while the cluster is unavailable."""
 
 
 class LeaseGone(Exception):
-    """The item is somebody else's by now, or was cancelled: what was made here does not count."""
+    """The item was cancelled or granted to another worker, so this attempt's result does not count."""
 
 
 class TaskFailed(Exception):
-    """Carries whatever a task raised, also what asyncio must not see: SystemExit, StopIteration, CancelledError."""
+    """Wraps a task's exception, even one that asyncio must not see: SystemExit, StopIteration, CancelledError."""
 
     def __init__(self, broken: Broken) -> None:
         super().__init__(broken.error)
@@ -41,11 +41,13 @@ class TaskFailed(Exception):
 
 
 class Work:
-    """As a context: completed with ``result`` at its end; failed when the block raises; released when it is cancelled.
+    """A claimed item, as a context manager.
 
-    ``is_gone`` turns true when the lease is lost or the item was cancelled: stop then, nobody waits for the result.
-    Leaving the block raises LeaseGone if it was so. ``progress`` may be set at any time, from any thread, and is told
-    with the next renewal. A result that cannot be stored fails the item for good, and leaving the block raises.
+    The item is completed with ``result`` when the block ends, failed when it raises, and released when it is cancelled.
+    A result that cannot be stored fails the item without retries, and leaving the block raises.
+
+    ``is_gone`` becomes true when the lease is lost or the item is cancelled. Stop working then; leaving the block
+    raises LeaseGone. ``progress`` may be set at any time and from any thread, and is sent with the next renewal.
     """
 
     def __init__(self, client: Client, body: Mapping[str, Any], node_id: str, lease_s: float) -> None:
@@ -53,16 +55,16 @@ class Work:
         self.result: Any = None
         self.progress: Any = None
         self.gone = asyncio.Event()
-        """For those that wait for it in the client's loop."""
+        """Set together with ``is_gone``, for coroutines on the client's loop."""
         self._client = client
         self._node_id = node_id
         self._lease_s = lease_s
-        self._held = {"work_id": self.item.work_id, "token": body["lease"]["token"]}
-        self._keeping: asyncio.Task[None] | None = None
+        self._lease_ref = {"work_id": self.item.work_id, "token": body["lease"]["token"]}
+        self._renewer: asyncio.Task[None] | None = None
 
     @property
     def config(self) -> Mapping[str, Any]:
-        """Of the item."""
+        """The item's config."""
         return self.item.config
 
     @property
@@ -70,12 +72,12 @@ class Work:
         return self.gone.is_set()
 
     async def __aenter__(self) -> Work:
-        # Renewed before anything else is asked: the cluster may be slow to answer that.
-        self._keeping = asyncio.create_task(self._keep(), name=f"work-{self.item.work_id}")
+        # Start renewing first, because the cluster may be slow to answer the start.
+        self._renewer = asyncio.create_task(self._renew_loop(), name=f"work-{self.item.work_id}")
         try:
-            await self._tell("/work/start", {})
+            await self._post("/work/start", {})
         except BaseException:
-            await self._let_go()
+            await self._stop_renewing()
             raise
         return self
 
@@ -85,103 +87,108 @@ class Work:
         try:
             await self._report(error)
         finally:
-            await self._let_go()
+            await self._stop_renewing()
 
     async def _report(self, error: BaseException | None) -> None:
         if error is None:
             await self._complete()
         elif isinstance(error, TaskFailed):
-            await self._hand_back(error.broken)
+            await self._fail_or_release(error.broken)
         elif isinstance(error, Exception) or (isinstance(error, SystemExit) and exit_code(error) != 0):
-            await self._hand_back(raised(error))
+            await self._fail_or_release(raised(error))
         else:
-            await self._hand_back(None)
+            await self._fail_or_release(None)
 
     async def _complete(self) -> None:
-        """A result that cannot be stored fails the item for good. Raises NotStorable, LeaseGone, ClientError."""
+        """A result that cannot be stored fails the item without retries. Raises NotStorable, LeaseGone, ClientError."""
         try:
             fields = completion(self.result)
         except NotStorable as error:
-            await self._hand_back(raised(error))
+            await self._fail_or_release(raised(error))
             raise
         try:
-            # Renewed meanwhile, and worth more than the wait: what was made may have taken hours.
-            await self._tell("/work/complete", fields, deadline_s=COMPLETE_S)
+            # Retry for a long time: the lease is still being renewed, and the result may have taken hours.
+            await self._post("/work/complete", fields, deadline_s=COMPLETE_S)
         except ApiError as error:
             if error.status in UNFIT:
                 why = f"the cluster refused the result: {error} (largest: {largest_field(fields['result'], 'result')})"
-                await self._hand_back(Broken(why[:ERROR_CHARS_MAX], False))
+                await self._fail_or_release(Broken(why[:ERROR_CHARS_MAX], False))
             raise
 
-    async def _hand_back(self, broken: Broken | None) -> None:
-        """Fail the attempt, or with None release the item without spending one."""
+    async def _fail_or_release(self, broken: Broken | None) -> None:
+        """Fail the attempt. With None, release the item without spending an attempt."""
         try:
             if broken is None:
-                await self._tell("/work/release", {})
+                await self._post("/work/release", {})
             else:
                 await self._fail(broken)
-        except (LeaseGone, ClientError) as unsaid:
-            # What the block raised matters more; the lease ends by itself.
-            logger.warning("%s was not handed back action=not_reported error=%s", self.item.work_id, unsaid)
+        except (LeaseGone, ClientError) as failure:
+            # The block's own exception matters more, and the lease expires by itself.
+            logger.warning(
+                "%s could not be failed or released action=not_reported error=%s", self.item.work_id, failure
+            )
 
     async def _fail(self, broken: Broken) -> None:
         try:
-            await self._tell("/work/fail", {"error": broken.error, "retryable": broken.retryable})
+            await self._post("/work/fail", {"error": broken.error, "retryable": broken.retryable})
         except ApiError as error:
             if error.status not in UNFIT:
                 raise
-            await self._tell("/work/fail", {"error": broken.error[:ERROR_CHARS_SURE], "retryable": broken.retryable})
+            await self._post("/work/fail", {"error": broken.error[:ERROR_CHARS_SURE], "retryable": broken.retryable})
 
-    async def _tell(self, path: str, more: Mapping[str, Any], *, deadline_s: float | None = None) -> None:
-        """Raises LeaseGone, ClientError."""
+    async def _post(self, path: str, more: Mapping[str, Any], *, deadline_s: float | None = None) -> None:
+        """Post a request with the lease's token. Raises LeaseGone, ClientError."""
         if self.is_gone:
             raise LeaseGone(f"{self.item.work_id} is not held here any more")
         try:
-            await self._client.post(path, {**self._held, **more}, deadline_s=deadline_s)
+            await self._client.post(path, {**self._lease_ref, **more}, deadline_s=deadline_s)
         except ApiError as error:
             if error.code not in GONE:
                 raise
             self.gone.set()
             raise LeaseGone(f"{self.item.work_id} is not held here any more: {error.detail}") from error
 
-    async def _keep(self) -> None:
+    async def _renew_loop(self) -> None:
         interval_s = pause_s = self._lease_s / RENEW_SHARE
         while not self.is_gone:
             await asyncio.sleep(pause_s)
             try:
-                told = await self._renew(interval_s)
+                answer = await self._renew(interval_s)
             except ClientError as error:
-                # Only a token decides that it is over: a result that comes late may still be the first.
+                # Keep going: only a newer token ends the lease, so a late result may still be accepted.
                 logger.warning("%s was not renewed action=renew_failed error=%s", self.item.work_id, error)
-                pause_s = interval_s / 10  # the rest of the lease is there to ask again
+                pause_s = interval_s / 10  # Retry often during the rest of the lease.
                 continue
             pause_s = interval_s
-            if not told["ok"] or told.get("cancel"):
+            if not answer["ok"] or answer.get("cancel"):
                 self.gone.set()
 
     async def _renew(self, deadline_s: float) -> Mapping[str, Any]:
-        """The cluster's word on the lease. Progress that cannot be told must not cost it. Raises ClientError."""
+        """Renew the lease. Progress that the cluster refuses is dropped, so that it cannot cost the lease.
+
+        Raises ClientError.
+        """
         progress, errors = storable_progress(self.progress)
-        told = None
+        answer = None
         if progress is not None:
             try:
-                told = await self._ask({**self._held, "progress": progress}, deadline_s)
+                answer = await self._send_renewal({**self._lease_ref, "progress": progress}, deadline_s)
             except ClientError as error:
-                errors.append(str(error))  # a node breaks off what is far too long
-        if told is not None and told.get("code") == "too_large":
-            told = None
+                errors.append(str(error))  # A node closes the connection on a far too large body.
+        if answer is not None and answer.get("code") == "too_large":
+            answer = None
             errors.append("it is too large")
         if errors:
             why = "; ".join(errors)
             logger.warning("%s: progress is left out action=progress_refused error=%s", self.item.work_id, why)
-        return told or await self._ask(self._held, deadline_s)
+        return answer or await self._send_renewal(self._lease_ref, deadline_s)
 
-    async def _ask(self, lease: Mapping[str, Any], deadline_s: float) -> Mapping[str, Any]:
+    async def _send_renewal(self, lease: Mapping[str, Any], deadline_s: float) -> Mapping[str, Any]:
         body = {"node_id": self._node_id, "leases": [lease]}
-        told: Mapping[str, Any] = (await self._client.post("/work/renew", body, deadline_s=deadline_s))["leases"][0]
-        return told
+        answer: Mapping[str, Any] = (await self._client.post("/work/renew", body, deadline_s=deadline_s))["leases"][0]
+        return answer
 
-    async def _let_go(self) -> None:
-        if self._keeping is not None:
-            self._keeping.cancel()
-            await asyncio.gather(self._keeping, return_exceptions=True)
+    async def _stop_renewing(self) -> None:
+        if self._renewer is not None:
+            self._renewer.cancel()
+            await asyncio.gather(self._renewer, return_exceptions=True)

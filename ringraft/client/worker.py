@@ -1,4 +1,4 @@
-"""Functions of one's own program as what the queue runs: ``@worker.task("render")``."""
+"""A worker inside the user's own Python program: ``@worker.task("render")``."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from ringraft.client.work import LEASE_S, LeaseGone, TaskFailed, Work
 logger = logging.getLogger(__name__)
 
 REST_S: Final = 2.0
-"""After a claim that nobody answered."""
+"""Delay after a claim that failed."""
 
 F = TypeVar("F", bound=Callable[[Work], Any])
 
 
 class Worker:
-    """Claims items of the types that have a task, and runs these in this process, ``slots`` at a time.
+    """Claims items of the types that have a task and runs them in this process, ``slots`` at a time.
 
-    For work that needs a process of its own, GPUs found by themselves, or results that outlive a crash of the worker,
-    declare the function as an executor of ``ringraft-worker`` instead.
+    Declare the function as an executor of ``ringraft-worker`` instead when it needs its own process, GPU detection, or
+    results that survive a crash of the worker.
     """
 
     def __init__(
         self, client: Client, *, node_id: str, slots: int = 1, lease_s: float = LEASE_S,
         capabilities: Mapping[str, Any] | None = None,
     ) -> None:  # fmt: skip
-        """``node_id`` is this worker's name in the cluster; a token of the role worker must be bound to it."""
+        """``node_id`` is this worker's name in the cluster. A token with the worker role must be bound to it."""
         self._queue = Queue(client)
         self._node_id = node_id
         self._slots = slots
@@ -45,10 +45,10 @@ class Worker:
         self._tasks: dict[str, Callable[[Work], Any]] = {}
 
     def task(self, work_type: str) -> Callable[[F], F]:
-        """Have the function run items of this type. It is given the ``Work``; what it returns is the result.
+        """Register a function for items of this type. It receives the ``Work``, and its return value is the result.
 
-        A function that is not async runs in a thread. What it raises fails the attempt, and so does ``sys.exit``
-        with a code other than 0; the worker goes on.
+        A function that is not async runs in a thread. An exception or a non-zero ``sys.exit`` fails the attempt, and
+        the worker continues.
         """
 
         def take(function: F) -> F:
@@ -60,10 +60,10 @@ class Worker:
         return take
 
     async def run(self) -> None:
-        """Work until cancelled; what runs then is released, without an attempt being spent."""
+        """Work until cancelled. Running items are then released without spending an attempt."""
         if not self._tasks:
             raise ValueError("no task was declared: put @worker.task(TYPE) on a function")
-        # The loop's own pool may have fewer threads than there are slots, and renewals need it to look up names.
+        # The loop's default pool may have fewer threads than there are slots, and renewals need it for DNS lookups.
         threads = ThreadPoolExecutor(max(1, self._slots), thread_name_prefix="ringraft-task")
         try:
             async with asyncio.TaskGroup() as group:
@@ -105,7 +105,7 @@ class Worker:
 
 
 def _call(function: Callable[[Work], Any], work: Work) -> Any:
-    """The result of a task in a thread, which neither signals nor cancellation reach. Raises TaskFailed."""
+    """Run a task in a thread, which signals and cancellation do not reach. Raises TaskFailed."""
     try:
         return function(work)
     except BaseException as error:
@@ -115,7 +115,7 @@ def _call(function: Callable[[Work], Any], work: Work) -> Any:
 
 
 async def _await(running: Coroutine[Any, Any, Any], work: Work) -> Any:
-    """The result of an async task. Raises TaskFailed, or what stops the worker itself."""
+    """Run an async task. Raises TaskFailed, or the exception that stops the worker itself."""
     try:
         return await run_contained(running)
     except BaseException as error:

@@ -1,4 +1,4 @@
-"""Who may ship code to a cluster that has no secret, such as the one of ``ringraft dev``.
+"""Authorises code in a cluster that has no secret, such as the one of ``ringraft dev``.
 
 Without a secret no request proves who sent it, and neither does the log. The proof is a file instead: a bundle may be
 registered and run only if a directory that just the cluster's owner can write holds a file named by its SHA-256.

@@ -28,7 +28,7 @@ from ringraft.worker.task import ArgumentError, Task, artifact
 GAMES: Final = 4
 """Games of each run: enough for both seats twice."""
 GUESSED_WEIGHTS: Final = (0.0,) * 8
-"""What ``tune`` is tried with when game.yaml gives no weights."""
+"""The weights that ``tune`` is checked with when game.yaml gives no weights."""
 _PATH_LIKE: Final = re.compile(r"[\w.-][\w./-]*")
 
 _USES: Final = (
@@ -45,7 +45,7 @@ _USES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One thing that was tried."""
+    """One step of a check."""
 
     name: str
     state: Literal["ok", "failed", "skipped"]
@@ -56,7 +56,7 @@ class Step:
 
 @dataclass(slots=True)
 class Report:
-    """What a check has found."""
+    """The findings of a check."""
 
     game: str | None = None
     steps: list[Step] = field(default_factory=list)
@@ -69,7 +69,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How to run a check."""
+    """The options of a check."""
 
     on_step: Callable[[str], None]
     """Called with the name of each step as it starts."""
@@ -121,7 +121,7 @@ def _unused_placeholders(game: Manifest) -> Iterator[str]:
 
 
 class _Trial:
-    """Runs the commands of an unpacked game. What one run leaves in ``{out}`` is an input of the later ones."""
+    """Runs the commands of an unpacked game. The files in a run's ``{out}`` are inputs of later runs."""
 
     def __init__(self, source: Path, root: Path, game: Manifest, options: Options, report: Report) -> None:
         self._source, self._root, self._game, self._options, self._report = source, root, game, options, report

@@ -45,7 +45,7 @@ def _write(stream: str, data: bytes) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """What a command gets from the process that runs it. The defaults are those of an item's process on a worker."""
+    """The environment and output streams of a command. The defaults are those of an item's process on a worker."""
 
     environment: Mapping[str, str] = field(default_factory=environment_with)
     stdout: Callable[[bytes], None] = field(default=partial(_write, "stdout"))
@@ -56,7 +56,7 @@ class Host:
 
 
 class Lines:
-    """What is kept of one output stream: its last line, and its last line that is a JSON object."""
+    """Tracks the last line of one output stream, and its last line that is a JSON object."""
 
     def __init__(self) -> None:
         self.last = b""
@@ -89,7 +89,7 @@ class Output:
 
     stdout: Lines
     last_line: str
-    """Of standard output or standard error, whichever was written last."""
+    """From standard output or standard error, whichever was written last."""
 
 
 def parse_json(data: bytes) -> Any:

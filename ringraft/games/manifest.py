@@ -77,7 +77,7 @@ class Stage:
     placeholders: frozenset[str]
     """The names that ``command`` uses, without braces."""
     weights: tuple[float, ...] | None = None
-    """Of ``tune``: the vector that the search starts from."""
+    """For ``tune``: the vector that the search starts from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,7 +311,7 @@ class _Reader:
                     self.fault(field, f"{{{name}}} becomes several arguments; take it out of {shown(argument)}")
                 used.add(name)
         if command and commands.PLACEHOLDER.search(command[0].replace("{{", "")):
-            # Whoever may only submit work sets the values, and must not choose what runs.
+            # A submitter sets the values, and must not be able to choose the program.
             self.fault(field, f"the program {shown(command[0])} has a placeholder; use them only in its arguments")
         return frozenset(used)
 

@@ -1,4 +1,4 @@
-"""Reads what a stage's command has left, and checks it against the contract in docs/games.md."""
+"""Reads the result and files of a stage's command, and checks them against the contract in docs/games.md."""
 
 from __future__ import annotations
 

@@ -328,7 +328,7 @@ async def test_a_node_that_is_known_to_be_silent_is_not_asked_while_another_answ
     async with serving(handler) as alive, Client([free_address, alive]) as client:
         for _ in range(8):
             await client.get("/status", deadline_s=5.0)
-        silent = client._book.views()
+        silent = client._address_health.views()
     assert silent[free_address]["circuit"] != "closed"
     assert asked == 16
 
