@@ -24,9 +24,8 @@ import msgpack
 
 from bench.machine import machine_line
 from ringraft.state import commands as ops
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Done, Entry, Epoch, NewItem
+from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, NewItem
 
 CONFIGS: Final = tuple(f"{board}_{n}p" for board in ("hex8", "square8", "square19", "hexagonal") for n in (2, 3, 4))
 NEEDS_GB: Final = (8, 16, 24, 32, 48, 80, 96, 141)

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from ringraft.state.matching import unpack_map
 from ringraft.state.records import ClassKey, ShapeKey, class_of_shape
-from ringraft.state.scheduling.matching import unpack_map
 from ringraft.state.scheduling.policy import cost_of, cost_of_submitter
 from ringraft.state.tables import Tables
 

@@ -17,11 +17,10 @@ from ringraft.config import load_settings
 from ringraft.consensus.base import Consensus
 from ringraft.duties.populator import Populator
 from ringraft.state import commands as ops
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
+from ringraft.state.commands import CreateCampaign
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Done, Entry, Epoch, NewItem, Outcome
-from ringraft.state.standing import CampaignOrder
-from ringraft.state.standing_commands import CreateCampaign
+from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, NewItem, Outcome
+from ringraft.state.records import CampaignOrder
 from ringraft.training.ratings import Rating
 
 LEASE_MS: Final = 600_000

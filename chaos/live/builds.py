@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import ringraft
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
+from ringraft.state.model import COMMAND_VERSION
 
 FORGETS = f"""
 _every_later = later_fields
@@ -21,8 +21,8 @@ def forgotten_fields(kind: type[Any]) -> set[str]:
 """
 KNOWN = "OPS = {tag: op for tag, op in OPS.items() if SINCE.get(op, 0) <= COMMAND_VERSION}"
 EDITS = (
-    ("state/encoding/opcodes.py", f"COMMAND_VERSION = {COMMAND_VERSION}", f"COMMAND_VERSION = {COMMAND_VERSION - 1}"),
-    ("state/encoding/opcodes.py", "TAGS = {", f"{KNOWN}\nTAGS = {{"),
+    ("state/model.py", f"COMMAND_VERSION = {COMMAND_VERSION}", f"COMMAND_VERSION = {COMMAND_VERSION - 1}"),
+    ("state/encoding/versions.py", "TAGS = {", f"{KNOWN}\nTAGS = {{"),
     ("state/encoding/fields.py", "in _fields(kind)]", "in _fields(kind) if name not in forgotten_fields(kind)]"),
     ("state/encoding/fields.py", "import later_fields", "import forgotten_fields, later_fields"),
     ("__init__.py", f'"{ringraft.__version__}"', f'"{ringraft.__version__}+before"'),
@@ -42,7 +42,7 @@ def older_build(directory: Path) -> Path:
     beside = source.parent / "config"
     if beside.is_dir():
         shutil.copytree(beside, directory / "config", dirs_exist_ok=True)
-    with (target / "state/record.py").open("a", encoding="utf-8") as file:
+    with (target / "state/model.py").open("a", encoding="utf-8") as file:
         file.write(FORGETS)
     for name, now, before in EDITS:
         text = (target / name).read_text("utf-8")

@@ -78,7 +78,7 @@ QUEUE = (
         "key_not_remembered",
         "an add leaves no key behind, so its repeat adds again",
         "one effect per key",
-        (Edit("ringraft.state.decide.add:Births.remembered", "if births else None", "if not births else None"),),
+        (Edit("ringraft.state.decide.add:NewItems.remembered", "if births else None", "if not births else None"),),
     ),
     Mutant(
         "renewal_without_effect",

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from ringraft.state import view
-from ringraft.state.encoding import snapshot
+from ringraft.state import snapshot, view
 from ringraft.state.records import Item
 
 

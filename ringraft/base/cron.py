@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
-from ringraft.state.standing import ScheduleOrder
+from ringraft.state.records import ScheduleOrder
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 LAST_WALL_MS = 4_102_444_800_000

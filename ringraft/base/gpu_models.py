@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from ringraft.state.scheduling.gpu_names import is_named, parse_gpu_name
+from ringraft.state.gpu_names import is_named, parse_gpu_name
 
 __all__ = ["Card", "card", "is_named", "memory_gb", "sold_gb", "with_memory"]
 

@@ -14,8 +14,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
 
-from ringraft.state.model import Applied, Command, Entry, Epoch, Outcome
-from ringraft.state.record import record
+from ringraft.state.model import Applied, Command, Entry, Epoch, Outcome, record
 from ringraft.state.records import VoterTable
 
 

@@ -17,8 +17,7 @@ from dataclasses import dataclass
 
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.state.commands import weight
-from ringraft.state.model import Command, Entry, Outcome
-from ringraft.state.record import record
+from ringraft.state.model import Command, Entry, Outcome, record
 
 WEIGHT_MAX = 500
 """What the commands of one entry may weigh together (``commands.weight``); a heavier one travels alone. An entry is

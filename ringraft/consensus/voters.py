@@ -50,7 +50,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.core.messages import Introduce
 from ringraft.consensus.core.safety import quorum_size
 from ringraft.consensus.storage.voter_status import Seat, Standing
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
+from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import VoterRecord, VoterTable
 
 logger = logging.getLogger(__name__)

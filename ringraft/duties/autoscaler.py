@@ -23,10 +23,10 @@ from ringraft.duties.populator import StateHolder
 from ringraft.membership.base import Member, unwell
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state.commands import DrainNode, UndrainNode
-from ringraft.state.decide.drain import is_drained
+from ringraft.state.matching import unpack_map
 from ringraft.state.model import Applied, Command, Rejected
 from ringraft.state.records import NodeRecord
-from ringraft.state.scheduling.matching import unpack_map
+from ringraft.state.scheduling.policy import is_drained
 
 log = logging.getLogger(__name__)
 

@@ -17,14 +17,12 @@ from heapq import nlargest
 from itertools import islice
 from typing import Final
 
-from ringraft.state.decide.drain import is_drained
+from ringraft.state.gpu_names import fold_gpu_name
+from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
 from ringraft.state.records import Item
 from ringraft.state.scheduling.campaigns import able
-from ringraft.state.scheduling.gpu_names import fold_gpu_name
-from ringraft.state.scheduling.load import need_of
-from ringraft.state.scheduling.matching import WHOLE_GPU, mismatch, unpack_map
-from ringraft.state.scheduling.policy import offered_classes
+from ringraft.state.scheduling.policy import is_drained, offered_classes
 from ringraft.state.tables import Tables
 
 SHAPES_MAX: Final = 2048

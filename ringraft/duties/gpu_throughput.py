@@ -7,8 +7,8 @@ from statistics import fmean, geometric_mean
 from typing import Any, Final
 
 from ringraft.base.gpu_models import card, memory_gb
+from ringraft.state.matching import unpack_map
 from ringraft.state.records import NodeRecord
-from ringraft.state.scheduling.matching import unpack_map
 from ringraft.state.tables import Tables
 
 PROCESSORS_SPEED: Final = 1.0

@@ -18,15 +18,13 @@ from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties import weights as factors
 from ringraft.duties.gpu_throughput import vram_gb
 from ringraft.settings.tree import CampaignSettings
-from ringraft.state.commands import Op
+from ringraft.state.commands import EndCampaign, HoldCampaigns, Op, SetFactors
 from ringraft.state.decide.control import WEIGHTS_MAX
 from ringraft.state.model import Command, Rejected
-from ringraft.state.records import ShapeKey
+from ringraft.state.records import ACTIVE, CampaignRecord, ShapeKey
 from ringraft.state.scheduling.campaigns import shape_of
 from ringraft.state.scheduling.policy import WEIGHT_DEFAULT, worker_refused_because
 from ringraft.state.scheduling.unmet_demand import runnable_items
-from ringraft.state.standing import ACTIVE, CampaignRecord
-from ringraft.state.standing_commands import EndCampaign, HoldCampaigns, SetFactors
 from ringraft.state.tables import Tables
 from ringraft.training.boards import players_of
 from ringraft.training.ratings import Rating

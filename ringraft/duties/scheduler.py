@@ -14,10 +14,10 @@ from ringraft.base.clock import Clock
 from ringraft.base.cron import BadTimes, next_after
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.populator import StateHolder
+from ringraft.state.commands import FireSchedule
 from ringraft.state.decide.schedule import GRACE_MS
 from ringraft.state.model import Command, Rejected
-from ringraft.state.standing import ScheduleRecord
-from ringraft.state.standing_commands import FireSchedule
+from ringraft.state.records import ScheduleRecord
 
 log = logging.getLogger(__name__)
 

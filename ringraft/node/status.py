@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from ringraft.membership.base import UNWELL, MemberState, unwell
 from ringraft.membership.guest import GuestMembership
+from ringraft.state.records import ACTIVE
 from ringraft.state.scheduling.explain import pending_by_reason
-from ringraft.state.standing import ACTIVE
 from ringraft.state.tables import Tables
 from ringraft.state.view import unpacked
 from ringraft.telemetry.metrics import Snapshot

@@ -19,11 +19,11 @@ from ringraft.consensus.base import Consensus, Indeterminate, NotLeader, Proposa
 from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, ParkedClaims
 from ringraft.state.commands import Claim
-from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.encoding.versions import fitted
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Outcome, Rejected, WorkState
 from ringraft.state.records import VoterTable
+from ringraft.state.scheduling.policy import DRAINING, is_drained
 from ringraft.telemetry import trace
 
 FINAL_STATES = frozenset({WorkState.COMPLETED.value, WorkState.FAILED.value, WorkState.CANCELLED.value})

@@ -28,9 +28,9 @@ from ringraft.rescue.founding import RescueRefused, lay, refound
 from ringraft.state.commands import refounded
 from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.encoding.fields import CodecError
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, TAGS
+from ringraft.state.encoding.versions import TAGS
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Entry
+from ringraft.state.model import COMMAND_VERSION, Entry
 from ringraft.state.records import VoterRecord
 
 KEPT_SUFFIX: Final = ".before-recover-"

@@ -25,7 +25,7 @@ from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.settings.secret import Secret, cluster_secret
 from ringraft.settings.strict_yaml import parse_yaml
 from ringraft.settings.tree import NodeEntry, Range, Settings, Shape, section_names
-from ringraft.state.scheduling.matching import capabilities_fault
+from ringraft.state.matching import capabilities_fault
 
 ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 ID_CHARS_MAX = 64

@@ -13,10 +13,12 @@ from itertools import islice, takewhile
 from typing import Any
 
 from ringraft.state.containers.lazy_heap import LazyHeap
-from ringraft.state.containers.ordered_index import Order
+from ringraft.state.containers.ordered_index import OrderedIndex
 from ringraft.state.items import Items
+from ringraft.state.matching import Load, need_of
 from ringraft.state.model import LEASED, WorkState
 from ringraft.state.records import (
+    CampaignRecord,
     ClassKey,
     Item,
     ItemSpec,
@@ -27,8 +29,6 @@ from ringraft.state.records import (
     ShapeKey,
     class_of_shape,
 )
-from ringraft.state.scheduling.load import Load, need_of
-from ringraft.state.standing import CampaignRecord
 
 READY = "Ready"
 NOT_BEFORE = "NotBefore"
@@ -59,7 +59,7 @@ class Shape:
         self.key = key
         self.live = 0
         self.of_class = of_class
-        self.ready: Order[str] = Order()
+        self.ready: OrderedIndex[str] = OrderedIndex()
 
 
 def place_of(item: Item) -> int:
@@ -107,7 +107,7 @@ class Indexes:
         """(log_ms, name): ends of locks."""
         self.node_timers = LazyHeap()
         """(log_ms, lower-case id) of nodes that are down."""
-        self.pending: dict[str, Order[str]] = {}
+        self.pending: dict[str, OrderedIndex[str]] = {}
         """work_type -> ids of its PENDING items by ``seq``."""
         self.unique: dict[str, str] = {}
         """unique_key -> id of the live item that has it."""
@@ -134,7 +134,7 @@ class Indexes:
         """class -> campaigns that have not ended."""
         self.rules: dict[str, dict[str, None]] = {}
         """class_key -> campaigns of trainings by rule that have not ended."""
-        self.births: Order[KeyRecord] = Order()
+        self.births: OrderedIndex[KeyRecord] = OrderedIndex()
         """Idempotency keys that items were added with, by the ``seq`` of the first of them."""
 
     def holders(self) -> Iterator[dict[Any, Any] | list[Any]]:
@@ -274,7 +274,7 @@ class Indexes:
         if is_pending and not was_pending:
             pending = self.pending.get(work_type)
             if pending is None:
-                pending = self.pending[work_type] = Order()
+                pending = self.pending[work_type] = OrderedIndex()
             pending.put(spec.seq, spec.id)
         elif was_pending and not is_pending:
             pending = self.pending[work_type]

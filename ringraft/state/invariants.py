@@ -22,7 +22,7 @@ from ringraft.state.model import FINAL, LEASED, TOKENS_PER_ENTRY, WorkState
 from ringraft.state.records import ClassKey, Item, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of
 from ringraft.state.scheduling.policy import SHARES_SINCE, WEIGHT_DEFAULT
-from ringraft.state.tables import KEPT, Tables
+from ringraft.state.tables import RECORD_IDS, Tables
 
 
 def check(machine: StateMachine) -> None:
@@ -141,9 +141,9 @@ def check_weights(tables: Tables) -> None:
 
 
 def check_kept(tables: Tables) -> None:
-    for kind, kept in tables.kept.items():
+    for kind, kept in tables.by_kind.items():
         for name, record in kept.items():
-            assert KEPT[type(record)](record) == (kind, name), f"the {kind} record {record} is kept under {name}"
+            assert RECORD_IDS[type(record)](record) == (kind, name), f"the {kind} record {record} is kept under {name}"
     assert len(tables.drained) <= DRAINED_MAX, "too many drained nodes"
     assert len(tables.tokens) <= TOKENS_MAX, "too many tokens"
     assert len(tables.pins) <= PINS_MAX, "too many pins"
@@ -221,7 +221,7 @@ def check_indexes(tables: Tables) -> None:
         fresh.replace_lock(name, lock)
     for name, node in tables.nodes.items():
         fresh.replace_node(name, node)
-    for kind, kept_records in tables.kept.items():
+    for kind, kept_records in tables.by_kind.items():
         for name, kept_record in kept_records.items():
             fresh.follow(kind, name, None, kept_record)
     kept = tables.indexes

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from ringraft.state.containers.ordered_index import Order
-from ringraft.state.containers.sharded_dict import Spread
+from ringraft.state.containers.ordered_index import OrderedIndex
+from ringraft.state.containers.sharded_dict import ShardedDict
 from ringraft.state.records import Item
 
 
@@ -15,8 +15,8 @@ class Items(Mapping[str, Item]):
     __slots__ = ("_ages", "_by_id")
 
     def __init__(self) -> None:
-        self._by_id: Spread[str, Item] = Spread()
-        self._ages: Order[str] = Order()
+        self._by_id: ShardedDict[str, Item] = ShardedDict()
+        self._ages: OrderedIndex[str] = OrderedIndex()
         """Ids by ``seq``."""
 
     def __len__(self) -> int:

@@ -14,15 +14,16 @@ from typing import Any
 from weakref import WeakSet
 
 from ringraft.state import commands as ops
+from ringraft.state import snapshot as image
 from ringraft.state import view
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.decide import campaign, claim, finish, gang, idempotency, lock, node, preempt, time
 from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
 from ringraft.state.digest import Digest
-from ringraft.state.encoding import snapshot as image
 from ringraft.state.encoding.codec import Record, pack_item, pack_spec
 from ringraft.state.encoding.versions import agreed_version
 from ringraft.state.model import (
+    BASELINE,
     EVENTS_PER_ENTRY,
     Applied,
     Command,
@@ -35,7 +36,6 @@ from ringraft.state.model import (
     Outcome,
     Rejected,
 )
-from ringraft.state.record import BASELINE
 from ringraft.state.records import (
     ClassRecord,
     ConfiguredRecord,
@@ -46,7 +46,7 @@ from ringraft.state.records import (
 )
 from ringraft.state.scheduling import explain
 from ringraft.state.scheduling.policy import SHARES_SINCE, account_of
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ class StateMachine:
         self._tables = Tables(version)
         self._digest = Digest()
         self._strict = strict
-        self._images: WeakSet[image.Frozen] = WeakSet()
+        self._images: WeakSet[image.FrozenState] = WeakSet()
         """Those that are still being written by somebody."""
         self._events: list[Event] = []
         self.alarms = 0
@@ -85,7 +85,7 @@ class StateMachine:
             return Applied(tuple(Rejected("stale_epoch", told) for _ in entry.commands), ())
         tables.log_ms = max(tables.log_ms, entry.log_ms)
         tables.wall_ms = entry.wall_ms
-        at = At(index, tables.log_ms, tables.wall_ms, entry.epoch)
+        at = EntryContext(index, tables.log_ms, tables.wall_ms, entry.epoch)
         self._events = []
         self._fire_timers(at)
         outcomes = tuple([self._run(command, at) for command in entry.commands])
@@ -93,7 +93,7 @@ class StateMachine:
         self._settle_digest()
         return Applied(outcomes, tuple(self._events))
 
-    def _run(self, command: Command, at: At) -> Outcome:
+    def _run(self, command: Command, at: EntryContext) -> Outcome:
         op, key = command.op, command.key
         if at.events > EVENTS_ROOM:
             return Rejected("queue_full", "the log entry has caused too many events already: send the request again")
@@ -106,7 +106,7 @@ class StateMachine:
             return idempotency.again(self._tables, known, key, at)
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
 
-    def _decide_and_install(self, decider: Decider, op: Any, at: At, key: Key | None = None) -> Outcome:
+    def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
         decision: Decision | Rejected = self._contained(decider, op, at)
         if isinstance(decision, Rejected):
             return decision
@@ -132,7 +132,7 @@ class StateMachine:
             log.exception("decider failed action=decider_failed decider=%s", decider.__name__)
             return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
 
-    def _complete_batch(self, op: ops.CompleteBatch, at: At) -> Outcome:
+    def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max
         if not 0 < len(op.items) <= limit:
             told = f"items has {len(op.items)} items; send 1 to {limit} at once"
@@ -146,7 +146,7 @@ class StateMachine:
                 answers.append({"status": "refused", "code": outcome.code})
         return Done({"items": answers})
 
-    def _fire_timers(self, at: At) -> None:
+    def _fire_timers(self, at: EntryContext) -> None:
         """Let what is due happen, earliest first, within the entry's bound; the rest is for the next entry."""
         tables, indexes = self._tables, self._tables.indexes
         left = tables.limits.timers_per_entry
@@ -162,7 +162,7 @@ class StateMachine:
             left = self._fire(indexes.node_timers, at.log_ms, node.due, at, left)
         self._fire(indexes.key_timers, at.log_ms, time.key_due, at, left)
 
-    def _fire(self, timers: LazyHeap, now_ms: int, decider: Callable[..., Any], at: At, left: int) -> int:
+    def _fire(self, timers: LazyHeap, now_ms: int, decider: Callable[..., Any], at: EntryContext, left: int) -> int:
         failed = []
         while left and (top := timers.top()) is not None and top[0] <= now_ms:
             left -= 1
@@ -177,7 +177,7 @@ class StateMachine:
             timers.put(entry[-1], entry)
         return left
 
-    def _settle_agenda(self, at: At) -> None:
+    def _settle_agenda(self, at: EntryContext) -> None:
         tables = self._tables
         left = tables.limits.timers_per_entry
         while left > 0 and tables.agenda:
@@ -193,7 +193,7 @@ class StateMachine:
 
     # -- installing --------------------------------------------------------------------------------------------
 
-    def _install(self, decision: Decision, at: At) -> None:
+    def _install(self, decision: Decision, at: EntryContext) -> None:
         tables, digest = self._tables, self._digest
         indexes, items = tables.indexes, tables.items
         finished: list[str] = []
@@ -217,8 +217,8 @@ class StateMachine:
         if decision.clock is not None:
             tables.clock = decision.clock
         for (kind, name), kept_record in decision.records.items():
-            indexes.follow(kind, name, tables.kept[kind].get(name), kept_record)
-            self._put(kind, tables.kept[kind], name, kept_record)
+            indexes.follow(kind, name, tables.by_kind[kind].get(name), kept_record)
+            self._put(kind, tables.by_kind[kind], name, kept_record)
             if kind in ("drained", "game"):
                 tables.forget_matches()
         if indexes.changed_classes:
@@ -252,8 +252,8 @@ class StateMachine:
         if decision.limits is not None:
             digest.touch("limits", tables.limits, decision.limits)
             tables.limits, tables.is_configured = decision.limits, True
-        if decision.news:
-            self._tell(decision.news, at)
+        if decision.events:
+            self._tell(decision.events, at)
         if turned:
             followed = self._contained(campaign.follow, turned, at)
             if not isinstance(followed, Rejected):
@@ -265,7 +265,7 @@ class StateMachine:
         for node_id in preempt.in_vain(self._tables):
             self._put("place", self._tables.places, node_id, None)
 
-    def _put_voters(self, decision: Decision, at: At) -> None:
+    def _put_voters(self, decision: Decision, at: EntryContext) -> None:
         tables = self._tables
         for name, record in decision.voters.items():
             self._put("voter", tables.voters, name, record)
@@ -317,9 +317,9 @@ class StateMachine:
         else:
             kept[name] = record
 
-    def _tell(self, news: Iterable[News], at: At) -> None:
+    def _tell(self, pending: Iterable[PendingEvent], at: EntryContext) -> None:
         base, events = at.index * EVENTS_PER_ENTRY, self._events
-        for name, data in news:
+        for name, data in pending:
             events.append(Event(base + at.events, at.index, name, at.wall_ms, data))
             at.events += 1
 
@@ -337,7 +337,7 @@ class StateMachine:
 
     def snapshot(self) -> Iterator[bytes]:
         """The state as of this call, in slices of at most 64 KiB; apply may go on between slices."""
-        frozen = image.Frozen(self._tables, self.digest())
+        frozen = image.FrozenState(self._tables, self.digest())
         self._images.add(frozen)
         return image.slices(frozen)
 

@@ -16,13 +16,18 @@ from ringraft.state.records import (
     BIRTHS_PER_ENTRY,
     AgendaRecord,
     AuditRecord,
+    CampaignRecord,
     ClassKey,
     ClassRecord,
     ConfigKey,
+    ConfigRecord,
     ConfiguredRecord,
     DrainedRecord,
+    FactorRecord,
     FaultRecord,
+    GameRecord,
     GatheringRecord,
+    HeldRecord,
     Item,
     ItemSpec,
     KeyId,
@@ -31,27 +36,20 @@ from ringraft.state.records import (
     LockRecord,
     NodeLimitRecord,
     NodeRecord,
+    PaceRecord,
     PausedRecord,
     PinRecord,
     PlaceRecord,
     RestRecord,
+    ScheduleRecord,
     ShapeKey,
     ShareRecord,
     SubmitterRecord,
+    TallyRecord,
     TokenRecord,
     VoterRecord,
     VoterTable,
     WeightRecord,
-)
-from ringraft.state.standing import (
-    CampaignRecord,
-    ConfigRecord,
-    FactorRecord,
-    GameRecord,
-    HeldRecord,
-    PaceRecord,
-    ScheduleRecord,
-    TallyRecord,
 )
 
 DISMANTLE_STEP = 1000
@@ -59,7 +57,7 @@ DISMANTLE_STEP = 1000
 RecordId = tuple[str, Any]
 """The kind of a record, as the codec names it, and its name in the table of its kind."""
 
-KEPT: dict[type[Any], Callable[[Any], RecordId]] = {
+RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     PausedRecord: lambda one: ("paused", one.work_type),
     WeightRecord: lambda one: ("weight", (one.of, one.name)),
     DrainedRecord: lambda one: ("drained", one.node_id.lower()),
@@ -106,6 +104,7 @@ class Tables:
         "audit",
         "begun_by",
         "begun_index",
+        "by_kind",
         "campaigns",
         "classes",
         "clock",
@@ -123,7 +122,6 @@ class Tables:
         "indexes",
         "is_configured",
         "items",
-        "kept",
         "keys",
         "limits",
         "lineages",
@@ -217,7 +215,7 @@ class Tables:
         self.configured: dict[str, ConfiguredRecord] = {}
         """One record, once the voters have agreed on a version that knows it."""
         self.games: dict[str, GameRecord] = {}
-        self.kept = self._kept()
+        self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
         """Items that became final and whose dependents wait to hear of it, first come first."""
         self.indexes = Indexes(self.items)
@@ -229,8 +227,8 @@ class Tables:
         self.strength: dict[ShapeKey, int] = {}
         self.offers: Offers | None = None
 
-    def _kept(self) -> dict[str, dict[Any, Any]]:
-        """The tables of ``KEPT``, by kind."""
+    def _by_kind(self) -> dict[str, dict[Any, Any]]:
+        """The tables of ``RECORD_IDS``, by kind."""
         return {
             "paused": self.paused,
             "weight": self.weights,
@@ -305,7 +303,7 @@ class Tables:
         return item.state if item is not None else None
 
 
-class At:
+class EntryContext:
     """Where a command stands: the entry it is in and what that entry has used up so far."""
 
     __slots__ = ("births", "epoch", "events", "grants", "index", "log_ms", "wall_ms")
@@ -323,7 +321,7 @@ class At:
         self.events = 0
 
 
-News = tuple[str, dict[str, Any]]
+PendingEvent = tuple[str, dict[str, Any]]
 """(type, data) of an event to come."""
 
 NOTHING: Mapping[Any, Any] = {}
@@ -340,6 +338,7 @@ class Decision:
         "classes",
         "clock",
         "epoch",
+        "events",
         "formation_id",
         "grants",
         "items",
@@ -348,7 +347,6 @@ class Decision:
         "locks",
         "membership",
         "mode",
-        "news",
         "nodes",
         "outcome",
         "records",
@@ -360,7 +358,7 @@ class Decision:
         self,
         outcome: Outcome,
         items: Mapping[str, Item | None] = NOTHING,
-        news: Sequence[News] = (),
+        events: Sequence[PendingEvent] = (),
         classes: Mapping[ClassKey, ClassRecord] = NOTHING,
         *,
         keys: Mapping[KeyId, KeyRecord | None] = NOTHING,
@@ -384,7 +382,7 @@ class Decision:
         self.outcome = outcome
         self.items = items
         """By lower-case id, new ones in order of age; None removes."""
-        self.news = news
+        self.events = events
         self.classes = classes
         self.keys = keys
         self.nodes = nodes
@@ -394,7 +392,7 @@ class Decision:
         self.agenda = agenda
         self.locks = locks
         self.records = records
-        """Those of ``KEPT``; None removes."""
+        """Those of ``RECORD_IDS``; None removes."""
         self.births = births
         """Items added."""
         self.grants = grants

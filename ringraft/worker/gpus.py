@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ringraft.state.scheduling.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
+from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
 from ringraft.worker.executors import Executor
 
 Wanted = str | Mapping[str, Any] | None

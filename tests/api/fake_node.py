@@ -46,9 +46,8 @@ from ringraft.replica.events import EventRing
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.state.commands import Begin, Configure, FormVoters
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Entry, Epoch, Outcome
+from ringraft.state.model import COMMAND_VERSION, Command, Entry, Epoch, Outcome
 from ringraft.state.records import VoterRecord
 from ringraft.state.view import rfc3339
 from ringraft.telemetry.history import History

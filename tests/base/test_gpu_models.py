@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.api.server.verbs import capabilities
 from ringraft.base.gpu_models import card, memory_gb, sold_gb
-from ringraft.state.scheduling.matching import mismatch
+from ringraft.state.matching import mismatch
 from ringraft.worker.gpu_detection import detect
 
 

@@ -24,8 +24,8 @@ from ringraft.replica.offline_adds import LocalAdd, LocalAdds
 from ringraft.rescue.file import state_chunks
 from ringraft.rescue.recover import Stopped
 from ringraft.state.encoding.codec import KINDS
-from ringraft.state.encoding.snapshot import Frozen
 from ringraft.state.machine import StateMachine
+from ringraft.state.snapshot import FrozenState
 from tests.integration.cluster import Cluster, eventually
 
 SECRET = "the-secret-of-the-recorded-cluster"
@@ -159,7 +159,7 @@ class Recording:
 
 
 def kinds_in(machine):
-    frozen = Frozen(machine.tables, machine.digest())
+    frozen = FrozenState(machine.tables, machine.digest())
     held = {type(record) for record in (*frozen.others, *frozen.keys())}
     return sorted(name for name, kind in KINDS.items() if kind in held)
 

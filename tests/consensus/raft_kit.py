@@ -24,9 +24,8 @@ from ringraft.consensus.transport.peers import LinkListener
 from ringraft.consensus.voters import Self
 from ringraft.node.modes import modes
 from ringraft.state.commands import Cancel
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Outcome
+from ringraft.state.model import COMMAND_VERSION, Applied, Command, Done, Entry, Epoch, Outcome
 from ringraft.state.records import VoterTable
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 

@@ -19,8 +19,8 @@ from ringraft.consensus.snapshot.send import PATIENCE_S
 from ringraft.consensus.storage.recovery import JournalDamaged
 from ringraft.consensus.voter_changes import CatchUp
 from ringraft.state.commands import AddLearner, RemoveVoter
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
-from ringraft.state.model import Command, Done, Outcome, Rejected
+from ringraft.state.encoding.versions import SINCE
+from ringraft.state.model import COMMAND_VERSION, Command, Done, Outcome, Rejected
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run

@@ -11,7 +11,7 @@ from ringraft.duties.gpu_throughput import PROCESSORS_SPEED, speeds, vram_gb
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Entry, Epoch
-from ringraft.state.standing import PaceRecord
+from ringraft.state.records import PaceRecord
 
 
 def workers(**gpus: list[dict[str, Any]]) -> StateMachine:

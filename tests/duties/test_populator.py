@@ -18,9 +18,8 @@ from ringraft.duties.populator import Populator, elo_a_day, gpu_share
 from ringraft.duties.scheduler import Timetable
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.model import Command, Limits, NewItem
-from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.state.records import CampaignOrder, ScheduleOrder
 from ringraft.training.ratings import Rating
 from tests.state.test_model_properties import Queue, new_item
 
@@ -73,7 +72,7 @@ def populator(log: Log, rated: Any = None, leads: bool = True, now_ms: int = WAL
 
 def campaign(queue: Queue, name: str, **fields: Any) -> None:
     order = CampaignOrder(**{"work_type": "selfplay", "config": b"\x80", "class_key": "hex8_2p", **fields})
-    queue.done(standing.CreateCampaign(order, name))
+    queue.done(ops.CreateCampaign(order, name))
 
 
 async def test_only_the_leader_says_anything_and_nothing_twice() -> None:
@@ -170,7 +169,7 @@ async def test_the_mix_counts_how_many_classes_share_a_type() -> None:
     campaign(queue, "judge", work_type="tournament", class_key="board0_2p")
     queue.done(ops.Add(NewItem("training", b"\x80", class_key="board1_2p", priority=0)))
     queue.done(ops.AddBatch(tuple(NewItem("training", b"\x80", class_key="board1_2p") for _ in range(900))))
-    queue.done(standing.HoldCampaigns(False))
+    queue.done(ops.HoldCampaigns(False))
     log = Log(queue)
     populator_ = populator(log)
     populator_._settings = SimpleNamespace(  # type: ignore[assignment]
@@ -192,7 +191,7 @@ async def test_the_weights_go_when_the_last_campaign_ends() -> None:
     log = Log(queue)
     await populator(log).run()
     assert queue.machine.tables.factors
-    queue.done(standing.EndCampaign("k"))
+    queue.done(ops.EndCampaign("k"))
     await populator(log).run()
     assert not queue.machine.tables.factors
 
@@ -307,7 +306,7 @@ async def test_the_timetable_fires_once_and_passes_over_what_is_too_late() -> No
     queue = Queue(limits=LONG)
     log = Log(queue)
     order = ScheduleOrder(new_item(), every_ms=60_000, overlap="allow", catch_up_ms=120_000)
-    queue.done(standing.CreateSchedule(order, WALL_MS + 60_000, "s"))
+    queue.done(ops.CreateSchedule(order, WALL_MS + 60_000, "s"))
 
     def table(leads: bool = True) -> Timetable:
         clock = SimpleNamespace(wall_ms=lambda: WALL_MS + queue.log_ms)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.live.builds import older_build
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
+from ringraft.state.model import COMMAND_VERSION
 from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
 

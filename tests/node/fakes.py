@@ -12,8 +12,8 @@ from ringraft.archive.row import Sealed
 from ringraft.base.clock import TurnableClock
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, ProposalError, Replicated, Role, Status
 from ringraft.state.commands import Add, Claim, Complete, Configure, NodeStatus, RegisterNode, Tick
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.model import (
+    COMMAND_VERSION,
     EVENTS_PER_ENTRY,
     Applied,
     Command,

@@ -7,7 +7,6 @@ import pytest
 
 from ringraft.node.status import unpromoted_s
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.model import Limits
 from tests.state.scheduling.test_campaigns import order, played
 from tests.state.test_model_properties import Queue
@@ -19,11 +18,11 @@ DAY_MS = 86_400_000
 def test_trainings_whose_models_are_never_promoted_are_seen(judge: object, days: list[int]) -> None:
     queue, found = Queue(limits=Limits(lease_default_ms=3_600_000)), []
     config = msgpack.packb({"board_type": "hex8", "judge": judge})
-    queue.done(standing.CreateCampaign(order(work_type="training", games=10, window=2, config=config), "t"))
+    queue.done(ops.CreateCampaign(order(work_type="training", games=10, window=2, config=config), "t"))
     for day in range(5):
         found.append(round(unpromoted_s(queue.machine.tables) * 1000 / DAY_MS))
         if day == 2:
-            queue.done(standing.PromoteModel("hex8_2p", b"1" * 32))
+            queue.done(ops.PromoteModel("hex8_2p", b"1" * 32))
             found.append(round(unpromoted_s(queue.machine.tables) * 1000 / DAY_MS))
         played(queue, day, 10)
         [work_id] = queue.done(ops.Claim("n1", ("training",), 1, None, None))["claimed"]

@@ -9,11 +9,9 @@ import msgpack
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Command, Entry, Epoch, Key, Limits, NewItem
-from ringraft.state.records import VoterRecord
-from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord
 
 WALL_START_MS = 1_700_000_000_000
 SHORT = Limits(
@@ -161,24 +159,24 @@ schedule_orders = st.builds(
     st.sampled_from([0, 60_000]),
 )
 standing_verbs: st.SearchStrategy[Any] = st.one_of(
-    st.builds(standing.CreateCampaign, orders, st.none() | campaigns),
+    st.builds(ops.CreateCampaign, orders, st.none() | campaigns),
     st.builds(ops.Claim, nodes, st.none(), st.integers(1, 3), st.none(), st.none()),
     st.builds(
         ops.Claim, nodes, st.none(), st.just(1), st.none(), st.none(), st.just((("selfplay", "hex8_2p", 60_000_000),))
     ),
-    st.builds(standing.PauseCampaign, campaigns),
-    st.builds(standing.ResumeCampaign, campaigns),
-    st.builds(standing.SetTarget, campaigns, st.sampled_from([None, 1, 50])),
-    st.builds(standing.EndCampaign, campaigns, st.just("enough")),
-    st.builds(standing.HoldCampaigns, st.booleans()),
-    st.builds(standing.SetFactors, st.just((("selfplay", 60),)), st.sampled_from([(), (("hex8_2p", 5, ()),)])),
-    st.builds(standing.SetCurriculum, st.sampled_from([(("hex8_2p", 900),), (("hex8_2p", None),)])),
-    st.builds(standing.CreateSchedule, schedule_orders, wall_times, st.just("s")),
-    st.builds(standing.PauseSchedule, st.just("s")),
-    st.builds(standing.ResumeSchedule, st.just("s"), wall_times),
-    st.builds(standing.DeleteSchedule, st.just("s")),
-    st.builds(standing.FireSchedule, st.just("s"), st.just(0), wall_times, st.none() | wall_times),
-    st.builds(standing.RunSchedule, st.just("s")),
+    st.builds(ops.PauseCampaign, campaigns),
+    st.builds(ops.ResumeCampaign, campaigns),
+    st.builds(ops.SetTarget, campaigns, st.sampled_from([None, 1, 50])),
+    st.builds(ops.EndCampaign, campaigns, st.just("enough")),
+    st.builds(ops.HoldCampaigns, st.booleans()),
+    st.builds(ops.SetFactors, st.just((("selfplay", 60),)), st.sampled_from([(), (("hex8_2p", 5, ()),)])),
+    st.builds(ops.SetCurriculum, st.sampled_from([(("hex8_2p", 900),), (("hex8_2p", None),)])),
+    st.builds(ops.CreateSchedule, schedule_orders, wall_times, st.just("s")),
+    st.builds(ops.PauseSchedule, st.just("s")),
+    st.builds(ops.ResumeSchedule, st.just("s"), wall_times),
+    st.builds(ops.DeleteSchedule, st.just("s")),
+    st.builds(ops.FireSchedule, st.just("s"), st.just(0), wall_times, st.none() | wall_times),
+    st.builds(ops.RunSchedule, st.just("s")),
 )
 
 keys = st.none() | st.builds(Key, st.just("p"), st.sampled_from(["k1", "k2"]), st.sampled_from([b"x", b"y"]))
@@ -225,10 +223,10 @@ def held_tokens(entry: Entry, machine: StateMachine) -> Entry:
         record = machine.tables.schedules.get(op.schedule_id)
         if record is None or record.due_wall_ms is None:
             return op
-        return standing.FireSchedule(op.schedule_id, record.born, record.due_wall_ms, op.next_wall_ms)
+        return ops.FireSchedule(op.schedule_id, record.born, record.due_wall_ms, op.next_wall_ms)
 
     def fixed(op: Any) -> Any:
-        if isinstance(op, standing.FireSchedule):
+        if isinstance(op, ops.FireSchedule):
             return right_time(op)
         if isinstance(op, ops.LockRenew | ops.LockRelease):
             return right_lock(op)

@@ -20,7 +20,6 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.decide import preempt
 from ringraft.state.decide.voter import VOTERS_MAX
 from ringraft.state.model import (
@@ -38,8 +37,7 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.records import VoterRecord
-from ringraft.state.standing import CampaignOrder
+from ringraft.state.records import CampaignOrder, VoterRecord
 
 VENDOR_WORDS = {"nvidia", "geforce", "amd", "radeon", "tesla", "quadro", "instinct", "intel", "apple"}
 
@@ -378,11 +376,11 @@ class NaiveQueue:
             case ops.ResumeType():
                 self.paused.discard(op.work_type)
                 return Done({"status": "resumed", "work_type": op.work_type})
-            case standing.CreateCampaign():
+            case ops.CreateCampaign():
                 return self._create_campaign(op)
-            case standing.PauseCampaign() | standing.ResumeCampaign() | standing.SetTarget() | standing.EndCampaign():
+            case ops.PauseCampaign() | ops.ResumeCampaign() | ops.SetTarget() | ops.EndCampaign():
                 return self._steer_campaign(op)
-            case standing.HoldCampaigns():
+            case ops.HoldCampaigns():
                 self.is_held = op.is_held
             case ops.LockRequest():
                 return self._lock(op)
@@ -664,7 +662,7 @@ class NaiveQueue:
 
     def _add_all(
         self,
-        news: Sequence[NewItem],
+        events: Sequence[NewItem],
         pointers: Sequence[str],
         chosen: Sequence[str | None],
         parent: str | None,
@@ -676,9 +674,9 @@ class NaiveQueue:
         fresh: dict[str, Item] = {}
         standing: dict[str, str] = {}
         faults: list[tuple[str, str]] = []
-        for place, each in enumerate([*news, *([then] if then else [])]):
+        for place, each in enumerate([*events, *([then] if then else [])]):
             new, pointer = each, [*pointers, "/then"][place]
-            if place == len(news):
+            if place == len(events):
                 new = replace(each, depends_on=tuple(dict.fromkeys((*each.depends_on, *(i.work_id for _, i in added)))))
             known = self.items | fresh
             taken = known.get(new.work_id.lower()) if new.work_id else None
@@ -846,7 +844,7 @@ class NaiveQueue:
             )
         ]
 
-    def _create_campaign(self, op: standing.CreateCampaign) -> Done:
+    def _create_campaign(self, op: ops.CreateCampaign) -> Done:
         assert op.campaign_id is not None
         known = self.campaigns.get(op.campaign_id)
         if known is not None:
@@ -866,13 +864,13 @@ class NaiveQueue:
         if one.state not in OPEN:
             raise Refused("already_final", state=one.state)
         match op:
-            case standing.PauseCampaign():
+            case ops.PauseCampaign():
                 one.failures = one.failures if one.state == "PAUSED" else 0
                 one.state, status = "PAUSED", "paused"
-            case standing.ResumeCampaign():
+            case ops.ResumeCampaign():
                 one.failures = one.failures if one.state == "ACTIVE" else 0
                 one.state, status = "ACTIVE", "resumed"
-            case standing.SetTarget():
+            case ops.SetTarget():
                 one.target, status = op.target, "set"
                 self._settle_campaign(one)
             case _:

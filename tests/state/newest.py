@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.machine import StateMachine
+from ringraft.state.model import COMMAND_VERSION
 
 
 def newest(*, strict: bool = True) -> StateMachine:

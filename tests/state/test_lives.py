@@ -17,11 +17,9 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import decode_entry, encode_entry
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
 from ringraft.state.encoding.versions import fitted
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Entry
-from ringraft.state.record import BASELINE
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry
 from ringraft.state.records import VoterTable
 from tests.state.drive import capabilities, commands, entries_of, held_tokens, items, names, nodes, payloads, tokens
 

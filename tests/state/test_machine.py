@@ -11,10 +11,10 @@ import pytest
 from ringraft.state import commands as ops
 from ringraft.state import invariants, machine
 from ringraft.state.decide import time
+from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Rejected
 from ringraft.state.scheduling import explain
-from ringraft.state.scheduling.gpu_names import fold_gpu_name
 from tests.state.newest import newest
 
 WALL_MS = 1_700_000_000_000
@@ -128,18 +128,18 @@ def test_a_claim_does_the_same_work_whatever_the_number_of_items() -> None:
 def test_a_keyed_add_batch_lives_as_long_as_its_last_item() -> None:
     one = newest()
     key = Key("p", "k", b"body")
-    news = (NewItem("selfplay", b"\x80", work_id="a"), NewItem("selfplay", b"\x80", work_id="b"))
+    events = (NewItem("selfplay", b"\x80", work_id="a"), NewItem("selfplay", b"\x80", work_id="b"))
     apply(one, ops.Configure(Limits(retention_ms=10_000)))
-    first = apply(one, Command(ops.AddBatch(news), key)).outcomes
+    first = apply(one, Command(ops.AddBatch(events), key)).outcomes
     apply(one, ops.Cancel(work_id="a"))
     apply(one, ops.Tick(), after_ms=10_000)
     assert one.item("a") is None
-    assert apply(one, Command(ops.AddBatch(news), key)).outcomes == first
+    assert apply(one, Command(ops.AddBatch(events), key)).outcomes == first
     assert one.item("a") is None
     apply(one, ops.Cancel(work_id="b"))
     apply(one, ops.Tick(), after_ms=10_000)
     assert not one.tables.keys
-    assert apply(one, Command(ops.AddBatch(news), key)).outcomes != first
+    assert apply(one, Command(ops.AddBatch(events), key)).outcomes != first
 
 
 def test_pages_have_every_item_once() -> None:

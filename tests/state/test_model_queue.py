@@ -21,7 +21,6 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state import standing_commands as standing
 from ringraft.state.decide import preempt
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import (
@@ -38,9 +37,8 @@ from ringraft.state.model import (
     Rejected,
     WorkState,
 )
-from ringraft.state.records import VoterRecord
+from ringraft.state.records import CampaignOrder, VoterRecord
 from ringraft.state.scheduling.explain import pending_by_reason
-from ringraft.state.standing import CampaignOrder
 from tests.breadth import examples
 from tests.state.naive import Item, NaiveQueue
 from tests.state.newest import newest
@@ -584,17 +582,17 @@ class QueueBesideModel(RuleBasedStateMachine):
 
     @rule(order=campaign_orders, campaign_id=campaign_ids, held_back=is_held_back)
     def create_campaign(self, order: CampaignOrder, campaign_id: str, held_back: bool) -> None:
-        self.send(standing.CreateCampaign(order, campaign_id), held_back=held_back)
+        self.send(ops.CreateCampaign(order, campaign_id), held_back=held_back)
 
     @precondition(lambda self: self.model.campaigns)
     @rule(campaign_id=campaign_ids, verb=mostly("resume", "pause", "target", "end", "hold"), units=targets)
     def steer_campaign(self, campaign_id: str, verb: str, units: int | None) -> None:
         ops_by_verb: dict[str, Any] = {
-            "pause": standing.PauseCampaign(campaign_id),
-            "resume": standing.ResumeCampaign(campaign_id),
-            "target": standing.SetTarget(campaign_id, units),
-            "end": standing.EndCampaign(campaign_id, "enough"),
-            "hold": standing.HoldCampaigns(units is None),
+            "pause": ops.PauseCampaign(campaign_id),
+            "resume": ops.ResumeCampaign(campaign_id),
+            "target": ops.SetTarget(campaign_id, units),
+            "end": ops.EndCampaign(campaign_id, "enough"),
+            "hold": ops.HoldCampaigns(units is None),
         }
         self.send(ops_by_verb[verb])
 

@@ -8,7 +8,6 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.decide import config as config_rules
 from ringraft.state.model import Limits
 from tests.state.scheduling.test_campaigns import create, order, played, restored
@@ -60,7 +59,7 @@ def test_campaigns_play_and_train_with_the_best_model_there_is() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, takes_best=True, item_units=2)
     rule = order(work_type="training", games=10, window=2, takes_best=True)
-    queue.done(standing.CreateCampaign(rule, "t"))
+    queue.done(ops.CreateCampaign(rule, "t"))
 
     def models() -> list[Any]:
         played(queue, len(queue.entries), 10)
@@ -73,9 +72,9 @@ def test_campaigns_play_and_train_with_the_best_model_there_is() -> None:
     assert models() == [None, None]
     judged(queue, FIRST, None)
     assert models() == [FIRST.hex()] * 2
-    queue.done(standing.PromoteModel("hex8_2p", SECOND))
+    queue.done(ops.PromoteModel("hex8_2p", SECOND))
     assert models() == [SECOND.hex()] * 2
-    queue.done(standing.PromoteModel("hex8_2p", b""))
+    queue.done(ops.PromoteModel("hex8_2p", b""))
     assert models() == [None, None]
 
 
@@ -93,7 +92,7 @@ def test_how_fast_games_are_is_measured_anew_when_a_network_plays_them() -> None
 def test_what_is_known_of_configs_is_bounded_and_models_stay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_rules, "CONFIGS_MAX", 16)
     queue = Queue()
-    queue.done(standing.PromoteModel("a_2p", FIRST))
+    queue.done(ops.PromoteModel("a_2p", FIRST))
     for number in range(16 + 3):
         queue.done(ops.Add(new_item(f"g{number}", class_key=f"b{number}_2p")))
         [item] = queue.claim()

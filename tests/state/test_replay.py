@@ -9,12 +9,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import digest, invariants
-from ringraft.state.encoding import snapshot
+from ringraft.state import digest, invariants, snapshot
 from ringraft.state.encoding.codec import decode_entry, encode_entry
-from ringraft.state.encoding.snapshot import SLICE_BYTES
 from ringraft.state.machine import Restoring, StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Key, NewItem
+from ringraft.state.snapshot import SLICE_BYTES
 from tests.breadth import examples
 from tests.state.drive import SHORT, WALL_START_MS, entries_of, held_tokens, steps
 from tests.state.newest import newest

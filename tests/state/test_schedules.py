@@ -9,9 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.model import Done
-from ringraft.state.standing import ScheduleOrder, ScheduleRecord
+from ringraft.state.records import ScheduleOrder, ScheduleRecord
 from tests.state.scheduling.test_campaigns import restored
 from tests.state.test_model_properties import PROFILE, Queue, code, new_item
 
@@ -22,7 +21,7 @@ WALL_MS = 1_800_000_000_000
 def scheduled(overlap: str = "skip", catch_up_ms: int = 0, **fields: Any) -> Queue:
     queue = Queue()
     order = ScheduleOrder(new_item(**fields), every_ms=60_000, overlap=overlap, catch_up_ms=catch_up_ms)
-    queue.done(standing.CreateSchedule(order, WALL_MS + 60_000, "S"))
+    queue.done(ops.CreateSchedule(order, WALL_MS + 60_000, "S"))
     return queue
 
 
@@ -34,14 +33,14 @@ def fire(queue: Queue, step_ms: int = 0) -> str:
     """As a leader does that has just looked."""
     found = record(queue)
     assert found.due_wall_ms is not None
-    outcome = queue.do(standing.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000), step_ms)
+    outcome = queue.do(ops.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000), step_ms)
     return str(outcome.value["status"]) if isinstance(outcome, Done) else outcome.code
 
 
 def test_a_time_that_two_leaders_fire_is_fired_once() -> None:
     queue = scheduled()
     found = record(queue)
-    say = standing.FireSchedule("s", found.born, WALL_MS + 60_000, WALL_MS + 120_000)
+    say = ops.FireSchedule("s", found.born, WALL_MS + 60_000, WALL_MS + 120_000)
     assert code(queue.do(say)) == "conflict", "it is not due"
     first = queue.done(say, step_ms=60_000)
     restored(queue)
@@ -72,14 +71,14 @@ def test_what_is_too_late_is_missed() -> None:
 
 def test_paused_resumed_run_and_deleted() -> None:
     queue = scheduled("allow")
-    queue.done(standing.PauseSchedule("s"))
+    queue.done(ops.PauseSchedule("s"))
     assert fire(queue, 60_000) == "conflict"
-    assert queue.done(standing.RunSchedule("s"), key="k")["status"] == "fired"
-    assert queue.done(standing.RunSchedule("s"), key="k")["status"] == "fired"
+    assert queue.done(ops.RunSchedule("s"), key="k")["status"] == "fired"
+    assert queue.done(ops.RunSchedule("s"), key="k")["status"] == "fired"
     assert len(queue.machine.tables.items) == 1, "the same key runs it once"
-    queue.done(standing.ResumeSchedule("s", WALL_MS + 180_000))
+    queue.done(ops.ResumeSchedule("s", WALL_MS + 180_000))
     assert fire(queue, 120_000) == "fired"
-    queue.done(standing.DeleteSchedule("S"))
+    queue.done(ops.DeleteSchedule("S"))
     assert not queue.machine.tables.schedules and len(queue.machine.tables.items) == 2
 
 
@@ -87,7 +86,7 @@ def test_an_item_that_is_refused_is_told_and_the_next_time_comes() -> None:
     queue = Queue()
     queue.done(ops.Add(new_item("base")))
     item = new_item(depends_on=("base",))
-    queue.done(standing.CreateSchedule(ScheduleOrder(item, every_ms=60_000), WALL_MS + 60_000, "S"))
+    queue.done(ops.CreateSchedule(ScheduleOrder(item, every_ms=60_000), WALL_MS + 60_000, "S"))
     queue.done(ops.Cancel("base"))
     queue.do(ops.Tick(), step_ms=30_000)
     assert queue.machine.item("base") is None
@@ -100,7 +99,7 @@ def test_what_cannot_be_is_refused() -> None:
 
     def said(**fields: Any) -> str:
         order = ScheduleOrder(**{"item": new_item(), "every_ms": 60_000, **fields})
-        return code(queue.do(standing.CreateSchedule(order, None, "s")))
+        return code(queue.do(ops.CreateSchedule(order, None, "s")))
 
     assert said(cron="* * * * *") == "invalid_field"
     assert said(every_ms=1) == "invalid_field"
@@ -122,13 +121,13 @@ def test_what_cannot_be_is_refused() -> None:
 @settings(PROFILE)
 def test_times_only_rise_and_each_is_answered_once(steps: list[tuple[str, int]], overlap: str) -> None:
     queue = scheduled(overlap, catch_up_ms=120_000)
-    said: list[standing.FireSchedule] = []
+    said: list[ops.FireSchedule] = []
     answered: list[int] = []
     for verb, step_ms in steps:
         found = record(queue)
         if verb == "fire":
             assert found.due_wall_ms is not None
-            said.append(standing.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000))
+            said.append(ops.FireSchedule("s", found.born, found.due_wall_ms, found.due_wall_ms + 60_000))
         if verb in ("fire", "stale") and said:
             one = said[-1] if verb == "fire" else said[len(said) // 2]
             if code(queue.do(one, step_ms)) == "done":
@@ -139,9 +138,9 @@ def test_times_only_rise_and_each_is_answered_once(steps: list[tuple[str, int]],
             for item in queue.claim(max_items=5, step_ms=step_ms):
                 queue.done(ops.Complete(item["work_id"], item["lease"]["token"]))
         elif verb == "pause":
-            queue.done(standing.PauseSchedule("s"))
+            queue.done(ops.PauseSchedule("s"))
         elif verb == "resume" and found.is_paused:
-            queue.done(standing.ResumeSchedule("s", found.due_wall_ms))
+            queue.done(ops.ResumeSchedule("s", found.due_wall_ms))
     assert answered == sorted(set(answered))
     found = record(queue)
     assert found.fired + found.skipped + found.missed + found.refused == len(answered)

@@ -20,7 +20,7 @@ from ringraft.base.schema import Field, Integer
 from ringraft.consensus.base import Logged, Made, Unavailable
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.commands import Add
-from ringraft.state.encoding.opcodes import TAGS
+from ringraft.state.encoding.versions import TAGS
 from ringraft.state.model import Command
 from ringraft.state.view import rfc3339
 from ringraft.tls.channel import NoVoter

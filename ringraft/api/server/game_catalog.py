@@ -13,8 +13,8 @@ import msgpack
 from ringraft.base.schema import Checker, Fault, nearest, shown
 from ringraft.games.manifest import Manifest
 from ringraft.games.work_types import STAGE_NAMES
+from ringraft.state.records import GameRecord
 from ringraft.state.scheduling.games import has_own_executor, offered_games
-from ringraft.state.standing import GameRecord
 from ringraft.state.tables import Tables
 from ringraft.training import openspiel
 from ringraft.training.boards import AGENT, BOARDS, Board, board, class_key

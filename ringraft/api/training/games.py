@@ -32,13 +32,12 @@ from ringraft.data.store import StoreError
 from ringraft.data.transfer import NotCarried
 from ringraft.games import approval, manifest
 from ringraft.games.work_types import STAGE_NAMES
-from ringraft.state.commands import Op
+from ringraft.state.commands import AddGame, Op, RemoveGame
 from ringraft.state.decide.schedule import page as page_of
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
 from ringraft.state.records import ItemSpec
 from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
-from ringraft.state.standing_commands import AddGame, RemoveGame
 from ringraft.state.tables import Tables
 from ringraft.training.boards import CONTENT
 from ringraft.training.game import BUNDLE

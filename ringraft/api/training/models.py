@@ -13,9 +13,8 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
-from ringraft.state.commands import Op
-from ringraft.state.standing import ConfigRecord
-from ringraft.state.standing_commands import PromoteModel
+from ringraft.state.commands import Op, PromoteModel
+from ringraft.state.records import ConfigRecord
 from ringraft.training.boards import CONTENT
 
 Body = dict[str, Any]

@@ -12,11 +12,10 @@ from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.schema import NAME, Checker, Field, Map, Nullable, Number, Object
 from ringraft.duties.weights import POINTS
-from ringraft.state.commands import Op
+from ringraft.state.commands import Op, SetCurriculum
 from ringraft.state.decide.control import WEIGHTS_MAX
 from ringraft.state.decide.factor import CURRICULUM_MAX
 from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
-from ringraft.state.standing_commands import SetCurriculum
 
 Body = dict[str, Any]
 

@@ -32,14 +32,13 @@ from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
-from ringraft.state.commands import Op
+from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
 from ringraft.state.decide.schedule import page as page_of
 from ringraft.state.model import Limits
+from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
 from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
-from ringraft.state.standing import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
-from ringraft.state.standing_commands import CreateCampaign, EndCampaign, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.tables import Tables
 from ringraft.state.view import seconds, unpacked
 from ringraft.training.boards import players_of

@@ -17,18 +17,18 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.cron import BadTimes, check, next_after
 from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
-from ringraft.state.commands import Op
-from ringraft.state.decide.schedule import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
-from ringraft.state.decide.schedule import page as page_of
-from ringraft.state.model import Limits
-from ringraft.state.standing import ScheduleOrder, ScheduleRecord
-from ringraft.state.standing_commands import (
+from ringraft.state.commands import (
     CreateSchedule,
     DeleteSchedule,
+    Op,
     PauseSchedule,
     ResumeSchedule,
     RunSchedule,
 )
+from ringraft.state.decide.schedule import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
+from ringraft.state.decide.schedule import page as page_of
+from ringraft.state.model import Limits
+from ringraft.state.records import ScheduleOrder, ScheduleRecord
 from ringraft.state.view import seconds, unpacked
 
 Body = dict[str, Any]

@@ -18,7 +18,7 @@ from ringraft.consensus.modes.messages import (
     Response,
     Victory,
 )
-from ringraft.state.record import record
+from ringraft.state.model import record
 
 
 @record

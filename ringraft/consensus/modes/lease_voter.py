@@ -14,7 +14,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from ringraft.consensus.modes.messages import Ask, Granted, Rank, Refused
-from ringraft.state.record import record
+from ringraft.state.model import record
 
 
 class Kept(NamedTuple):

@@ -72,7 +72,7 @@ from ringraft.consensus.storage.vote_floor import (
     write_floor,
 )
 from ringraft.consensus.storage.writer import Tape
-from ringraft.state.record import record
+from ringraft.state.model import record
 
 __all__ = ["Base", "DiskFailed", "Journal", "JournalDamaged", "LogEntry"]
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-from ringraft.state.containers.sharded_dict import Spread
+from ringraft.state.containers.sharded_dict import ShardedDict
 
 SLACK = 64
 """A small heap is not worth compacting."""
@@ -25,7 +25,7 @@ class LazyHeap:
 
     def __init__(self) -> None:
         self._array: list[tuple[Any, ...]] = []
-        self.live: Spread[Any, tuple[Any, ...]] = Spread()
+        self.live: ShardedDict[Any, tuple[Any, ...]] = ShardedDict()
         """The present entry of each reference. Read only."""
 
     def __len__(self) -> int:

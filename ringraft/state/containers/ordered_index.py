@@ -14,7 +14,7 @@ BLOCK_MAX = 512
 """Entries per block: entering or removing one moves at most this many."""
 
 
-class Order(Generic[R]):
+class OrderedIndex(Generic[R]):
     """References by whole numbers of 64 bits, each number once, the smallest first.
 
     They lie in blocks, so that nothing ever moves the whole list, and the numbers in arrays: an entry takes
@@ -41,7 +41,7 @@ class Order(Generic[R]):
             yield from zip(numbers, refs, strict=True)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Order) and list(self) == list(other)
+        return isinstance(other, OrderedIndex) and list(self) == list(other)
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -18,7 +18,7 @@ PARTS = 64
 MASK = PARTS - 1
 
 
-class Spread(Generic[K, V]):
+class ShardedDict(Generic[K, V]):
     """References by hash into parts. Their order is no order: it differs from process to process."""
 
     __slots__ = ("_parts", "_size")
@@ -34,7 +34,7 @@ class Spread(Generic[K, V]):
         return self.get(key) is not None
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Spread) and dict(self.items()) == dict(other.items())
+        return isinstance(other, ShardedDict) and dict(self.items()) == dict(other.items())
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -9,12 +9,12 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
+from ringraft.state.matching import requirements_fault
 from ringraft.state.model import GANG_SIZE_MAX, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import BIRTHS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.scheduling.games import is_same_request, with_game
-from ringraft.state.scheduling.matching import requirements_fault
 from ringraft.state.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 FAILURE_POLICIES = ("cancel", "run", "wait")
 
@@ -22,21 +22,21 @@ Fault = tuple[str, str, str]
 """(code, JSON pointer into the request, message)."""
 
 
-def add(tables: Tables, op: ops.Add, at: At) -> Decision | Rejected:
-    births = Births(tables, at, parent=None, submitter=op.by, trace=op.trace)
+def add(tables: Tables, op: ops.Add, at: EntryContext) -> Decision | Rejected:
+    births = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
     fault = births.plan((op.item,), ("",))
     if fault is not None:
         return fault
     return Decision(
         Done(births.answers[0]),
         births.items,
-        births.news,
+        births.events,
         births=len(births.items),
         remembered=births.remembered(),
     )
 
 
-def add_batch(tables: Tables, op: ops.AddBatch, at: At) -> Decision | Rejected:
+def add_batch(tables: Tables, op: ops.AddBatch, at: EntryContext) -> Decision | Rejected:
     limit = tables.limits.batch_items_max
     if not 0 < len(op.items) <= limit:
         return Rejected(
@@ -44,20 +44,20 @@ def add_batch(tables: Tables, op: ops.AddBatch, at: At) -> Decision | Rejected:
             f"items has {len(op.items)} items; send 1 to {limit} at once",
             (("/items", f"1 to {limit} items"),),
         )
-    births = Births(tables, at, parent=None, submitter=op.by, trace=op.trace)
+    births = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
     fault = births.plan(op.items, [f"/items/{number}" for number in range(len(op.items))])
     if fault is not None:
         return fault
     return Decision(
         Done({"items": births.answers}),
         births.items,
-        births.news,
+        births.events,
         births=len(births.items),
         remembered=births.remembered(),
     )
 
 
-class Births:
+class NewItems:
     """Items that one command would add: planned first, so that a fault in one refuses them all.
 
     ``finishing`` is the item that the same command completes: it counts as COMPLETED, and its
@@ -67,7 +67,7 @@ class Births:
     def __init__(
         self,
         tables: Tables,
-        at: At,
+        at: EntryContext,
         parent: str | None,
         finishing: Item | None = None,
         submitter: str = "",
@@ -83,24 +83,28 @@ class Births:
         """The new items in order of age."""
         self.answers: list[dict[str, Any]] = []
         """What to tell about each item asked for, in order."""
-        self.news: list[News] = []
+        self.events: list[PendingEvent] = []
         self._unique: dict[str, str] = {}
 
     def plan(
-        self, news: Sequence[NewItem], pointers: Sequence[str], then: NewItem | None = None, found: Sequence[Fault] = ()
+        self,
+        events: Sequence[NewItem],
+        pointers: Sequence[str],
+        then: NewItem | None = None,
+        found: Sequence[Fault] = (),
     ) -> Rejected | None:
-        """Plan all of ``news`` and, after all of them, ``then``; ``pointers`` say where each stands in the request.
+        """Plan all of ``events`` and, after all of them, ``then``; ``pointers`` say where each stands in the request.
 
         A refusal lists the faults of all of them, in the order of the request, after those ``found`` in
         the rest of it. Whether there is room is asked only for what is without fault.
         """
-        asked = list(zip(news, pointers, strict=True))
+        asked = list(zip(events, pointers, strict=True))
         if then is not None:
             asked.append((then, "/then"))
         faults = [field_faults(new, pointer, self._tables.limits) for new, pointer in asked]
         fresh: list[tuple[Item, int]] = []
         for number, (new, pointer) in enumerate(asked):
-            if number == len(news):
+            if number == len(events):
                 spawned = (answer["work_id"] for answer in self.answers)
                 new = replace(new, depends_on=tuple(dict.fromkeys((*new.depends_on, *spawned))))
             twin = self._taken(new)
@@ -237,12 +241,12 @@ class Births:
         started: dict[str, Item] = {}
         for item in fresh:
             state = unblocked_state(item.spec, self._state_of) if item.spec.dependencies else WorkState.PENDING
-            self.news.append(("WORK_ADDED", news_of(item.spec)))
+            self.events.append(("WORK_ADDED", news_of(item.spec)))
             if state is WorkState.CANCELLED:
                 broken = next(n for n in item.spec.dependencies if self._state_of(item.spec, n) in BROKEN)
                 told = f"its dependency {broken} is {self._state_of(item.spec, broken)}"
-                item, news = cancelled(item, at, limits, told)
-                self.news.append(news)
+                item, events = cancelled(item, at, limits, told)
+                self.events.append(events)
             else:
                 item = place(item, state, at)
             started[item.spec.id] = item

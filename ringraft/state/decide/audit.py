@@ -6,7 +6,7 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.item import cancelled
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import AuditRecord, Item
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 AUDIT_MAX = 1000
 """Records that are kept; part of what apply does."""
@@ -18,7 +18,7 @@ RESET_LOOKS = 8192
 """Of one command that resets the queue: items cancelled and items looked at."""
 
 
-def note(tables: Tables, op: ops.Audit, at: At) -> Decision | Rejected:
+def note(tables: Tables, op: ops.Audit, at: EntryContext) -> Decision | Rejected:
     kept = tables.audit
     number = next(reversed(kept)) + 1 if kept else 1
     record = AuditRecord(number, at.wall_ms, op.by, op.action, op.detail[:DETAIL_CHARS_MAX], op.node_id, op.request_id)
@@ -26,10 +26,10 @@ def note(tables: Tables, op: ops.Audit, at: At) -> Decision | Rejected:
     return Decision(Done({"number": number}), records={**dict.fromkeys(over), ("audit", number): record})
 
 
-def reset_queue(tables: Tables, op: ops.ResetQueue, at: At) -> Decision | Rejected:
+def reset_queue(tables: Tables, op: ops.ResetQueue, at: EntryContext) -> Decision | Rejected:
     """Cancel a stretch of the queue, oldest first."""
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     after_seq, is_whole = op.after_seq, True
     for looks, item in enumerate(tables.items.after(op.after_seq)):
         if len(items) >= RESET_ITEMS or looks >= RESET_LOOKS:
@@ -38,6 +38,6 @@ def reset_queue(tables: Tables, op: ops.ResetQueue, at: At) -> Decision | Reject
         after_seq = item.spec.seq
         if not item.is_final:
             items[item.spec.id], event = cancelled(item, at, tables.limits, "the queue was reset")
-            news.append(event)
+            events.append(event)
     done = Done({"count": len(items), "after_seq": None if is_whole else after_seq})
-    return Decision(done, items, news)
+    return Decision(done, items, events)

@@ -8,26 +8,28 @@ from typing import Any
 
 import msgpack
 
-from ringraft.state import standing_commands as ops
+from ringraft.state import commands as ops
 from ringraft.state.decide.add import full
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.item import cancelled
+from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
-from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item
-from ringraft.state.scheduling.campaigns import MENDED_SINCE, class_of
-from ringraft.state.scheduling.games import GAMES_SINCE
-from ringraft.state.scheduling.matching import requirements_fault
-from ringraft.state.standing import (
+from ringraft.state.records import (
     ACTIVE,
+    BIRTHS_PER_ENTRY,
     CANCELLED,
     DONE,
     PAUSED,
     CampaignOrder,
     CampaignRecord,
+    ClassKey,
+    Item,
     PaceRecord,
     TallyRecord,
 )
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.scheduling.campaigns import MENDED_SINCE, class_of
+from ringraft.state.scheduling.games import GAMES_SINCE
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map
 
 UNITS_MAX = 1 << 40
@@ -53,7 +55,7 @@ Change = tuple[Item | None, Item | None]
 """(before, after) of one item."""
 
 
-def create(tables: Tables, op: ops.CreateCampaign, at: At) -> Decision | Rejected:
+def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision | Rejected:
     fault = _fault(tables, op.order)
     if fault is not None:
         return fault
@@ -81,7 +83,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: At) -> Decision | Rejecte
         records[("campaign", dropped)] = records[("tally", dropped)] = None
     return Decision(
         Done({"status": "created", "campaign_id": campaign_id}),
-        news=[("CAMPAIGN_CREATED", {"campaign_id": campaign_id, "work_type": order.work_type})],
+        events=[("CAMPAIGN_CREATED", {"campaign_id": campaign_id, "work_type": order.work_type})],
         records=records,
         births=1,
         remembered=remembered(tables, at),
@@ -151,15 +153,15 @@ def _is_map(packed: bytes) -> bool:
     return isinstance(found, dict) and all(isinstance(name, str) for name in found)
 
 
-def pause(tables: Tables, op: ops.PauseCampaign, at: At) -> Decision | Rejected:
+def pause(tables: Tables, op: ops.PauseCampaign, at: EntryContext) -> Decision | Rejected:
     return _steer(tables, op.campaign_id, at, PAUSED, "paused", "by request")
 
 
-def resume(tables: Tables, op: ops.ResumeCampaign, at: At) -> Decision | Rejected:
+def resume(tables: Tables, op: ops.ResumeCampaign, at: EntryContext) -> Decision | Rejected:
     return _steer(tables, op.campaign_id, at, ACTIVE, "resumed", "")
 
 
-def _steer(tables: Tables, campaign_id: str, at: At, state: str, told: str, why: str) -> Decision | Rejected:
+def _steer(tables: Tables, campaign_id: str, at: EntryContext, state: str, told: str, why: str) -> Decision | Rejected:
     found = _held(tables, campaign_id)
     if isinstance(found, Rejected):
         return found
@@ -169,7 +171,7 @@ def _steer(tables: Tables, campaign_id: str, at: At, state: str, told: str, why:
     name = campaign_id.lower()
     return Decision(
         answer,
-        news=[(f"CAMPAIGN_{told.upper()}", {"campaign_id": found.campaign_id})],
+        events=[(f"CAMPAIGN_{told.upper()}", {"campaign_id": found.campaign_id})],
         records={
             ("campaign", name): replace(found, state=state, why=why, changed_wall_ms=at.wall_ms),
             # Whoever resumes it has looked into the failures.
@@ -179,7 +181,7 @@ def _steer(tables: Tables, campaign_id: str, at: At, state: str, told: str, why:
     )
 
 
-def set_target(tables: Tables, op: ops.SetTarget, at: At) -> Decision | Rejected:
+def set_target(tables: Tables, op: ops.SetTarget, at: EntryContext) -> Decision | Rejected:
     found = _held(tables, op.campaign_id)
     if isinstance(found, Rejected):
         return found
@@ -188,17 +190,17 @@ def set_target(tables: Tables, op: ops.SetTarget, at: At) -> Decision | Rejected
         return Rejected("invalid_field", told, (("/target", told),))
     name = op.campaign_id.lower()
     changed = replace(found, target=op.target, changed_wall_ms=at.wall_ms)
-    changed, news = _settled(changed, tables.tallies[name], at)
-    told_of: News = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": found.campaign_id, "target": op.target})
+    changed, events = _settled(changed, tables.tallies[name], at)
+    told_of: PendingEvent = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": found.campaign_id, "target": op.target})
     return Decision(
         Done({"status": "set", "campaign_id": found.campaign_id}),
-        news=[told_of, *news],
+        events=[told_of, *events],
         records={("campaign", name): changed},
         remembered=remembered(tables, at),
     )
 
 
-def end(tables: Tables, op: ops.EndCampaign, at: At) -> Decision | Rejected:
+def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rejected:
     found = _held(tables, op.campaign_id)
     if isinstance(found, Rejected):
         return found
@@ -208,18 +210,18 @@ def end(tables: Tables, op: ops.EndCampaign, at: At) -> Decision | Rejected:
     state = CANCELLED if op.born is None else DONE
     ended = replace(found, state=state, why=op.why, changed_wall_ms=at.wall_ms)
     items: dict[str, Item | None] = {}
-    news: list[News] = [(f"CAMPAIGN_{state}", {"campaign_id": found.campaign_id, "why": op.why})]
+    events: list[PendingEvent] = [(f"CAMPAIGN_{state}", {"campaign_id": found.campaign_id, "why": op.why})]
     why = f"its campaign {found.campaign_id} has ended"
     live = [tables.items[work_id] for work_id in tables.indexes.minted.get(name, ())]
     # Oldest first: the index has them in another order after a restore.
     for item in sorted(live, key=lambda one: one.spec.seq):
         if item.spec.minted is not None and item.spec.minted[1] == found.born:
             items[item.spec.id], event = cancelled(item, at, tables.limits, why)
-            news.append(event)
+            events.append(event)
     return Decision(
         Done({"status": state.lower(), "campaign_id": found.campaign_id, "count": len(items)}),
         items,
-        news,
+        events,
         records={("campaign", name): ended},
         remembered=remembered(tables, at),
     )
@@ -235,7 +237,9 @@ def _held(tables: Tables, campaign_id: str) -> CampaignRecord | Rejected:
     return found
 
 
-def _settled(campaign: CampaignRecord, tally: TallyRecord, at: At) -> tuple[CampaignRecord, list[News]]:
+def _settled(
+    campaign: CampaignRecord, tally: TallyRecord, at: EntryContext
+) -> tuple[CampaignRecord, list[PendingEvent]]:
     """The campaign as DONE, if all that it wants is done."""
     if campaign.has_ended or campaign.target is None or tally.done < campaign.target:
         return campaign, []
@@ -246,7 +250,7 @@ def _settled(campaign: CampaignRecord, tally: TallyRecord, at: At) -> tuple[Camp
 # -- what became of their items ----------------------------------------------------------------------------------
 
 
-def follow(tables: Tables, changes: Sequence[Change], at: At) -> Decision:
+def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decision:
     """Count what the changes of items mean to campaigns. What a mint makes is counted by the mint."""
     counts = _Counts(tables, at)
     for old, new in changes:
@@ -262,7 +266,7 @@ def follow(tables: Tables, changes: Sequence[Change], at: At) -> Decision:
 class _Counts:
     """The tallies, campaigns and paces that a few changes of items come to."""
 
-    def __init__(self, tables: Tables, at: At) -> None:
+    def __init__(self, tables: Tables, at: EntryContext) -> None:
         self._tables = tables
         self._at = at
         self._tallies: dict[str, TallyRecord] = {}
@@ -328,7 +332,7 @@ class _Counts:
     def decision(self) -> Decision:
         """All of it, with the campaigns that end or pause by it."""
         tables = self._tables
-        news: list[News] = []
+        events: list[PendingEvent] = []
         records: dict[RecordId, Any] = {("tally", name): tally for name, tally in self._tallies.items()}
         records |= {("pace", name): pace for name, pace in self._paces.items()}
         for name, tally in self._tallies.items():
@@ -342,8 +346,8 @@ class _Counts:
                 told = [("CAMPAIGN_PAUSED", {"campaign_id": campaign.campaign_id, "why": why})]
             if changed is not campaign:
                 records["campaign", name] = changed
-            news += told
-        return Decision(Done({}), news=news, records=records)
+            events += told
+        return Decision(Done({}), events=events, records=records)
 
 
 def _result_of(item: Item) -> dict[str, Any]:

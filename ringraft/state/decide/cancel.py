@@ -7,7 +7,7 @@ from ringraft.state.decide.add import BROKEN, full
 from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, ItemSpec, KeyRecord, class_of_shape
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 
 def chosen_items(tables: Tables, op: ops.Cancel | ops.Retry | ops.SetPriority) -> list[Item] | Rejected:
@@ -27,30 +27,30 @@ def already_final(item: Item) -> Rejected:
     return Rejected("already_final", told, members={"state": item.state.value})
 
 
-def remembered_if(tables: Tables, at: At, count: int) -> KeyRecord | None:
+def remembered_if(tables: Tables, at: EntryContext, count: int) -> KeyRecord | None:
     """What did nothing leaves no key."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms) if count else None
 
 
-def cancel(tables: Tables, op: ops.Cancel, at: At) -> Decision | Rejected:
+def cancel(tables: Tables, op: ops.Cancel, at: EntryContext) -> Decision | Rejected:
     chosen = chosen_items(tables, op)
     if isinstance(chosen, Rejected):
         return chosen
     if op.work_id is not None and chosen[0].is_final:
         return already_final(chosen[0])
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     for item in chosen:
         if not item.is_final:
             items[item.spec.id], event = cancelled(item, at, tables.limits)
-            news.append(event)
+            events.append(event)
     count = len(items)
     return Decision(
-        Done({"status": "cancelled", "count": count}), items, news, remembered=remembered_if(tables, at, count)
+        Done({"status": "cancelled", "count": count}), items, events, remembered=remembered_if(tables, at, count)
     )
 
 
-def retry(tables: Tables, op: ops.Retry, at: At) -> Decision | Rejected:
+def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejected:
     chosen = chosen_items(tables, op)
     if isinstance(chosen, Rejected):
         return chosen
@@ -72,7 +72,7 @@ def retry(tables: Tables, op: ops.Retry, at: At) -> Decision | Rejected:
         return WorkState.PENDING if name in back else dependency.state
 
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     for name, item in back.items():
         state = unblocked_state(item.spec, state_of)
         fresh = item._replace(attempt=0, error=None, end=None, grant=_over(item.grant))
@@ -80,14 +80,14 @@ def retry(tables: Tables, op: ops.Retry, at: At) -> Decision | Rejected:
             broken = next(one for one in item.spec.dependencies if state_of(item.spec, one) in BROKEN)
             told = f"its dependency {broken} is {state_of(item.spec, broken)}"
             items[name], event = cancelled(fresh, at, tables.limits, told)
-            news.append(event)
+            events.append(event)
         else:
             # The state changes in place(), which compares with the present one.
             items[name] = place(fresh._replace(state=WorkState.CANCELLED), state, at)
-            news.append(("WORK_RETRIED", news_of(item.spec)))
+            events.append(("WORK_RETRIED", news_of(item.spec)))
     count = len(items)
     return Decision(
-        Done({"status": "retried", "count": count}), items, news, remembered=remembered_if(tables, at, count)
+        Done({"status": "retried", "count": count}), items, events, remembered=remembered_if(tables, at, count)
     )
 
 

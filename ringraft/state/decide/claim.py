@@ -7,14 +7,14 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide import gang, preempt
-from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.decide.item import freed, held, lease_news, news_of, wrong_state
 from ringraft.state.decide.node import still_there
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
+from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
 from ringraft.state.scheduling.campaigns import Mint, could_mint
-from ringraft.state.scheduling.fair_share import Turns
+from ringraft.state.scheduling.fair_share import FairQueue
 from ringraft.state.scheduling.games import offer_fault, with_late_game
 from ringraft.state.scheduling.gang import (
     has_offered,
@@ -24,26 +24,27 @@ from ringraft.state.scheduling.gang import (
     member_with,
     size_of,
 )
-from ringraft.state.scheduling.matching import capabilities_fault
 from ringraft.state.scheduling.policy import (
+    DRAINING,
     Spare,
     gathering,
     has_room,
     is_allowed,
+    is_drained,
     is_firm,
     is_quarantined,
     leases_left,
     offered_classes,
     room_for,
 )
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 PARTS_END_SINCE = 5
 """The version of the rules since which a gang's member that is done stays so, though a renewal of its lease comes
 late. Before, that gave it a lease again which nobody ended."""
 
 
-def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
+def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejected:
     limits = tables.limits
     lease_ms = op.lease_ms if op.lease_ms is not None else limits.lease_default_ms
     fault = _fault(tables, op, lease_ms)
@@ -64,9 +65,9 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
         if decision is not None:
             return decision
     mint = Mint(tables, op, at, spare)
-    turns = Turns(tables, op.work_types, spare, mint.join, lambda shape: may_muster(tables, shape))
+    turns = FairQueue(tables, op.work_types, spare, mint.join, lambda shape: may_muster(tables, shape))
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     # ``turns`` counts each item against ``spare`` before the item has a token, which the id of a shared GPU needs.
     granted = spare_of(tables, op)
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
@@ -86,8 +87,8 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
         shared_gpus = granted.take(item.spec.shape, token)
         items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress, shared_gpus)
         if made is not None:
-            news.append(("WORK_ADDED", news_of(item.spec)))
-        news.append(("WORK_CLAIMED", lease_news(item.spec, grant)))
+            events.append(("WORK_ADDED", news_of(item.spec)))
+        events.append(("WORK_CLAIMED", lease_news(item.spec, grant)))
     if not items:
         decision = _muster_idle(tables, op, spare, lease_ms, at) if count > 0 else None
         answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)})
@@ -97,7 +98,7 @@ def claim(tables: Tables, op: ops.Claim, at: At) -> Decision | Rejected:
     return Decision(
         Done({"claimed": claimed, "tokens": [token for _, token in leases], "reasons": {}}),
         items,
-        news,
+        events,
         turns.classes(),
         nodes=still_there(tables, spare.node_id, at),
         births=len(mint.items),
@@ -117,7 +118,9 @@ def may_muster(tables: Tables, shape: ShapeKey) -> bool:
     return found is None or not is_firm(tables, found[1].spec.shape)
 
 
-def _join(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At, *, is_bound: bool) -> Decision | None:
+def _join(
+    tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext, *, is_bound: bool
+) -> Decision | None:
     """The offer of who claims to the gang that comes together; None when it cannot be one of it.
 
     ``is_bound``: only if workers are held back for that gang.
@@ -131,12 +134,12 @@ def _join(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At, *,
     return gang.offer(tables, item, op, spare, lease_ms, at)
 
 
-def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At) -> Decision | None:
+def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
     """Who gets nothing else offers to be one of a gang whose workers are not all there yet."""
     if gathering(tables) is not None:
         return _join(tables, op, spare, lease_ms, at, is_bound=False)
     may_come = partial(is_allowed, tables)
-    turns = Turns(tables, op.work_types, spare, lambda queues: queues.items(), may_come, only_gangs=True)
+    turns = FairQueue(tables, op.work_types, spare, lambda queues: queues.items(), may_come, only_gangs=True)
     name = turns.take()
     return None if name is None else gang.offer(tables, tables.items[name], op, spare, lease_ms, at)
 
@@ -244,7 +247,7 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
     return dict(sorted(reasons.items()))
 
 
-def start(tables: Tables, op: ops.Start, at: At) -> Decision | Rejected:
+def start(tables: Tables, op: ops.Start, at: EntryContext) -> Decision | Rejected:
     item = held(tables, op.work_id, op.token, op.holder, "start")
     if isinstance(item, Rejected):
         return item
@@ -261,7 +264,7 @@ def start(tables: Tables, op: ops.Start, at: At) -> Decision | Rejected:
     )
 
 
-def renew(tables: Tables, op: ops.Renew, at: At) -> Decision | Rejected:
+def renew(tables: Tables, op: ops.Renew, at: EntryContext) -> Decision | Rejected:
     limit = max(tables.limits.node_leases_max, tables.limits.batch_items_max)
     if len(op.leases) > limit:
         told = f"{len(op.leases)} leases; at most {limit} at once"
@@ -272,7 +275,7 @@ def renew(tables: Tables, op: ops.Renew, at: At) -> Decision | Rejected:
 
 
 def _renew_one(
-    tables: Tables, node_id: str, ref: ops.LeaseRef, at: At, items: dict[str, Item | None]
+    tables: Tables, node_id: str, ref: ops.LeaseRef, at: EntryContext, items: dict[str, Item | None]
 ) -> dict[str, Any]:
     item = items.get(ref.work_id.lower()) or tables.item(ref.work_id)
     if item is not None and item.state is WorkState.CANCELLED and item.grant is not None:
@@ -304,7 +307,7 @@ def _renew_one(
     return {"work_id": ref.work_id, "ok": True, "expires_at_wall_ms": expires_wall_ms, "cancel": False}
 
 
-def release(tables: Tables, op: ops.Release, at: At) -> Decision | Rejected:
+def release(tables: Tables, op: ops.Release, at: EntryContext) -> Decision | Rejected:
     item = held(tables, op.work_id, op.token, op.holder, "release")
     if isinstance(item, Rejected):
         return item

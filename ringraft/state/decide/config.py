@@ -12,13 +12,12 @@ from typing import Any
 
 import msgpack
 
-from ringraft.state import standing_commands as ops
+from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
 from ringraft.state.model import Done, Rejected
-from ringraft.state.records import End, Item
+from ringraft.state.records import ConfigRecord, End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE
-from ringraft.state.standing import ConfigRecord
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import game_files, unpacked
 
 GAMES = "selfplay"
@@ -68,7 +67,7 @@ def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord |
     return changed | {("config", min(without)[1]): None} if without else {}
 
 
-def promoted(tables: Tables, item: Item, result: bytes | None, at: At) -> Decision | Rejected | None:
+def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext) -> Decision | Rejected | None:
     """What the completion of an item promotes: its result's ``promote`` is ``{model, over}``, SHA-256 in hex, and
     ``over`` null for the first of a config."""
     class_key = item.spec.new.class_key
@@ -85,7 +84,7 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: At) -> Decisi
     return _promote(tables, class_key, model, item.spec.work_id, at)
 
 
-def promote(tables: Tables, op: ops.PromoteModel, at: At) -> Decision | Rejected:
+def promote(tables: Tables, op: ops.PromoteModel, at: EntryContext) -> Decision | Rejected:
     if len(op.model) not in (0, MODEL_BYTES):
         return Rejected("invalid_field", f"a model is named by {MODEL_BYTES} bytes, not {len(op.model)}")
     found = _promote(tables, op.class_key, op.model, "", at)
@@ -95,7 +94,7 @@ def promote(tables: Tables, op: ops.PromoteModel, at: At) -> Decision | Rejected
     return found
 
 
-def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: At) -> Decision | Rejected:
+def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: EntryContext) -> Decision | Rejected:
     known = tables.configs.get(class_key) or ConfigRecord(class_key)
     answer = Done({"status": "promoted", "config": class_key})
     if known.model == model:
@@ -109,8 +108,8 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: At)
     if bool(known.model) != bool(model):
         records |= _unpaced(tables, class_key)
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
-    news: tuple[News, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
-    return Decision(answer, news=news, records=records)
+    events: tuple[PendingEvent, ...] = (("MODEL_PROMOTED", {"config": class_key, **names, "work_id": work_id or None}),)
+    return Decision(answer, events=events, records=records)
 
 
 def _unpaced(tables: Tables, class_key: str) -> dict[RecordId, Any]:

@@ -8,7 +8,7 @@ from ringraft.state.decide.item import news_of
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Item, KeyRecord, PausedRecord, WeightRecord
 from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 PRIORITY_MAX = 100
 
@@ -22,7 +22,7 @@ PAUSED_TYPES_MAX = 1024
 """Types held back at once. Part of what apply does: another value needs another version of commands."""
 
 
-def set_priority(tables: Tables, op: ops.SetPriority, at: At) -> Decision | Rejected:
+def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decision | Rejected:
     if not 0 <= op.priority <= PRIORITY_MAX:
         told = f"{op.priority} is not from 0 to {PRIORITY_MAX}"
         return Rejected("invalid_field", f"priority {told}", (("/priority", told),))
@@ -36,17 +36,17 @@ def set_priority(tables: Tables, op: ops.SetPriority, at: At) -> Decision | Reje
             told = f"{op.work_id} is {chosen[0].state.value}; only a PENDING or BLOCKED item can go sooner or later"
             return Rejected("wrong_state", told, members={"state": chosen[0].state.value})
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     for item in chosen:
         if item.state in (WorkState.PENDING, WorkState.BLOCKED) and item.priority != op.priority:
             given = None if op.priority == item.spec.new.priority else op.priority
             items[item.spec.id] = item._replace(set_priority=given)
-            news.append(("WORK_PRIORITY_CHANGED", news_of(item.spec) | {"priority": op.priority}))
+            events.append(("WORK_PRIORITY_CHANGED", news_of(item.spec) | {"priority": op.priority}))
     count = len(items)
-    return Decision(Done({"status": "set", "count": count}), items, news, remembered=remembered_if(tables, at, count))
+    return Decision(Done({"status": "set", "count": count}), items, events, remembered=remembered_if(tables, at, count))
 
 
-def pause_type(tables: Tables, op: ops.PauseType, at: At) -> Decision | Rejected:
+def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "paused", "work_type": op.work_type})
     if op.work_type in tables.paused:
         return Decision(answer, remembered=remembered(tables, at))
@@ -54,19 +54,21 @@ def pause_type(tables: Tables, op: ops.PauseType, at: At) -> Decision | Rejected
         told = f"{PAUSED_TYPES_MAX} work types are paused, the most there may be: resume one first"
         return Rejected("conflict", told)
     record = PausedRecord(op.work_type, at.wall_ms)
-    news = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
-    return Decision(answer, news=news, records={("paused", op.work_type): record}, remembered=remembered(tables, at))
+    events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
+    return Decision(
+        answer, events=events, records={("paused", op.work_type): record}, remembered=remembered(tables, at)
+    )
 
 
-def resume_type(tables: Tables, op: ops.ResumeType, at: At) -> Decision | Rejected:
+def resume_type(tables: Tables, op: ops.ResumeType, at: EntryContext) -> Decision | Rejected:
     answer = Done({"status": "resumed", "work_type": op.work_type})
     if op.work_type not in tables.paused:
         return Decision(answer, remembered=remembered(tables, at))
-    news = (("WORK_TYPE_RESUMED", {"work_type": op.work_type}),)
-    return Decision(answer, news=news, records={("paused", op.work_type): None}, remembered=remembered(tables, at))
+    events = (("WORK_TYPE_RESUMED", {"work_type": op.work_type}),)
+    return Decision(answer, events=events, records={("paused", op.work_type): None}, remembered=remembered(tables, at))
 
 
-def set_weights(tables: Tables, op: ops.SetWeights, at: At) -> Decision | Rejected:
+def set_weights(tables: Tables, op: ops.SetWeights, at: EntryContext) -> Decision | Rejected:
     faults = []
     said: dict[tuple[str, str], WeightRecord | None] = {}
     for of, field, pairs in (("type", "types", op.types), ("config", "configs", op.configs)):
@@ -85,12 +87,12 @@ def set_weights(tables: Tables, op: ops.SetWeights, at: At) -> Decision | Reject
         return Rejected("conflict", f"there would be more than {WEIGHTS_MAX} weights: set some to null first")
     told = [(key, WEIGHT_DEFAULT if one is None else one.weight) for key, one in changed.items()]
     data = {"weights": [{"of": of, "name": name, "weight": weight} for (of, name), weight in told]}
-    news = (("WORK_WEIGHTS_CHANGED", data),) if changed else ()
+    events = (("WORK_WEIGHTS_CHANGED", data),) if changed else ()
     answer = Done({"status": "set", "count": len(changed)})
     records = {("weight", key): one for key, one in changed.items()}
-    return Decision(answer, news=news, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))
 
 
-def remembered(tables: Tables, at: At) -> KeyRecord:
+def remembered(tables: Tables, at: EntryContext) -> KeyRecord:
     """How long a repeat finds the outcome: it must not undo what somebody else has said since."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms)

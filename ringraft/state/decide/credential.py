@@ -7,7 +7,7 @@ from ringraft.state.decide.control import remembered
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import TokenRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
-from ringraft.state.tables import At, Decision, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
 
@@ -20,7 +20,7 @@ OVER_PER_CREATE = 64
 DIGEST_BYTES = 32
 
 
-def create(tables: Tables, op: ops.CreateToken, at: At) -> Decision | Rejected:
+def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | Rejected:
     fault = _fault(op)
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
@@ -38,16 +38,18 @@ def create(tables: Tables, op: ops.CreateToken, at: At) -> Decision | Rejected:
     record = TokenRecord(op.token_id, op.sha256, op.role, op.node_id, op.name, at.wall_ms, expires_wall_ms, op.by)
     records: dict[RecordId, TokenRecord | None] = {("token", token_id): None for token_id in over}
     records["token", op.token_id] = record
-    news = (("TOKEN_CREATED", {"token_id": op.token_id, "role": op.role, "node_id": op.node_id or None, "by": op.by}),)
-    return Decision(_created(record), news=news, records=records, remembered=remembered(tables, at))
+    events = (
+        ("TOKEN_CREATED", {"token_id": op.token_id, "role": op.role, "node_id": op.node_id or None, "by": op.by}),
+    )
+    return Decision(_created(record), events=events, records=records, remembered=remembered(tables, at))
 
 
-def revoke(tables: Tables, op: ops.RevokeToken, at: At) -> Decision | Rejected:
+def revoke(tables: Tables, op: ops.RevokeToken, at: EntryContext) -> Decision | Rejected:
     if op.token_id not in tables.tokens:
         return Rejected("not_found", f"there is no token {op.token_id}; it may have been revoked before")
-    news = (("TOKEN_REVOKED", {"token_id": op.token_id, "by": op.by}),)
+    events = (("TOKEN_REVOKED", {"token_id": op.token_id, "by": op.by}),)
     answer = Done({"status": "revoked", "token_id": op.token_id})
-    return Decision(answer, news=news, records={("token", op.token_id): None}, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records={("token", op.token_id): None}, remembered=remembered(tables, at))
 
 
 def is_over(token: TokenRecord, wall_ms: int) -> bool:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.decide import (
     add,
     audit,
@@ -32,9 +31,9 @@ from ringraft.state.decide import (
     voter,
 )
 from ringraft.state.model import Rejected
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 
-Decider = Callable[[Tables, Any, At], Decision | Rejected]
+Decider = Callable[[Tables, Any, EntryContext], Decision | Rejected]
 
 DECIDERS: dict[type[Any], Decider] = {
     ops.Add: add.add,
@@ -81,31 +80,33 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.AddLearner: voter.add_learner,
     ops.RemoveVoter: voter.remove,
     ops.Refound: voter.refound,
-    standing.CreateCampaign: campaign.create,
-    standing.PauseCampaign: campaign.pause,
-    standing.ResumeCampaign: campaign.resume,
-    standing.SetTarget: campaign.set_target,
-    standing.EndCampaign: campaign.end,
-    standing.PromoteModel: config.promote,
-    standing.AddGame: game.add,
-    standing.RemoveGame: game.remove,
-    standing.HoldCampaigns: factor.hold,
-    standing.SetFactors: factor.set_factors,
-    standing.SetCurriculum: factor.set_curriculum,
-    standing.CreateSchedule: schedule.create,
-    standing.PauseSchedule: schedule.pause,
-    standing.ResumeSchedule: schedule.resume,
-    standing.DeleteSchedule: schedule.delete,
-    standing.FireSchedule: schedule.fire,
-    standing.RunSchedule: schedule.run,
+    ops.CreateCampaign: campaign.create,
+    ops.PauseCampaign: campaign.pause,
+    ops.ResumeCampaign: campaign.resume,
+    ops.SetTarget: campaign.set_target,
+    ops.EndCampaign: campaign.end,
+    ops.PromoteModel: config.promote,
+    ops.AddGame: game.add,
+    ops.RemoveGame: game.remove,
+    ops.HoldCampaigns: factor.hold,
+    ops.SetFactors: factor.set_factors,
+    ops.SetCurriculum: factor.set_curriculum,
+    ops.CreateSchedule: schedule.create,
+    ops.PauseSchedule: schedule.pause,
+    ops.ResumeSchedule: schedule.resume,
+    ops.DeleteSchedule: schedule.delete,
+    ops.FireSchedule: schedule.fire,
+    ops.RunSchedule: schedule.run,
 }
 
 KEYED = (
-    *(ops.Add, ops.AddBatch, ops.Record, ops.Claim, ops.Cancel, ops.Retry),
-    *(ops.SetPriority, ops.PauseType, ops.ResumeType, ops.SetWeights, ops.SetShares, ops.SetNodeLimits),
-    *(ops.LiftQuarantine, ops.DrainNode, ops.UndrainNode, ops.CreateToken, ops.RevokeToken, ops.ChangeLimits),
-    *(ops.PinFile, ops.UnpinFile),
-    *(ops.LockRequest, ops.LockRelease),
-    *(op for op in standing.STANDING if op not in (standing.HoldCampaigns, standing.SetFactors, standing.FireSchedule)),
-)
+    ops.Add, ops.AddBatch, ops.Record, ops.Claim, ops.Cancel, ops.Retry,
+    ops.SetPriority, ops.PauseType, ops.ResumeType, ops.SetWeights, ops.SetShares, ops.SetNodeLimits,
+    ops.LiftQuarantine, ops.DrainNode, ops.UndrainNode, ops.CreateToken, ops.RevokeToken, ops.ChangeLimits,
+    ops.PinFile, ops.UnpinFile,
+    ops.LockRequest, ops.LockRelease,
+    ops.CreateCampaign, ops.PauseCampaign, ops.ResumeCampaign, ops.SetTarget, ops.EndCampaign, ops.SetCurriculum,
+    ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
+    ops.AddGame, ops.RemoveGame,
+)  # fmt: skip
 """The verbs that remember an idempotency key; the others are idempotent by their token."""

@@ -6,16 +6,13 @@ from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import DrainedRecord
-from ringraft.state.tables import At, Decision, Tables
-
-DRAINING = "node_draining"
-"""Why a drained node's claim gets nothing."""
+from ringraft.state.tables import Decision, EntryContext, Tables
 
 DRAINED_MAX = 4096
 """Nodes drained at once; part of what apply does."""
 
 
-def drain(tables: Tables, op: ops.DrainNode, at: At) -> Decision | Rejected:
+def drain(tables: Tables, op: ops.DrainNode, at: EntryContext) -> Decision | Rejected:
     known = spelled(tables, op.node_id)
     if known is None:
         return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists those that are")
@@ -25,11 +22,11 @@ def drain(tables: Tables, op: ops.DrainNode, at: At) -> Decision | Rejected:
     if len(tables.drained) >= DRAINED_MAX:
         return Rejected("conflict", f"{DRAINED_MAX} nodes are drained, the most there may be: undrain one first")
     record = DrainedRecord(known, at.wall_ms, op.by)
-    news = (("NODE_DRAINED", {"node_id": known, "by": op.by}),)
-    return Decision(answer, news=news, records={("drained", name): record}, remembered=remembered(tables, at))
+    events = (("NODE_DRAINED", {"node_id": known, "by": op.by}),)
+    return Decision(answer, events=events, records={("drained", name): record}, remembered=remembered(tables, at))
 
 
-def undrain(tables: Tables, op: ops.UndrainNode, at: At) -> Decision | Rejected:
+def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
     drained = tables.drained.get(name)
     if drained is None:
@@ -38,8 +35,8 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: At) -> Decision | Rejected:
             return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists those that are")
         return Decision(Done({"status": "undrained", "node_id": known}), remembered=remembered(tables, at))
     answer = Done({"status": "undrained", "node_id": drained.node_id})
-    news = (("NODE_UNDRAINED", {"node_id": drained.node_id}),)
-    return Decision(answer, news=news, records={("drained", name): None}, remembered=remembered(tables, at))
+    events = (("NODE_UNDRAINED", {"node_id": drained.node_id}),)
+    return Decision(answer, events=events, records={("drained", name): None}, remembered=remembered(tables, at))
 
 
 def spelled(tables: Tables, node_id: str) -> str | None:
@@ -47,8 +44,3 @@ def spelled(tables: Tables, node_id: str) -> str | None:
     name = node_id.lower()
     record = tables.nodes.get(name) or tables.voters.get(name)
     return None if record is None else record.node_id
-
-
-def is_drained(tables: Tables, node_id: str) -> bool:
-    """Whether a node is to be granted nothing."""
-    return node_id.lower() in tables.drained

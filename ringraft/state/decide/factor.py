@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from ringraft.state import standing_commands as ops
+from ringraft.state import commands as ops
 from ringraft.state.decide.control import WEIGHT_MAX, WEIGHTS_MAX, remembered
 from ringraft.state.model import Done, Rejected
-from ringraft.state.standing import FactorRecord, HeldRecord
-from ringraft.state.tables import At, Decision, RecordId, Tables
+from ringraft.state.records import FactorRecord, HeldRecord
+from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 
 CURRICULUM_MAX = 1000
 """Thousandths: the most that the curriculum can give a config."""
 
 
-def hold(tables: Tables, op: ops.HoldCampaigns, at: At) -> Decision | Rejected:
+def hold(tables: Tables, op: ops.HoldCampaigns, at: EntryContext) -> Decision | Rejected:
     if op.is_held == bool(tables.held):
         return Decision(Done({}))
     record = HeldRecord(at.wall_ms, op.pending) if op.is_held else None
-    news = (("CAMPAIGNS_HELD" if op.is_held else "CAMPAIGNS_RELEASED", {"pending": op.pending}),)
-    return Decision(Done({}), news=news, records={("held", ""): record})
+    events = (("CAMPAIGNS_HELD" if op.is_held else "CAMPAIGNS_RELEASED", {"pending": op.pending}),)
+    return Decision(Done({}), events=events, records={("held", ""): record})
 
 
-def set_factors(tables: Tables, op: ops.SetFactors, at: At) -> Decision | Rejected:
+def set_factors(tables: Tables, op: ops.SetFactors, at: EntryContext) -> Decision | Rejected:
     said = {("type", name): FactorRecord("type", name, weight) for name, weight in op.types}
     said |= {("config", name): FactorRecord("config", name, weight, points) for name, weight, points in op.configs}
     if len(said) > WEIGHTS_MAX:
@@ -35,7 +35,7 @@ def set_factors(tables: Tables, op: ops.SetFactors, at: At) -> Decision | Reject
     return Decision(Done({"status": "set", "count": len(changed)}), records=_named(changed))
 
 
-def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: At) -> Decision | Rejected:
+def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: EntryContext) -> Decision | Rejected:
     faults = [
         (f"/curriculum/{name}", f"{weight / CURRICULUM_MAX} is not from 0 to 1")
         for name, weight in op.configs

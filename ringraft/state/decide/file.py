@@ -10,7 +10,7 @@ from ringraft.state.decide.control import remembered
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import Item, LineageRecord, PinRecord
 from ringraft.state.scheduling.games import GAMES_SINCE
-from ringraft.state.tables import At, Decision, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpacked, unpacked_map
 
 PINS_MAX = 10_000
@@ -26,7 +26,7 @@ LINEAGES_SINCE = 5
 TRAINING = "training"
 
 
-def pin(tables: Tables, op: ops.PinFile, at: At) -> Decision | Rejected:
+def pin(tables: Tables, op: ops.PinFile, at: EntryContext) -> Decision | Rejected:
     fault = _fault(op)
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
@@ -37,16 +37,16 @@ def pin(tables: Tables, op: ops.PinFile, at: At) -> Decision | Rejected:
     if known is not None and known.note == op.note:
         return Decision(answer, remembered=remembered(tables, at))
     record = PinRecord(op.sha256, op.note, op.by, at.wall_ms)
-    news = (("FILE_PINNED", {"sha256": op.sha256.hex(), "by": op.by}),)
-    return Decision(answer, news=news, records={("pin", op.sha256): record}, remembered=remembered(tables, at))
+    events = (("FILE_PINNED", {"sha256": op.sha256.hex(), "by": op.by}),)
+    return Decision(answer, events=events, records={("pin", op.sha256): record}, remembered=remembered(tables, at))
 
 
-def unpin(tables: Tables, op: ops.UnpinFile, at: At) -> Decision | Rejected:
+def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rejected:
     if op.sha256 not in tables.pins:
         return Rejected("not_found", f"file {op.sha256.hex()} is not pinned")
     answer = Done({"status": "unpinned", "sha256": op.sha256})
-    news = (("FILE_UNPINNED", {"sha256": op.sha256.hex()}),)
-    return Decision(answer, news=news, records={("pin", op.sha256): None}, remembered=remembered(tables, at))
+    events = (("FILE_UNPINNED", {"sha256": op.sha256.hex()}),)
+    return Decision(answer, events=events, records={("pin", op.sha256): None}, remembered=remembered(tables, at))
 
 
 def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:
@@ -56,7 +56,7 @@ def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes 
     return trained_model(unpacked(result), unpacked(artifacts) if tables.version >= GAMES_SINCE else None)
 
 
-def with_model(tables: Tables, item: Item, model: bytes, at: At) -> dict[RecordId, LineageRecord | None]:
+def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> dict[RecordId, LineageRecord | None]:
     """The models of a config with the one that this training has made."""
     said = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in said[:SET_FILES_MAX]] if isinstance(said, list) else []

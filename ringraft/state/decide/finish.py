@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.add import Births, Fault, refusal
+from ringraft.state.decide.add import Fault, NewItems, refusal
 from ringraft.state.decide.config import JUDGED_BY, promoted, with_games
 from ringraft.state.decide.file import model_of, with_model
 from ringraft.state.decide.gang import renewed
@@ -18,13 +18,13 @@ from ringraft.state.decide.quarantine import after_failure, after_success
 from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
 
 COMPLETION_NEWS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
 
-def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
+def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
     item = held(tables, op.work_id, op.token, op.holder, "complete")
     if isinstance(item, Rejected):
         return item
@@ -40,9 +40,9 @@ def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
     model = model_of(tables, item, op.result, op.artifacts)
     if model is not None and op.then is None:
         op = replace(op, then=_judging_plan(tables, item, model))
-    births: Births | None = None
+    births: NewItems | None = None
     if op.spawn or op.then is not None:
-        births = Births(tables, at, parent=item.spec.work_id, finishing=item)
+        births = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
         fault = plan_follow_ups(tables, op, births, faults)
         if fault is not None:
             return fault
@@ -79,20 +79,20 @@ def complete(tables: Tables, op: ops.Complete, at: At) -> Decision | Rejected:
         item.members,
     )
     data = lease_news(item.spec, grant)
-    news: list[News] = [("WORK_COMPLETED", data)]
+    events: list[PendingEvent] = [("WORK_COMPLETED", data)]
     if item.spec.new.work_type in COMPLETION_NEWS:
-        news.append((COMPLETION_NEWS[item.spec.new.work_type], data))
+        events.append((COMPLETION_NEWS[item.spec.new.work_type], data))
     items: dict[str, Item | None] = {item.spec.id: done}
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
     if model is not None:
         records |= with_model(tables, item, model, at)
     if promotion is not None:
         records |= promotion.records
-        news += promotion.news
+        events += promotion.events
     if births is None:
-        return Decision(_completed(end), items, news, records=records)
+        return Decision(_completed(end), items, events, records=records)
     items |= births.items
-    return Decision(_completed(end), items, news + births.news, births=len(births.items), records=records)
+    return Decision(_completed(end), items, events + births.events, births=len(births.items), records=records)
 
 
 def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
@@ -121,7 +121,7 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
     )
 
 
-def _own_part(item: Item, op: ops.Complete, at: At) -> Decision | Rejected:
+def _own_part(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
     """A member of a gang other than rank 0 is done: its own lease is over, and the item goes on."""
     if op.spawn or op.then is not None:
         told = f"rank 0 of {op.work_id} speaks for its gang: only its completion adds items"
@@ -137,22 +137,22 @@ def _completed(end: End) -> Done:
     return Done({"status": "completed", "spawned": list(end.spawned), "then": end.then})
 
 
-def record(tables: Tables, op: ops.Record, at: At) -> Decision | Rejected:
+def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejected:
     """What waits for nothing and nobody runs: planned as any item is, and ended in the same breath."""
-    births = Births(tables, at, parent=None)
+    births = NewItems(tables, at, parent=None)
     fault = births.plan((op.item,), ("",))
     if fault is not None:
         return fault
     [answer] = births.answers
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     end = End(at.wall_ms, at.log_ms + tables.limits.retention_ms, "record")
     for item in births.items.values():
         assert item is not None
         items[item.spec.id] = Item(item.spec, WorkState.COMPLETED, end=end)
-        news += [("WORK_ADDED", news_of(item.spec)), ("WORK_COMPLETED", news_of(item.spec))]
+        events += [("WORK_ADDED", news_of(item.spec)), ("WORK_COMPLETED", news_of(item.spec))]
         answer |= {"state": str(WorkState.COMPLETED), "warnings": []}
-    return Decision(Done(answer), items, news, births=len(items), remembered=births.remembered())
+    return Decision(Done(answer), items, events, births=len(items), remembered=births.remembered())
 
 
 def may_finish(item: Item) -> bool:
@@ -174,7 +174,7 @@ def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:
     ]
 
 
-def plan_follow_ups(tables: Tables, op: ops.Complete, births: Births, found: list[Fault]) -> Rejected | None:
+def plan_follow_ups(tables: Tables, op: ops.Complete, births: NewItems, found: list[Fault]) -> Rejected | None:
     """What ``spawn`` and ``then`` add; ``then`` depends on all of the spawned besides what it names.
 
     ``found`` are the faults of the rest of the request.
@@ -186,7 +186,7 @@ def plan_follow_ups(tables: Tables, op: ops.Complete, births: Births, found: lis
     return births.plan(op.spawn, [f"/spawn/{number}" for number in range(len(op.spawn))], op.then, found)
 
 
-def fail(tables: Tables, op: ops.Fail, at: At) -> Decision | Rejected:
+def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     item = held(tables, op.work_id, op.token, op.holder, "fail")
     if isinstance(item, Rejected):
         return item
@@ -203,11 +203,11 @@ def fail(tables: Tables, op: ops.Fail, at: At) -> Decision | Rejected:
     after = spent(item, at, limits, "failed", reason=error, is_last=not op.retryable, is_delayed=True, verb="fail")
     data = lease_news(item.spec, grant)
     data["attempt"] = after.attempt
-    faults, news = after_failure(tables, item, error, at)
+    faults, events = after_failure(tables, item, error, at)
     is_over = after.state is WorkState.FAILED
-    news.insert(0, ("WORK_FAILED" if is_over else "WORK_RETRY", data))
+    events.insert(0, ("WORK_FAILED" if is_over else "WORK_RETRY", data))
     answer = _FAILED if is_over else _retried(after.wake_wall_ms)
-    return Decision(answer, {item.spec.id: after}, news, records=faults)
+    return Decision(answer, {item.spec.id: after}, events, records=faults)
 
 
 def _told_by(item: Item, op: ops.Fail) -> str:

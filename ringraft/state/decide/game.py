@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from ringraft.state import standing_commands as ops
+from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.quarantine import after_new_version
+from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected
+from ringraft.state.records import GameRecord
 from ringraft.state.scheduling.games import game_of
-from ringraft.state.scheduling.matching import requirements_fault
-from ringraft.state.standing import GameRecord
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 from ringraft.state.training import SHA256_BYTES
 
 GAMES_MAX = 256
 """Registered games at once; each is part of every snapshot."""
 
 
-def add(tables: Tables, op: ops.AddGame, at: At) -> Decision | Rejected:
+def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejected:
     fault = _fault(tables, op)
     if fault is not None:
         return Rejected("invalid_field", fault)
@@ -31,13 +31,13 @@ def add(tables: Tables, op: ops.AddGame, at: At) -> Decision | Rejected:
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),
-        news=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
+        events=[("GAME_ADDED", {"name": op.name, "version": version, "bundle": op.bundle.hex(), "by": op.by}), *lifted],
         records={("game", op.name): record, **faults},
         remembered=remembered(tables, at),
     )
 
 
-def remove(tables: Tables, op: ops.RemoveGame, at: At) -> Decision | Rejected:
+def remove(tables: Tables, op: ops.RemoveGame, at: EntryContext) -> Decision | Rejected:
     known = tables.games.get(op.name)
     if known is None:
         return Rejected("not_found", f"no game {op.name} is registered")
@@ -57,7 +57,7 @@ def remove(tables: Tables, op: ops.RemoveGame, at: At) -> Decision | Rejected:
         return Rejected("conflict", f"game {op.name} is in use; delete its schedules first: {', '.join(users[:5])}")
     return Decision(
         Done({"status": "removed", "name": op.name}),
-        news=[("GAME_REMOVED", {"name": op.name, "by": op.by})],
+        events=[("GAME_REMOVED", {"name": op.name, "by": op.by})],
         records={("game", op.name): None},
         remembered=remembered(tables, at),
     )

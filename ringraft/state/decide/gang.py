@@ -38,7 +38,7 @@ from ringraft.state.scheduling.policy import (
     rests_until,
     vain_of,
 )
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 RESTS_SINCE = 5
 """The version of the rules since which all gangs rest after a gathering in vain, which counts as a turn of its class.
@@ -54,7 +54,7 @@ VAIN_MAX = 64
 """Shapes that are known to have been in vain; the oldest counts as one that comes."""
 
 
-def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int, at: At) -> Decision:
+def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision:
     """The node that claims is one of those that the item needs; with the last of them it is granted to all.
 
     A gathering for another item, which binds nobody, gives way.
@@ -76,10 +76,12 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
     promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
     answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
-    return Decision(answer, news=begun_news(tables, item, (*others, own)), records=records)
+    return Decision(answer, events=begun_news(tables, item, (*others, own)), records=records)
 
 
-def begun(tables: Tables, item: Item, at: At) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
+def begun(
+    tables: Tables, item: Item, at: EntryContext
+) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
     """The gathering for an item, which begins now unless it is under way; and what becomes of the others: they bind
     nobody, and give way."""
     found = tables.gatherings.get(item.spec.id)
@@ -89,7 +91,7 @@ def begun(tables: Tables, item: Item, at: At) -> tuple[GatheringRecord, dict[Rec
     return GatheringRecord(item.spec.id, until_log_ms, ()), {("gathering", name): None for name in tables.gatherings}
 
 
-def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[News, ...]:
+def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
     """What is told of a gathering that begins now, with these offers; nothing of one that is under way."""
     if item.spec.id in tables.gatherings:
         return ()
@@ -98,7 +100,7 @@ def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[New
 
 
 def _granted_to_all(
-    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: Spare, at: At
+    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: Spare, at: EntryContext
 ) -> Decision:
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     members = tuple(
@@ -123,9 +125,9 @@ def _granted_to_all(
     )
     [token] = [member.token for member in members if member.is_told]
     data = {**news_of(item.spec), "nodes": [member.node_id for member in members]}
-    news: list[News] = [("GANG_FORMED", data)]
+    events: list[PendingEvent] = [("GANG_FORMED", data)]
     for member in members:
-        news.append(("WORK_CLAIMED", {**news_of(item.spec), "node_id": member.node_id, "token": member.token}))
+        events.append(("WORK_CLAIMED", {**news_of(item.spec), "node_id": member.node_id, "token": member.token}))
     turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))
     records: dict[RecordId, Any] = {} if submitter is None else {("submitter", submitter.name): submitter}
     if vain_of(tables, item.spec.shape) is not None:
@@ -134,7 +136,7 @@ def _granted_to_all(
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
         {item.spec.id: granted},
-        news,
+        events,
         {turn.key: turn},
         grants=len(members),
         clock=clock,
@@ -159,7 +161,7 @@ def with_members(item: Item, members: tuple[Member, ...], grant: Grant) -> Item:
     )
 
 
-def renewed(item: Item, token: int, at: At, *, is_done: bool = False) -> tuple[Item, Member]:
+def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) -> tuple[Item, Member]:
     """The item with one member's lease extended from now; or ended, as far as that member goes."""
     assert item.grant is not None
     members = tuple(
@@ -176,7 +178,7 @@ def renewed(item: Item, token: int, at: At, *, is_done: bool = False) -> tuple[I
     return with_members(item, members, item.grant), next(member for member in members if member.token == token)
 
 
-def collect(tables: Tables, op: ops.Claim, at: At) -> Decision | None:
+def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
     """What was granted to the node that claims while it waited; its lease begins anew. None when nothing was."""
     node_id = op.node_id.lower()
     untold = [tables.items[work_id] for work_id in tables.indexes.untold.get(node_id, ())]
@@ -202,17 +204,17 @@ def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | N
     return {}
 
 
-def over(tables: Tables, work_id: str, at: At) -> Decision:
+def over(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """The gathering's time is over, and the item steps back. If workers were held back for it, its class has had its
     turn, and they are let be for as long."""
     item, record = tables.items[work_id], tables.gatherings[work_id]
     gathered_ms, shape = gather_ms(tables, item), item.spec.shape
     nodes = [one[0] for one in standing_offers(tables, record, at.log_ms)]
-    news = (("GANG_TIMED_OUT", {**news_of(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
+    events = (("GANG_TIMED_OUT", {**news_of(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
     records: dict[RecordId, Any] = {("gathering", work_id): None}
     if tables.version < RESTS_SINCE or not can_come(tables, shape) or lets_others_first(tables, shape):
         back = _back(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
-        return Decision(Done({}), {work_id: back}, news, records=records)
+        return Decision(Done({}), {work_id: back}, events, records=records)
     turn, clock, submitter = after_grant(tables, class_of_shape(shape))
     if submitter is not None:
         records["submitter", submitter.name] = submitter
@@ -220,7 +222,7 @@ def over(tables: Tables, work_id: str, at: At) -> Decision:
     vain = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, gathered_ms))[-VAIN_MAX:]
     records["rest", ""] = RestRecord(at.log_ms + gathered_ms, at.log_ms + (1 + OTHERS_TIMES) * gathered_ms, vain)
     return Decision(
-        Done({}), {work_id: _back(item, gathered_ms, at)}, news, {turn.key: turn}, clock=clock, records=records
+        Done({}), {work_id: _back(item, gathered_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
     )
 
 
@@ -235,7 +237,7 @@ def _others(vain: tuple[Vain, ...], item: Item) -> tuple[Vain, ...]:
     return tuple(one for one in vain if one[0] != item.spec.shape)
 
 
-def _back(item: Item, pause_ms: int, at: At) -> Item:
+def _back(item: Item, pause_ms: int, at: EntryContext) -> Item:
     return item._replace(wake_log_ms=at.log_ms + pause_ms, wake_wall_ms=at.wall_ms + pause_ms)
 
 
@@ -244,7 +246,7 @@ def in_vain(tables: Tables) -> list[str]:
     return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
 
 
-def remembered_grant(tables: Tables, item: Item, token: int, at: At) -> KeyRecord:
+def remembered_grant(tables: Tables, item: Item, token: int, at: EntryContext) -> KeyRecord:
     """How long a repeat of the claim is to find the one lease that it was granted."""
     until_log_ms = at.log_ms + tables.limits.key_grace_ms
     return KeyRecord("", "", b"", b"", until_log_ms=until_log_ms, leases=((item.spec.id, token),))

@@ -6,10 +6,10 @@ from ringraft.state.decide import lock, time
 from ringraft.state.encoding.codec import pack_value, unpack
 from ringraft.state.model import Done, Key, Outcome, Rejected
 from ringraft.state.records import KeyRecord
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 
 
-def again(tables: Tables, known: KeyRecord, key: Key, at: At) -> Outcome:
+def again(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
     """The first outcome again; of a claim what is still leased so, of a lock the grant as it stands."""
     if known.body != key.body:
         return Rejected("idempotency_mismatch", f"the key {key.key} was used for another request: use a new one")

@@ -9,7 +9,7 @@ from ringraft.state.model import FINAL, HistoryEntry, Limits, Rejected, WorkStat
 from ringraft.state.records import End, Grant, Item, ItemSpec
 from ringraft.state.scheduling.gang import member_with
 from ringraft.state.scheduling.policy import backoff_ms
-from ringraft.state.tables import At, News, Tables
+from ringraft.state.tables import EntryContext, PendingEvent, Tables
 
 
 def news_of(spec: ItemSpec) -> dict[str, Any]:
@@ -48,7 +48,7 @@ def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkStat
     return result
 
 
-def place(item: Item, state: WorkState, at: At) -> Item:
+def place(item: Item, state: WorkState, at: EntryContext) -> Item:
     """The item as PENDING or BLOCKED; a PENDING one waits for its ``not_before`` if that lies ahead."""
     wake_wall_ms = None
     if state is WorkState.PENDING:
@@ -60,7 +60,7 @@ def place(item: Item, state: WorkState, at: At) -> Item:
     return item._replace(state=state, wake_log_ms=None, wake_wall_ms=wake_wall_ms, end=None)
 
 
-def cancelled(item: Item, at: At, limits: Limits, reason: str | None = None) -> tuple[Item, News]:
+def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None = None) -> tuple[Item, PendingEvent]:
     """The item as CANCELLED, whatever live state it is in."""
     grant, history, error = item.grant, item.history, item.error
     data = news_of(item.spec)
@@ -99,7 +99,9 @@ def ordinal(item: Item) -> int:
     return item.attempt if is_spent else item.attempt + 1
 
 
-def longer(item: Item, at: At, limits: Limits, outcome: str, reason: str | None = None) -> tuple[HistoryEntry, ...]:
+def longer(
+    item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None
+) -> tuple[HistoryEntry, ...]:
     """The item's history with the end of its newest grant; the oldest entries go beyond the limit."""
     grant = item.grant
     assert grant is not None
@@ -107,7 +109,7 @@ def longer(item: Item, at: At, limits: Limits, outcome: str, reason: str | None 
     return (*item.history, entry)[-limits.history_max :] if item.history else (entry,)
 
 
-def freed(item: Item, at: At, limits: Limits, outcome: str, reason: str | None = None) -> Item:
+def freed(item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None) -> Item:
     """The lease ended without spending an attempt: PENDING again, at once."""
     grant = item.grant
     assert grant is not None
@@ -117,7 +119,7 @@ def freed(item: Item, at: At, limits: Limits, outcome: str, reason: str | None =
 
 def spent(
     item: Item,
-    at: At,
+    at: EntryContext,
     limits: Limits,
     outcome: str,
     *,

@@ -7,10 +7,9 @@ from dataclasses import fields, replace
 from ringraft.state import commands as ops
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.voter import try_again
-from ringraft.state.model import Done, Limits, Rejected
-from ringraft.state.record import later_fields
+from ringraft.state.model import Done, Limits, Rejected, later_fields
 from ringraft.state.records import ConfiguredRecord
-from ringraft.state.tables import At, Decision, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 
 LIMIT_MAX = 1 << 50
 """No limit is larger, so that sums of a few stay below 2**53."""
@@ -22,16 +21,16 @@ CONFIGURED_SINCE = 5
 """The version of the rules from which on it is kept when the settings of the cluster were changed."""
 
 
-def changed_settings(tables: Tables, at: At) -> dict[RecordId, ConfiguredRecord]:
+def changed_settings(tables: Tables, at: EntryContext) -> dict[RecordId, ConfiguredRecord]:
     """What a decision that changes limits or a mode keeps beside them."""
     return {("configured", ""): ConfiguredRecord(at.index)} if tables.version >= CONFIGURED_SINCE else {}
 
 
-def configure(tables: Tables, op: ops.Configure, at: At) -> Decision | Rejected:
+def configure(tables: Tables, op: ops.Configure, at: EntryContext) -> Decision | Rejected:
     return _refused(op.limits) or Decision(Done({}), limits=op.limits, records=changed_settings(tables, at))
 
 
-def change_limits(tables: Tables, op: ops.ChangeLimits, at: At) -> Decision | Rejected:
+def change_limits(tables: Tables, op: ops.ChangeLimits, at: EntryContext) -> Decision | Rejected:
     if not tables.is_configured:
         return try_again("the first leader has not entered the limits yet")
     later = later_fields(Limits)
@@ -42,12 +41,12 @@ def change_limits(tables: Tables, op: ops.ChangeLimits, at: At) -> Decision | Re
     limits = replace(tables.limits, **changes)
     if refused := _refused(limits):
         return refused
-    news = (("LIMITS_CHANGED", {"limits": changes}),)
+    events = (("LIMITS_CHANGED", {"limits": changes}),)
     answer = Done({"status": "set", "count": len(changes)})
     if not changes:
         return Decision(answer, remembered=remembered(tables, at))
     records = changed_settings(tables, at)
-    return Decision(answer, news=news, limits=limits, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, limits=limits, records=records, remembered=remembered(tables, at))
 
 
 def _refused(limits: Limits) -> Rejected | None:

@@ -11,10 +11,10 @@ from heapq import nsmallest
 from ringraft.state import commands as ops
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected
 from ringraft.state.records import KeyRecord, LockRecord
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 
-def request(tables: Tables, op: ops.LockRequest, at: At) -> Decision | Rejected:
+def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
     fault = _ttl_fault(tables, op.ttl_ms)
     if fault is not None:
         return fault
@@ -28,19 +28,19 @@ def request(tables: Tables, op: ops.LockRequest, at: At) -> Decision | Rejected:
         return Rejected("queue_full", "the log entry has granted as many leases as it may: send the request again")
     token = at.index * TOKENS_PER_ENTRY + at.grants
     lock = LockRecord(op.name, op.holder, token, op.ttl_ms, at.log_ms + op.ttl_ms, op.lease_id, at.wall_ms)
-    news = (_news("LOCK_GRANTED", lock),)
+    events = (_news("LOCK_GRANTED", lock),)
     return Decision(
-        _granted(lock, at), news=news, locks={op.name: lock}, grants=1, remembered=_key(tables, at, op.name, token)
+        _granted(lock, at), events=events, locks={op.name: lock}, grants=1, remembered=_key(tables, at, op.name, token)
     )
 
 
-def _key(tables: Tables, at: At, name: str = "", token: int = 0) -> KeyRecord:
+def _key(tables: Tables, at: EntryContext, name: str = "", token: int = 0) -> KeyRecord:
     """How long a repeat finds the outcome: at least the grace, and while the grant lives."""
     lock = (name, token) if name else None
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, lock=lock)
 
 
-def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at: At) -> Decision | Rejected:
+def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
     """The same grant for who names it, a refusal for everybody else."""
     if op.lease_id is None or (op.lease_id, op.holder) != (held.lease_id, held.holder):
         return _held(held, at)
@@ -50,7 +50,7 @@ def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at
     return Decision(_granted(held, at), remembered=_key(tables, at, held.name, held.token))
 
 
-def again(tables: Tables, name: str, token: int, at: At) -> Done | Rejected:
+def again(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Rejected:
     """The answer to a repeat of the request that was granted ``token``; never another grant."""
     held = tables.locks.get(name)
     if held is None or held.token != token:
@@ -59,7 +59,7 @@ def again(tables: Tables, name: str, token: int, at: At) -> Done | Rejected:
     return _granted(held, at)
 
 
-def renew(tables: Tables, op: ops.LockRenew, at: At) -> Decision | Rejected:
+def renew(tables: Tables, op: ops.LockRenew, at: EntryContext) -> Decision | Rejected:
     lock = _own(tables, op, at)
     if isinstance(lock, Rejected):
         return lock
@@ -73,7 +73,7 @@ def renew(tables: Tables, op: ops.LockRenew, at: At) -> Decision | Rejected:
     return Decision(_granted(renewed, at), locks={lock.name: renewed})
 
 
-def release(tables: Tables, op: ops.LockRelease, at: At) -> Decision | Rejected:
+def release(tables: Tables, op: ops.LockRelease, at: EntryContext) -> Decision | Rejected:
     if op.name not in tables.locks and 0 < op.token < at.index * TOKENS_PER_ENTRY:
         # Released before, or over: a repeat whose first answer was lost must not look like a fault.
         return Decision(_released(op.name, op.holder, op.token), remembered=_key(tables, at))
@@ -81,13 +81,13 @@ def release(tables: Tables, op: ops.LockRelease, at: At) -> Decision | Rejected:
     if isinstance(lock, Rejected):
         return lock
     done = _released(lock.name, lock.holder, lock.token)
-    news = (_news("LOCK_RELEASED", lock),)
-    return Decision(done, news=news, locks={lock.name: None}, remembered=_key(tables, at))
+    events = (_news("LOCK_RELEASED", lock),)
+    return Decision(done, events=events, locks={lock.name: None}, remembered=_key(tables, at))
 
 
-def due(tables: Tables, name: str, at: At) -> Decision:
+def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     """The lock's time is over."""
-    return Decision(Done({}), news=(_news("LOCK_EXPIRED", tables.locks[name]),), locks={name: None})
+    return Decision(Done({}), events=(_news("LOCK_EXPIRED", tables.locks[name]),), locks={name: None})
 
 
 def page(tables: Tables, cursor: str | None, limit: int) -> tuple[list[LockRecord], str | None]:
@@ -97,7 +97,7 @@ def page(tables: Tables, cursor: str | None, limit: int) -> tuple[list[LockRecor
     return [tables.locks[name] for name in names[:limit]], following
 
 
-def _own(tables: Tables, op: ops.LockRenew | ops.LockRelease, at: At) -> LockRecord | Rejected:
+def _own(tables: Tables, op: ops.LockRenew | ops.LockRelease, at: EntryContext) -> LockRecord | Rejected:
     """The lock, if it is held with the token of ``op`` by whom ``op`` names."""
     lock = tables.locks.get(op.name)
     if lock is None or lock.token != op.token:
@@ -108,7 +108,7 @@ def _own(tables: Tables, op: ops.LockRenew | ops.LockRelease, at: At) -> LockRec
     return lock
 
 
-def _granted(lock: LockRecord, at: At) -> Done:
+def _granted(lock: LockRecord, at: EntryContext) -> Done:
     left_ms = max(0, lock.expires_log_ms - at.log_ms)
     return Done(
         {"granted": True, "name": lock.name, "holder": lock.holder, "token": lock.token, "expires_in_ms": left_ms}
@@ -119,7 +119,7 @@ def _released(name: str, holder: str | None, token: int) -> Done:
     return Done({"status": "released", "name": name, "holder": holder, "token": token, "expires_in_ms": 0})
 
 
-def _held(lock: LockRecord, at: At) -> Rejected:
+def _held(lock: LockRecord, at: EntryContext) -> Rejected:
     left_s = max(0, lock.expires_log_ms - at.log_ms) / 1000
     told = f"{lock.holder} holds {lock.name} for {left_s} s more unless it renews: try again then"
     return Rejected("lease_held", told, members={"name": lock.name, "holder": lock.holder, "expires_in_s": left_s})
@@ -133,5 +133,5 @@ def _ttl_fault(tables: Tables, ttl_ms: int) -> Rejected | None:
     return Rejected("invalid_field", told, (("/ttl_s", told),))
 
 
-def _news(kind: str, lock: LockRecord) -> News:
+def _news(kind: str, lock: LockRecord) -> PendingEvent:
     return kind, {"name": lock.name, "holder": lock.holder, "token": lock.token}

@@ -10,11 +10,11 @@ from ringraft.state.decide.add import full
 from ringraft.state.decide.item import freed, lease_news, spent
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
+from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import Done, Epoch, Rejected, WorkState
 from ringraft.state.records import Item, NodeRecord
 from ringraft.state.scheduling.games import offer_fault
-from ringraft.state.scheduling.matching import capabilities_fault
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 MODES = ("raft", "bully", "hybrid")
 MEMBERSHIP_MODES = ("http", "swim", "hybrid")
@@ -27,7 +27,7 @@ GONE_LOOKS_MAX = 64
 """Nodes that are down and looked at when a new one needs the place of one."""
 
 
-def register_node(tables: Tables, op: ops.RegisterNode, at: At) -> Decision | Rejected:
+def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Decision | Rejected:
     fault = capabilities_fault(op.capabilities)
     if fault is not None:
         return Rejected("invalid_field", f"capabilities {fault}", (("/capabilities", fault),))
@@ -40,13 +40,13 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: At) -> Decision | Re
         return Rejected("conflict", told)
     is_new = old is None or op.incarnation > old.incarnation
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     if old is not None and 0 < old.incarnation < op.incarnation:
         for item in held_by(tables, name):
             items[item.spec.id], told_of = _superseded(tables, item, op.node_id, at)
-            news += told_of
+            events += told_of
     if is_new and not _was_told_online(old):
-        news.append(("HOST_ONLINE", {"node_id": op.node_id, "incarnation": op.incarnation}))
+        events.append(("HOST_ONLINE", {"node_id": op.node_id, "incarnation": op.incarnation}))
     record = NodeRecord(
         op.node_id,
         op.incarnation,
@@ -65,24 +65,24 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: At) -> Decision | Re
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
     answer = {"status": "registered", "freed": len(items), **({"knows_games": True} if op.games else {})}
-    return _known(tables, record, Done(answer), items, news)
+    return _known(tables, record, Done(answer), items, events)
 
 
 def _known(
-    tables: Tables, record: NodeRecord, answer: Done, items: dict[str, Item | None], news: list[News]
+    tables: Tables, record: NodeRecord, answer: Done, items: dict[str, Item | None], events: list[PendingEvent]
 ) -> Decision | Rejected:
     """The node is known from now on; where there is no place for another, one that is gone is forgotten for it."""
     name, limit = record.node_id.lower(), tables.limits.nodes_max
     if name in tables.nodes or len(tables.nodes) < limit:
-        return Decision(answer, items, news, nodes={name: record})
+        return Decision(answer, items, events, nodes={name: record})
     gone = _longest_gone(tables)
     if gone is None:
         return full("nodes_max", limit, "nodes are known, and none of them is gone")
     nodes, paces, told = _forgotten(tables, gone)
-    return Decision(answer, items, [told, *news], nodes={**nodes, name: record}, records=paces)
+    return Decision(answer, items, [told, *events], nodes={**nodes, name: record}, records=paces)
 
 
-def _retire_log_ms(tables: Tables, at: At) -> int | None:
+def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
     return at.log_ms + tables.limits.retention_ms if tables.version >= RETIRES_SINCE else None
 
 
@@ -100,22 +100,22 @@ def _may_go(tables: Tables, name: str) -> bool:
     return name not in tables.indexes.leases and name not in tables.drained
 
 
-def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None], dict[RecordId, None], News]:
+def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None], dict[RecordId, None], PendingEvent]:
     """What goes with a node, and the news of it."""
     paces: dict[RecordId, None] = {("pace", name): None} if name in tables.paces else {}
     return {name: None}, paces, ("HOST_FORGOTTEN", {"node_id": tables.nodes[name].node_id})
 
 
-def due(tables: Tables, name: str, at: At) -> Decision:
+def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     """A node has been down for as long as final items are kept; one that may not go yet is looked at again later."""
     record = tables.nodes[name]
     if record.retire_log_ms is None or not _may_go(tables, name):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})
     nodes, paces, told = _forgotten(tables, name)
-    return Decision(Done({}), news=(told,), nodes=nodes, records=paces)
+    return Decision(Done({}), events=(told,), nodes=nodes, records=paces)
 
 
-def still_there(tables: Tables, name: str, at: At) -> dict[str, NodeRecord | None]:
+def still_there(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRecord | None]:
     """A node that asks for work is not gone, though the membership does not hear it: its time begins anew, at most
     twice in that time."""
     record = tables.nodes.get(name)
@@ -132,7 +132,7 @@ def held_by(tables: Tables, node_id: str) -> list[Item]:
     return sorted(held, key=lambda item: item.spec.seq)
 
 
-def _superseded(tables: Tables, item: Item, node_id: str, at: At) -> tuple[Item, list[News]]:
+def _superseded(tables: Tables, item: Item, node_id: str, at: EntryContext) -> tuple[Item, list[PendingEvent]]:
     """The holder's older self is gone: an attempt is spent only if it had started."""
     assert item.grant is not None
     data = lease_news(item.spec, item.grant) | {"reason": "superseded"}
@@ -140,13 +140,13 @@ def _superseded(tables: Tables, item: Item, node_id: str, at: At) -> tuple[Item,
         return freed(item, at, tables.limits, "superseded"), [("WORK_RELEASED", data)]
     reason = f"{node_id} was restarted"
     after = spent(item, at, tables.limits, "superseded", reason=reason)
-    news: list[News] = [("WORK_RELEASED", data)]
+    events: list[PendingEvent] = [("WORK_RELEASED", data)]
     if after.state is WorkState.FAILED:
-        news.append(("WORK_FAILED", data))
-    return after, news
+        events.append(("WORK_FAILED", data))
+    return after, events
 
 
-def node_status(tables: Tables, op: ops.NodeStatus, at: At) -> Decision | Rejected:
+def node_status(tables: Tables, op: ops.NodeStatus, at: EntryContext) -> Decision | Rejected:
     name = op.node_id.lower()
     old = tables.nodes.get(name)
     if old is None:
@@ -175,22 +175,22 @@ def _will_register(old: NodeRecord, op: ops.NodeStatus) -> bool:
     return 0 < old.incarnation < op.incarnation
 
 
-def begin(tables: Tables, op: ops.Begin, at: At) -> Decision | Rejected:
+def begin(tables: Tables, op: ops.Begin, at: EntryContext) -> Decision | Rejected:
     if at.epoch == tables.epoch:
         return Decision(Done({}))
     data = {"leader_id": op.leader_id, "term": at.epoch.number}
-    news = (*_leader_lost(tables), ("LEADER_ELECTED", data))
-    return Decision(Done({}), news=news, epoch=at.epoch, begun_by=op.leader_id)
+    events = (*_leader_lost(tables), ("LEADER_ELECTED", data))
+    return Decision(Done({}), events=events, epoch=at.epoch, begun_by=op.leader_id)
 
 
-def _leader_lost(tables: Tables) -> tuple[News, ...]:
+def _leader_lost(tables: Tables) -> tuple[PendingEvent, ...]:
     """While nobody leads nobody can say so: it is told by the entry that ends the epoch."""
     if not tables.begun_by:
         return ()
     return (("LEADER_LOST", {"leader_id": tables.begun_by, "term": tables.epoch.number}),)
 
 
-def set_mode(tables: Tables, op: ops.SetMode, at: At) -> Decision | Rejected:
+def set_mode(tables: Tables, op: ops.SetMode, at: EntryContext) -> Decision | Rejected:
     if op.mode not in MODES:
         told = f"{op.mode!r} is not one of {', '.join(MODES)}"
         return Rejected("invalid_field", f"mode {told}", (("/mode", told),))
@@ -201,12 +201,12 @@ def set_mode(tables: Tables, op: ops.SetMode, at: At) -> Decision | Rejected:
     answer, records = Done({"status": "set", "mode": op.mode}), changed_settings(tables, at)
     if not tables.mode:
         return Decision(answer, mode=op.mode, records=records)
-    news = (*_leader_lost(tables), ("CONSENSUS_MODE_CHANGED", {"mode": op.mode, "before": tables.mode}))
+    events = (*_leader_lost(tables), ("CONSENSUS_MODE_CHANGED", {"mode": op.mode, "before": tables.mode}))
     epoch = Epoch(tables.epoch.generation + 1, 0)
-    return Decision(answer, news=news, mode=op.mode, epoch=epoch, records=records)
+    return Decision(answer, events=events, mode=op.mode, epoch=epoch, records=records)
 
 
-def set_membership(tables: Tables, op: ops.SetMembership, at: At) -> Decision | Rejected:
+def set_membership(tables: Tables, op: ops.SetMembership, at: EntryContext) -> Decision | Rejected:
     if op.mode not in MEMBERSHIP_MODES:
         told = f"{op.mode!r} is not one of {', '.join(MEMBERSHIP_MODES)}"
         return Rejected("invalid_field", f"membership {told}", (("/mode", told),))
@@ -215,12 +215,12 @@ def set_membership(tables: Tables, op: ops.SetMembership, at: At) -> Decision | 
         return Decision(Done({"status": "exists", "mode": op.mode}))
     if op.before != before:
         return try_again(f"decided on membership {op.before or 'none'}, and it is {before or 'none'} by now")
-    news = (("MEMBERSHIP_MODE_CHANGED", {"mode": op.mode, "before": before}),) if before else ()
+    events = (("MEMBERSHIP_MODE_CHANGED", {"mode": op.mode, "before": before}),) if before else ()
     answer = Done({"status": "set", "mode": op.mode})
-    return Decision(answer, news=news, membership=op.mode, records=changed_settings(tables, at))
+    return Decision(answer, events=events, membership=op.mode, records=changed_settings(tables, at))
 
 
-def local_refused(tables: Tables, op: ops.LocalRefused, at: At) -> Decision | Rejected:
+def local_refused(tables: Tables, op: ops.LocalRefused, at: EntryContext) -> Decision | Rejected:
     detail = op.detail[: tables.limits.error_chars_max]
     data = {"node_id": op.node_id, "verb": op.verb, "key": op.key, "code": op.code, "detail": detail}
-    return Decision(Done({}), news=(("WORK_LOCAL_REFUSED", data),))
+    return Decision(Done({}), events=(("WORK_LOCAL_REFUSED", data),))

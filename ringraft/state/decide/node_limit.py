@@ -7,7 +7,7 @@ from ringraft.state.decide.control import remembered
 from ringraft.state.model import Done, Rejected
 from ringraft.state.records import NodeLimitRecord
 from ringraft.state.scheduling.policy import EVERY_NODE
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 
 NODE_LIMIT_MAX = 4096
 """Of one node and type; a limit of 0 keeps the type away from the node."""
@@ -16,7 +16,7 @@ NODE_LIMITS_MAX = 4096
 """Limits at once. Part of what apply does: another value needs another version of commands."""
 
 
-def set_limits(tables: Tables, op: ops.SetNodeLimits, at: At) -> Decision | Rejected:
+def set_limits(tables: Tables, op: ops.SetNodeLimits, at: EntryContext) -> Decision | Rejected:
     faults = []
     said: dict[tuple[str, str], NodeLimitRecord | None] = {}
     for number, (node_id, work_type, limit) in enumerate(op.limits):
@@ -34,7 +34,7 @@ def set_limits(tables: Tables, op: ops.SetNodeLimits, at: At) -> Decision | Reje
         {"node_id": key[0], "work_type": key[1], "limit": None if record is None else record.limit}
         for key, record in changed.items()
     ]
-    news = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": told}),) if changed else ()
+    events = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": told}),) if changed else ()
     records = {("node_limit", key): record for key, record in changed.items()}
     answer = Done({"status": "set", "count": len(changed)})
-    return Decision(answer, news=news, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))

@@ -21,7 +21,6 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.drain import is_drained
 from ringraft.state.decide.gang import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.item import freed, lease_news
 from ringraft.state.decide.node import still_there
@@ -36,6 +35,7 @@ from ringraft.state.scheduling.policy import (
     can_come,
     gathering,
     has_room,
+    is_drained,
     is_firm,
     is_quarantined,
     lets_others_first,
@@ -43,7 +43,7 @@ from ringraft.state.scheduling.policy import (
     rests_until,
     worker_refused_because,
 )
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import unpacked_map
 
 PLACE_MS = 60_000
@@ -80,7 +80,9 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
     return has_type and spare.has(other.spec.shape)
 
 
-def _lowest_for_one(tables: Tables, node: NodeRecord, running: list[Item], at: At) -> tuple[Item, Item] | None:
+def _lowest_for_one(
+    tables: Tables, node: NodeRecord, running: list[Item], at: EntryContext
+) -> tuple[Item, Item] | None:
     """The lowest of what a node runs that stands in the way of a higher item for one worker, and that one."""
     places = {one.work_id for one in tables.places.values() if one.until_log_ms > at.log_ms}
     if len(places) >= PLACES_MAX:
@@ -91,7 +93,7 @@ def _lowest_for_one(tables: Tables, node: NodeRecord, running: list[Item], at: A
     return next((pair for pair in pairs if yields_to(tables, node, *pair)), None)
 
 
-def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) -> list[Item]:
+def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> list[Item]:
     """The first of each shape that the idle node could run, has this priority and was not taken at once; best first."""
     found: list[tuple[int, str]] = []
     for _, of_class in offered_classes(tables, node.work_types):
@@ -105,11 +107,11 @@ def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) ->
     return [tables.items[first[-1]] for first in sorted(found)]
 
 
-def _is_old(item: Item, at: At) -> bool:
+def _is_old(item: Item, at: EntryContext) -> bool:
     return at.wall_ms - item.spec.created_wall_ms >= PATIENCE_MS
 
 
-def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) -> Item | None:
+def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> Item | None:
     """The gang of this priority that the node could be one of: the one that workers are held back for, else the
     highest; those that are to let others go first come last."""
     if rests_until(tables) > at.log_ms:
@@ -138,7 +140,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: At) -> It
 
 
 def make_room(
-    tables: Tables, op: ops.Renew, renewed: dict[str, Item | None], answers: list[dict[str, Any]], at: At
+    tables: Tables, op: ops.Renew, renewed: dict[str, Item | None], answers: list[dict[str, Any]], at: EntryContext
 ) -> Decision | None:
     """The renewal, with one item taken back to make room for what waits; None when there is no need."""
     margin, node = tables.limits.preempt_margin, tables.nodes.get(op.node_id.lower())
@@ -153,8 +155,8 @@ def make_room(
     if gang is not None and (found is None or gang.priority >= found[1].priority):
         promised = _promise(tables, node, running, gang, at)
         if promised is not None:
-            lowest, records, news = promised
-            decision = Decision(Done({"leases": answers}), renewed, news, records=records)
+            lowest, records, events = promised
+            decision = Decision(Done({"leases": answers}), renewed, events, records=records)
             return decision if lowest is None else _taken_back(tables, decision, lowest, gang, at)
     if found is None:
         return None
@@ -164,8 +166,8 @@ def make_room(
 
 
 def _promise(
-    tables: Tables, node: NodeRecord, running: list[Item], gang: Item, at: At
-) -> tuple[Item | None, dict[RecordId, Any], tuple[News, ...]] | None:
+    tables: Tables, node: NodeRecord, running: list[Item], gang: Item, at: EntryContext
+) -> tuple[Item | None, dict[RecordId, Any], tuple[PendingEvent, ...]] | None:
     """What a node that runs lower work does for a gang: (the item to take back, if all others are there; records;
     news). None: it has nothing to do with it."""
     name, lowest = node.node_id.lower(), next((one for one in running if yields_to(tables, node, one, gang)), None)
@@ -184,7 +186,7 @@ def _promise(
     return lowest if missing == 1 else None, records, begun_news(tables, gang, record.offers)
 
 
-def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: At) -> Decision:
+def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
     """The renewal without one of its leases, which ends for what waits."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
     back = freed(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}")
@@ -195,11 +197,11 @@ def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, 
     data = lease_news(lowest.spec, lowest.grant) | {"reason": PREEMPTED, "made_room_for": waiting.spec.work_id}
     renewal.outcome = Done({"leases": told})
     renewal.items = {**renewal.items, lowest.spec.id: back}
-    renewal.news = (*renewal.news, ("WORK_RELEASED", data))
+    renewal.events = (*renewal.events, ("WORK_RELEASED", data))
     return renewal
 
 
-def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: At) -> Decision | None:
+def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
     """The item for which room was made at the node that claims; None if it cannot have it now."""
     place = tables.places.get(spare.node_id)
     if place is None or place.until_log_ms <= at.log_ms:

@@ -12,7 +12,7 @@ from ringraft.state.model import Done, Rejected
 from ringraft.state.records import FaultRecord, Item
 from ringraft.state.scheduling.games import STAGE_TYPES, game_name, game_of
 from ringraft.state.scheduling.policy import is_quarantined
-from ringraft.state.tables import At, Decision, News, RecordId, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 FAULTS_MAX = 4096
 """Classes suspected or in quarantine; beyond it no further one is suspected. Part of what apply does."""
@@ -22,8 +22,8 @@ ERROR_CHARS_MAX = 200
 
 
 def after_failure(
-    tables: Tables, item: Item, error: str, at: At
-) -> tuple[dict[RecordId, FaultRecord | None], list[News]]:
+    tables: Tables, item: Item, error: str, at: EntryContext
+) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
     """What a failure of the item's present attempt makes of its class."""
     new, grant, limits = item.spec.new, item.grant, tables.limits
     if not new.class_key or grant is None:
@@ -63,18 +63,18 @@ def after_success(tables: Tables, item: Item) -> dict[RecordId, FaultRecord | No
     return {("fault", key): None} if known is not None and known.since_wall_ms is None else {}
 
 
-def after_new_version(tables: Tables, name: str) -> tuple[dict[RecordId, FaultRecord | None], list[News]]:
+def after_new_version(tables: Tables, name: str) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
     """A new version of a game starts without the failures and quarantines of the earlier ones."""
     keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and game_name(key[1]) == name)
     held = (key for key in keys if is_quarantined(tables, key))
-    news: list[News] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]
-    return {("fault", key): None for key in keys}, news
+    events: list[PendingEvent] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]
+    return {("fault", key): None for key in keys}, events
 
 
-def lift(tables: Tables, op: ops.LiftQuarantine, at: At) -> Decision | Rejected:
+def lift(tables: Tables, op: ops.LiftQuarantine, at: EntryContext) -> Decision | Rejected:
     key = op.work_type, op.class_key
     if not is_quarantined(tables, key):
         return Rejected("not_found", f"{op.work_type}/{op.class_key} is in no quarantine")
     data = {"work_type": op.work_type, "config": op.class_key}
-    answer, news = Done({"status": "lifted", **data}), (("CONFIG_QUARANTINE_LIFTED", data),)
-    return Decision(answer, news=news, records={("fault", key): None}, remembered=remembered(tables, at))
+    answer, events = Done({"status": "lifted", **data}), (("CONFIG_QUARANTINE_LIFTED", data),)
+    return Decision(answer, events=events, records={("fault", key): None}, remembered=remembered(tables, at))

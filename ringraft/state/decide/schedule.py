@@ -10,14 +10,13 @@ from dataclasses import replace
 from heapq import nsmallest
 from typing import Any
 
-from ringraft.state import standing_commands as ops
-from ringraft.state.decide.add import Births, full
+from ringraft.state import commands as ops
+from ringraft.state.decide.add import NewItems, full
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.item import cancelled
 from ringraft.state.model import Done, NewItem, Rejected, WorkState
-from ringraft.state.records import BIRTHS_PER_ENTRY, Item
-from ringraft.state.standing import ScheduleOrder, ScheduleRecord
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.records import BIRTHS_PER_ENTRY, Item, ScheduleOrder, ScheduleRecord
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 OVERLAPS = ("skip", "queue", "cancel", "allow")
 EVERY_MIN_MS = 1_000
@@ -26,7 +25,7 @@ SPAN_MAX_MS = 366 * 86_400_000
 WHY_CHARS_MAX = 500
 
 
-def create(tables: Tables, op: ops.CreateSchedule, at: At) -> Decision | Rejected:
+def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision | Rejected:
     fault = _fault(op.order)
     if fault is not None:
         return fault
@@ -40,14 +39,14 @@ def create(tables: Tables, op: ops.CreateSchedule, at: At) -> Decision | Rejecte
     if len(tables.schedules) >= tables.limits.schedules_max:
         return full("schedules_max", tables.limits.schedules_max, "schedules")
     # What could never be added is refused now and not at the first firing.
-    births = Births(tables, at, parent=None)
+    births = NewItems(tables, at, parent=None)
     refused = births.plan((op.order.item,), ("/item",))
     if refused is not None and refused.code != "queue_full":
         return refused
     record = ScheduleRecord(schedule_id, born, op.order, op.due_wall_ms, at.wall_ms)
     return Decision(
         Done({"status": "created", "schedule_id": schedule_id}),
-        news=[("SCHEDULE_CREATED", {"schedule_id": schedule_id})],
+        events=[("SCHEDULE_CREATED", {"schedule_id": schedule_id})],
         records={("schedule", schedule_id.lower()): record},
         births=1,
         remembered=remembered(tables, at),
@@ -70,11 +69,11 @@ def _fault(order: ScheduleOrder) -> Rejected | None:
     return Rejected("invalid_field", faults[0][1], tuple(faults)) if faults else None
 
 
-def pause(tables: Tables, op: ops.PauseSchedule, at: At) -> Decision | Rejected:
+def pause(tables: Tables, op: ops.PauseSchedule, at: EntryContext) -> Decision | Rejected:
     return _steer(tables, op.schedule_id, at, "paused", is_paused=True)
 
 
-def resume(tables: Tables, op: ops.ResumeSchedule, at: At) -> Decision | Rejected:
+def resume(tables: Tables, op: ops.ResumeSchedule, at: EntryContext) -> Decision | Rejected:
     found = tables.schedules.get(op.schedule_id.lower())
     if found is not None and not found.is_paused:
         answer = Done({"status": "resumed", "schedule_id": found.schedule_id})
@@ -82,31 +81,31 @@ def resume(tables: Tables, op: ops.ResumeSchedule, at: At) -> Decision | Rejecte
     return _steer(tables, op.schedule_id, at, "resumed", is_paused=False, due_wall_ms=op.due_wall_ms)
 
 
-def _steer(tables: Tables, schedule_id: str, at: At, told: str, **changes: Any) -> Decision | Rejected:
+def _steer(tables: Tables, schedule_id: str, at: EntryContext, told: str, **changes: Any) -> Decision | Rejected:
     found = tables.schedules.get(schedule_id.lower())
     if found is None:
         return Rejected("not_found", f"there is no schedule {schedule_id}")
     return Decision(
         Done({"status": told, "schedule_id": found.schedule_id}),
-        news=[(f"SCHEDULE_{told.upper()}", {"schedule_id": found.schedule_id})],
+        events=[(f"SCHEDULE_{told.upper()}", {"schedule_id": found.schedule_id})],
         records={("schedule", schedule_id.lower()): replace(found, **changes)},
         remembered=remembered(tables, at),
     )
 
 
-def delete(tables: Tables, op: ops.DeleteSchedule, at: At) -> Decision | Rejected:
+def delete(tables: Tables, op: ops.DeleteSchedule, at: EntryContext) -> Decision | Rejected:
     found = tables.schedules.get(op.schedule_id.lower())
     if found is None:
         return Rejected("not_found", f"there is no schedule {op.schedule_id}")
     return Decision(
         Done({"status": "deleted", "schedule_id": found.schedule_id}),
-        news=[("SCHEDULE_DELETED", {"schedule_id": found.schedule_id})],
+        events=[("SCHEDULE_DELETED", {"schedule_id": found.schedule_id})],
         records={("schedule", op.schedule_id.lower()): None},
         remembered=remembered(tables, at),
     )
 
 
-def fire(tables: Tables, op: ops.FireSchedule, at: At) -> Decision | Rejected:
+def fire(tables: Tables, op: ops.FireSchedule, at: EntryContext) -> Decision | Rejected:
     found = tables.schedules.get(op.schedule_id.lower())
     if found is None or found.born != op.born or found.is_paused or found.due_wall_ms != op.due_wall_ms:
         return Rejected("conflict", f"{op.schedule_id} does not wait for this time: it was fired, paused or changed")
@@ -125,7 +124,7 @@ GRACE_MS = 60_000
 """A time is not missed yet when an election, or a busy leader, made it this late."""
 
 
-def run(tables: Tables, op: ops.RunSchedule, at: At) -> Decision | Rejected:
+def run(tables: Tables, op: ops.RunSchedule, at: EntryContext) -> Decision | Rejected:
     found = tables.schedules.get(op.schedule_id.lower())
     if found is None:
         return Rejected("not_found", f"there is no schedule {op.schedule_id}")
@@ -134,12 +133,12 @@ def run(tables: Tables, op: ops.RunSchedule, at: At) -> Decision | Rejected:
     return decision
 
 
-def _add(tables: Tables, record: ScheduleRecord, at: At) -> Decision:
+def _add(tables: Tables, record: ScheduleRecord, at: EntryContext) -> Decision:
     """Its item, as the overlap with the one before allows. A refusal is counted, and the next time comes."""
     order, before = record.order, _live(tables, record.last_work_id)
     new: NewItem = order.item
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     if before is not None:
         # Of a queue that has one waiting already: a second would only be late as well.
         if order.overlap == "skip" or (order.overlap == "queue" and before.state is WorkState.BLOCKED):
@@ -149,8 +148,8 @@ def _add(tables: Tables, record: ScheduleRecord, at: At) -> Decision:
             new = replace(new, depends_on=depends_on, on_dependency_failure="run")
         elif order.overlap == "cancel":
             items[before.spec.id], event = cancelled(before, at, tables.limits, f"{record.schedule_id} comes again")
-            news.append(event)
-    births = Births(tables, at, parent=None)
+            events.append(event)
+    births = NewItems(tables, at, parent=None)
     refused = births.plan((new,), ("/item",))
     if refused is not None:
         told = refused.detail[:WHY_CHARS_MAX]
@@ -159,7 +158,7 @@ def _add(tables: Tables, record: ScheduleRecord, at: At) -> Decision:
     fired = replace(record, fired=record.fired + 1, last_wall_ms=at.wall_ms, last_work_id=work_id)
     decision = _told(fired, "fired", work_id)
     decision.items, decision.births = {**items, **births.items}, len(births.items)
-    decision.news = [*news, *births.news, *decision.news]
+    decision.events = [*events, *births.events, *decision.events]
     return decision
 
 
@@ -172,7 +171,7 @@ def _told(record: ScheduleRecord, status: str, work_id: str | None) -> Decision:
     data = {"schedule_id": record.schedule_id, "work_id": work_id}
     return Decision(
         Done({"status": status, **data}),
-        news=[(f"SCHEDULE_{status.upper()}", data)],
+        events=[(f"SCHEDULE_{status.upper()}", data)],
         records={("schedule", record.schedule_id.lower()): record},
     )
 

@@ -7,7 +7,7 @@ from ringraft.state.decide.control import WEIGHT_MAX, remembered
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected
 from ringraft.state.records import ShareRecord
 from ringraft.state.scheduling.policy import OPERATOR
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 
 SHARES_MAX = 1024
 """Submitters of whom something is said. Part of what apply does: another value needs another version of commands."""
@@ -16,7 +16,7 @@ BOUNDS = {"weight": (1, WEIGHT_MAX), "items": (0, 1 << 32), "leases": (0, TOKENS
 """Least and most of each part of a share."""
 
 
-def set_shares(tables: Tables, op: ops.SetShares, at: At) -> Decision | Rejected:
+def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision | Rejected:
     faults = []
     said: dict[str, ShareRecord] = {}
     for number, (submitter, part, value) in enumerate(op.changes):
@@ -36,7 +36,7 @@ def set_shares(tables: Tables, op: ops.SetShares, at: At) -> Decision | Rejected
     gone = {name for name, one in changed.items() if one is None}
     if len((tables.shares.keys() | changed.keys()) - gone) > SHARES_MAX:
         return Rejected("conflict", f"there would be more than {SHARES_MAX} shares: set some to null first")
-    news = (("SHARES_CHANGED", {"submitters": [name or OPERATOR for name in changed]}),) if changed else ()
+    events = (("SHARES_CHANGED", {"submitters": [name or OPERATOR for name in changed]}),) if changed else ()
     answer = Done({"status": "set", "count": len(changed)})
     records = {("share", name): one for name, one in changed.items()}
-    return Decision(answer, news=news, records=records, remembered=remembered(tables, at))
+    return Decision(answer, events=events, records=records, remembered=remembered(tables, at))

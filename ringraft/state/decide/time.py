@@ -13,7 +13,7 @@ from ringraft.state.decide.node import RETIRES_SINCE
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import AgendaRecord, Grant, Item, KeyId, KeyRecord
 from ringraft.state.scheduling.gang import member_with
-from ringraft.state.tables import At, Decision, News, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 KEY_RECHECK_MS = 1_000
 """A key whose leases should be over, but are not yet taken back, is looked at again after this."""
@@ -39,7 +39,7 @@ def next_due(tables: Tables) -> tuple[int | None, int | None]:
     return log_ms, None if wall_top is None else int(wall_top[0])
 
 
-def item_due(tables: Tables, work_id: str, at: At) -> Decision:
+def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """The log time of an item has come."""
     item = tables.items[work_id]
     if item.is_leased:
@@ -49,16 +49,16 @@ def item_due(tables: Tables, work_id: str, at: At) -> Decision:
     return _wake(item, at)
 
 
-def item_due_by_wall(tables: Tables, work_id: str, at: At) -> Decision:
+def item_due_by_wall(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """The ``not_before`` of an item has come."""
     return _wake(tables.items[work_id], at)
 
 
-def _wake(item: Item, at: At) -> Decision:
+def _wake(item: Item, at: EntryContext) -> Decision:
     return Decision(Done({}), {item.spec.id: place(item, WorkState.PENDING, at)})
 
 
-def _lease_over(tables: Tables, item: Item, at: At) -> Decision:
+def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
     grant, limits = item.grant, tables.limits
     assert grant is not None
     data = lease_news(item.spec, grant)
@@ -85,10 +85,10 @@ def _silent(item: Item, grant: Grant) -> str:
 
 
 def _ended(item: Item, after: Item, told: str, data: dict[str, object]) -> Decision:
-    news: list[News] = [(told, data)]
+    events: list[PendingEvent] = [(told, data)]
     if after.state is WorkState.FAILED:
-        news.append(("WORK_FAILED", data))
-    return Decision(Done({}), {item.spec.id: after}, news)
+        events.append(("WORK_FAILED", data))
+    return Decision(Done({}), {item.spec.id: after}, events)
 
 
 def _retire(tables: Tables, item: Item) -> Decision:
@@ -121,7 +121,7 @@ def is_locked_as(tables: Tables, name: str, token: int) -> bool:
     return held is not None and held.token == token
 
 
-def key_due(tables: Tables, key_id: KeyId, at: At) -> Decision:
+def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
     """A key's time has come; a claim's key waits for the last of its leases, a lock's for the end of its grant."""
     record = tables.keys[key_id]
     if not lives(tables, record, at.log_ms):
@@ -152,7 +152,7 @@ def to_settle(tables: Tables, finished: list[str]) -> list[AgendaRecord]:
     return [AgendaRecord(first + number, work_id, -1) for number, work_id in enumerate(finished)]
 
 
-def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: At) -> tuple[Decision, int]:
+def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContext) -> tuple[Decision, int]:
     """Tell up to ``count_max`` dependents, oldest first, that an item is final. Also: how many were told."""
     order = agenda.order
     waiting = tables.indexes.dependents.get(agenda.work_id, [])
@@ -165,7 +165,7 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: At) -> tupl
 
     state_of = tables.dependency_state
     items: dict[str, Item | None] = {}
-    news: list[News] = []
+    events: list[PendingEvent] = []
     for _, name in told:
         item = tables.items[name]
         if item.state is not WorkState.BLOCKED:
@@ -175,15 +175,15 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: At) -> tupl
             broken = next(one for one in item.spec.dependencies if state_of(item.spec, one) in BROKEN)
             reason = f"its dependency {broken} is {state_of(item.spec, broken)}"
             items[name], event = cancelled(item, at, tables.limits, reason)
-            news.append(event)
+            events.append(event)
         elif state is WorkState.PENDING:
             items[name] = place(item, state, at)
-            news.append(("WORK_UNBLOCKED", news_of(item.spec)))
+            events.append(("WORK_UNBLOCKED", news_of(item.spec)))
     is_over = first + len(told) == len(waiting)
     rest = None if is_over else replace(agenda, after_seq=told[-1][0])
-    return Decision(Done({}), items, news, agenda={order: rest}), len(told)
+    return Decision(Done({}), items, events, agenda={order: rest}), len(told)
 
 
-def tick(tables: Tables, op: ops.Tick, at: At) -> Decision | Rejected:
+def tick(tables: Tables, op: ops.Tick, at: EntryContext) -> Decision | Rejected:
     """Nothing but time, which has been taken in already."""
     return Decision(Done({}))

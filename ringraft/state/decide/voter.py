@@ -15,7 +15,7 @@ from typing import Any
 from ringraft.state import commands as ops
 from ringraft.state.model import Done, Epoch, Rejected
 from ringraft.state.records import VoterRecord
-from ringraft.state.tables import At, Decision, Tables
+from ringraft.state.tables import Decision, EntryContext, Tables
 
 VOTERS_MAX = 15
 """Rows of the table, learners too. A majority of more would be slower than any of its voters is likely to fail."""
@@ -26,7 +26,7 @@ def try_again(detail: str) -> Rejected:
     return Rejected("conflict", f"{detail}; try again", members={"try_again": True})
 
 
-def _refused(tables: Tables, at: At, basis: int) -> Rejected | None:
+def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
     """Why no voter may be changed now, or None."""
     if at.epoch != tables.epoch or at.index <= tables.begun_index:
         return try_again("the leader's term has not begun in the log")
@@ -38,7 +38,7 @@ def _refused(tables: Tables, at: At, basis: int) -> Rejected | None:
     return None
 
 
-def form(tables: Tables, op: ops.FormVoters, at: At) -> Decision | Rejected:
+def form(tables: Tables, op: ops.FormVoters, at: EntryContext) -> Decision | Rejected:
     fault = _refused(tables, at, 0)
     if fault is not None:
         return fault
@@ -51,11 +51,11 @@ def form(tables: Tables, op: ops.FormVoters, at: At) -> Decision | Rejected:
     if not op.formation_id or not all(founder.is_voter for founder in op.founders):
         told = "a formation has an id, and its founders are voters"
         return Rejected("invalid_field", told, (("/founders", told),))
-    news = ("VOTERS_FORMED", {"voters": [founder.node_id for founder in op.founders]})
-    return _changed(at, rows, "formed", news, formation_id=op.formation_id)
+    events = ("VOTERS_FORMED", {"voters": [founder.node_id for founder in op.founders]})
+    return _changed(at, rows, "formed", events, formation_id=op.formation_id)
 
 
-def refound(tables: Tables, op: ops.Refound, at: At) -> Decision | Rejected:
+def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rejected:
     if at.epoch.generation <= tables.epoch.generation:
         return Rejected("conflict", f"generation {at.epoch.generation} is not newer than {tables.epoch.generation}")
     rows: dict[str, VoterRecord | None] = {record.node_id.lower(): record for record in op.voters}
@@ -65,11 +65,11 @@ def refound(tables: Tables, op: ops.Refound, at: At) -> Decision | Rejected:
     if not op.formation_id or not any(record.is_voter for record in op.voters):
         return Rejected("invalid_field", "a formation has an id, and at least one voter")
     gone: dict[str, VoterRecord | None] = {name: None for name in tables.voters}
-    news = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
-    return _changed(at, gone | rows, "refounded", news, formation_id=op.formation_id, epoch=at.epoch)
+    events = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
+    return _changed(at, gone | rows, "refounded", events, formation_id=op.formation_id, epoch=at.epoch)
 
 
-def announce(tables: Tables, op: ops.AnnounceVoter, at: At) -> Decision | Rejected:
+def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decision | Rejected:
     """What a node says of itself changes neither who votes nor, once its directory is known, whose copy counts."""
     record = tables.voters.get(op.node_id.lower())
     if record is None:
@@ -86,7 +86,7 @@ def announce(tables: Tables, op: ops.AnnounceVoter, at: At) -> Decision | Reject
     return Decision(Done({"status": "announced"}), voters={op.node_id.lower(): said})
 
 
-def admit(tables: Tables, op: ops.AdmitVoter, at: At) -> Decision | Rejected:
+def admit(tables: Tables, op: ops.AdmitVoter, at: EntryContext) -> Decision | Rejected:
     record = tables.voters.get(op.node_id.lower())
     fault = _refused(tables, at, op.basis)
     if fault is not None:
@@ -96,11 +96,11 @@ def admit(tables: Tables, op: ops.AdmitVoter, at: At) -> Decision | Rejected:
     admitted = replace(_said(record, op, at), is_voter=True)
     if admitted == record:
         return Decision(Done({"status": "exists"}))
-    news = ("VOTER_ADMITTED", {"node_id": record.node_id, "incarnation": op.incarnation})
-    return _changed(at, {op.node_id.lower(): admitted}, "admitted", news)
+    events = ("VOTER_ADMITTED", {"node_id": record.node_id, "incarnation": op.incarnation})
+    return _changed(at, {op.node_id.lower(): admitted}, "admitted", events)
 
 
-def add_learner(tables: Tables, op: ops.AddLearner, at: At) -> Decision | Rejected:
+def add_learner(tables: Tables, op: ops.AddLearner, at: EntryContext) -> Decision | Rejected:
     fault = _refused(tables, at, op.basis)
     if fault is not None:
         return fault
@@ -116,11 +116,11 @@ def add_learner(tables: Tables, op: ops.AddLearner, at: At) -> Decision | Reject
         return try_again("the cluster is not formed yet")
     else:
         record = VoterRecord(op.node_id, op.address, changed_wall_ms=at.wall_ms)
-    news = ("LEARNER_ADDED", {"node_id": record.node_id, "address": op.address})
-    return _changed(at, {name: record}, "added", news)
+    events = ("LEARNER_ADDED", {"node_id": record.node_id, "address": op.address})
+    return _changed(at, {name: record}, "added", events)
 
 
-def remove(tables: Tables, op: ops.RemoveVoter, at: At) -> Decision | Rejected:
+def remove(tables: Tables, op: ops.RemoveVoter, at: EntryContext) -> Decision | Rejected:
     fault = _refused(tables, at, op.basis)
     if fault is not None:
         return fault
@@ -129,23 +129,23 @@ def remove(tables: Tables, op: ops.RemoveVoter, at: At) -> Decision | Rejected:
         return _not_a_voter(tables, op.node_id)
     if record.is_voter and sum(one.is_voter for one in tables.voters.values()) == 1:
         return Rejected("conflict", f"{record.node_id} is the last voter: add another one first")
-    news = ("VOTER_REMOVED", {"node_id": record.node_id})
-    return _changed(at, {op.node_id.lower(): None}, "removed", news)
+    events = ("VOTER_REMOVED", {"node_id": record.node_id})
+    return _changed(at, {op.node_id.lower(): None}, "removed", events)
 
 
 def _changed(
-    at: At,
+    at: EntryContext,
     voters: Mapping[str, VoterRecord | None],
     status: str,
-    news: tuple[str, dict[str, Any]],
+    events: tuple[str, dict[str, Any]],
     formation_id: str | None = None,
     epoch: Epoch | None = None,
 ) -> Decision:
     done = Done({"status": status, "index": at.index})
-    return Decision(done, news=(news,), voters=voters, changes_voters=True, formation_id=formation_id, epoch=epoch)
+    return Decision(done, events=(events,), voters=voters, changes_voters=True, formation_id=formation_id, epoch=epoch)
 
 
-def _said(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: At) -> VoterRecord:
+def _said(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: EntryContext) -> VoterRecord:
     """The row with what the node says of itself."""
     said = replace(
         record,

@@ -16,29 +16,34 @@ import msgpack
 
 from ringraft.state.encoding.fields import (
     CodecError,
-    Coding,
-    Form,
+    FieldCodec,
     Place,
     Reader,
-    coding_of,
+    RecordCodec,
+    codec_for,
     optional,
-    plain_coding,
+    plain_codec,
     read_parts,
     sequence,
     told,
 )
-from ringraft.state.encoding.opcodes import OPS, TAGS
+from ringraft.state.encoding.versions import OPS, TAGS
 from ringraft.state.model import Command, Entry, Epoch, HistoryEntry, Key, Limits, WorkState
 from ringraft.state.records import (
     AgendaRecord,
     AuditRecord,
+    CampaignRecord,
     ClassRecord,
+    ConfigRecord,
     ConfiguredRecord,
     DrainedRecord,
     End,
+    FactorRecord,
     FaultRecord,
+    GameRecord,
     GatheringRecord,
     Grant,
+    HeldRecord,
     Item,
     ItemSpec,
     KeyRecord,
@@ -47,32 +52,25 @@ from ringraft.state.records import (
     Member,
     NodeLimitRecord,
     NodeRecord,
+    PaceRecord,
     PausedRecord,
     PinRecord,
     PlaceRecord,
     RestRecord,
+    ScheduleRecord,
     ShareRecord,
     SubmitterRecord,
+    TallyRecord,
     TokenRecord,
     VoterRecord,
     WeightRecord,
-)
-from ringraft.state.standing import (
-    CampaignRecord,
-    ConfigRecord,
-    FactorRecord,
-    GameRecord,
-    HeldRecord,
-    PaceRecord,
-    ScheduleRecord,
-    TallyRecord,
 )  # fmt: skip
 
 ENTRY_VERSION = 1
 
-_OP_FORMS = {tag: Form(kind) for tag, kind in OPS.items()}
-_KEY = Form(Key)
-_INT = plain_coding(int)
+_OP_FORMS = {tag: RecordCodec(kind) for tag, kind in OPS.items()}
+_KEY = RecordCodec(Key)
+_INT = plain_codec(int)
 _pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
@@ -138,8 +136,8 @@ def _command_from_list(value: Any, where: Place) -> Command:
 
 # -- records -----------------------------------------------------------------------------------------------------
 
-_EPOCH = coding_of(Epoch)
-_SPEC, _ITEM, _NEW = Form(ItemSpec), Form(Item), coding_of(get_type_hints(ItemSpec)["new"])
+_EPOCH = codec_for(Epoch)
+_SPEC, _ITEM, _NEW = RecordCodec(ItemSpec), RecordCodec(Item), codec_for(get_type_hints(ItemSpec)["new"])
 KINDS: dict[str, type[Any]] = {
     "class": ClassRecord,
     "key": KeyRecord,
@@ -175,7 +173,7 @@ KINDS: dict[str, type[Any]] = {
 """Every record but an item's two, by the word that its encoding begins with."""
 NESTED = frozenset({"campaign", "schedule"})
 """Records with a record inside."""
-_OTHERS = {tag: Form(kind) for tag, kind in KINDS.items()}
+_OTHERS = {tag: RecordCodec(kind) for tag, kind in KINDS.items()}
 _OTHER_TAGS = {kind: tag for tag, kind in KINDS.items()}
 Record = (
     ClassRecord | KeyRecord | NodeRecord | AgendaRecord | LockRecord | PausedRecord | WeightRecord
@@ -191,7 +189,7 @@ ITEM_PARTS_MIN = 9
 """What ``pack_item`` always writes; what follows in ``Item`` is left out of the end while it has its default."""
 UNTOUCHED = [WorkState.PENDING.value, 0, None, None, None, None, None, [], None]
 """These parts of an item that nothing has happened to since it was added, as they are read."""
-_HISTORY, _GRANT, _END, _MEMBER = Form(HistoryEntry), Form(Grant), Form(End), Form(Member)
+_HISTORY, _GRANT, _END, _MEMBER = RecordCodec(HistoryEntry), RecordCodec(Grant), RecordCodec(End), RecordCodec(Member)
 
 
 def pack_spec(spec: ItemSpec) -> bytes:
@@ -299,8 +297,8 @@ def epoch_from_list(value: Any, where: Place) -> Epoch:
     return epoch
 
 
-def _listed(form: Form) -> Coding:
-    return Coding(form.to_list, form.from_list)
+def _listed(form: RecordCodec) -> FieldCodec:
+    return FieldCodec(form.to_list, form.from_list)
 
 
 def _item_parts() -> list[Reader]:
@@ -308,7 +306,7 @@ def _item_parts() -> list[Reader]:
     listed = {"grant": optional(_listed(_GRANT)), "end": optional(_listed(_END))}
     listed["history"] = sequence(_listed(_HISTORY))
     listed["members"] = sequence(_listed(_MEMBER))
-    codings = {name: listed.get(name) or coding_of(hints[name]) for name in Item._fields if name != "spec"}
+    codings = {name: listed.get(name) or codec_for(hints[name]) for name in Item._fields if name != "spec"}
     defaults = Item._field_defaults
     return [(name, defaults.get(name, MISSING), one.plain, one.decode) for name, one in codings.items()]
 

@@ -10,8 +10,7 @@ from itertools import compress
 from operator import attrgetter, is_not
 from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
-from ringraft.state.model import Epoch
-from ringraft.state.record import later_fields
+from ringraft.state.model import Epoch, later_fields
 
 INT_MAX = 1 << 56
 """Larger integers than any that the state machine makes; sums of a few stay inside 64 bits."""
@@ -36,7 +35,7 @@ def told(where: Place) -> str:
     return f"{told(around)}[{part}]" if isinstance(part, int) else f"{told(around)}.{part}"
 
 
-class Coding(NamedTuple):
+class FieldCodec(NamedTuple):
     """How a type is written and read. Both ways check it, so that only what can be read is ever written."""
 
     encode: Encode
@@ -46,7 +45,7 @@ class Coding(NamedTuple):
     call is needed to say so."""
 
 
-def plain_coding(kind: type[Any]) -> Coding:
+def plain_codec(kind: type[Any]) -> FieldCodec:
     is_int = kind is int
 
     def encode(value: Any) -> Any:
@@ -61,20 +60,20 @@ def plain_coding(kind: type[Any]) -> Coding:
             raise CodecError(f"{told(where)} is {value}, beyond {INT_MAX}")
         return value
 
-    return Coding(encode, decode, kind)
+    return FieldCodec(encode, decode, kind)
 
 
-def optional(inner: Coding) -> Coding:
+def optional(inner: FieldCodec) -> FieldCodec:
     def encode(value: Any) -> Any:
         return None if value is None else inner.encode(value)
 
     def decode(value: Any, where: Place) -> Any:
         return None if value is None else inner.decode(value, where)
 
-    return Coding(encode, decode, inner.plain)
+    return FieldCodec(encode, decode, inner.plain)
 
 
-def sequence(inner: Coding) -> Coding:
+def sequence(inner: FieldCodec) -> FieldCodec:
     def encode(value: Any) -> Any:
         if type(value) is not tuple:
             raise CodecError(f"{value!r:.80} cannot be written as a tuple")
@@ -85,10 +84,10 @@ def sequence(inner: Coding) -> Coding:
             raise CodecError(f"{told(where)} is {type(value).__name__}, not a list")
         return tuple([inner.decode(one, (where, number)) for number, one in enumerate(value)])
 
-    return Coding(encode, decode)
+    return FieldCodec(encode, decode)
 
 
-def _pair(inner: list[Coding], kind: type[Any] = tuple) -> Coding:
+def _pair(inner: list[FieldCodec], kind: type[Any] = tuple) -> FieldCodec:
     def encode(value: Any) -> Any:
         if type(value) is not kind or len(value) != len(inner):
             raise CodecError(f"{value!r:.80} cannot be written as a {kind.__name__} of {len(inner)}")
@@ -99,10 +98,10 @@ def _pair(inner: list[Coding], kind: type[Any] = tuple) -> Coding:
             raise CodecError(f"{told(where)} is not a list of {len(inner)}")
         return tuple([one.decode(part, where) for one, part in zip(inner, value, strict=True)])
 
-    return Coding(encode, decode)
+    return FieldCodec(encode, decode)
 
 
-def _enum(kind: type[StrEnum]) -> Coding:
+def _enum(kind: type[StrEnum]) -> FieldCodec:
     known = {one.value: one for one in kind}
 
     def encode(value: Any) -> Any:
@@ -115,26 +114,26 @@ def _enum(kind: type[StrEnum]) -> Coding:
             raise CodecError(f"{told(where)} is {value!r}, which is no {kind.__name__}")
         return known[value]
 
-    return Coding(encode, decode)
+    return FieldCodec(encode, decode)
 
 
-def coding_of(hint: Any) -> Coding:
+def codec_for(hint: Any) -> FieldCodec:
     if hint in (int, str, bytes, bool):
-        return plain_coding(hint)
+        return plain_codec(hint)
     origin, args = get_origin(hint), get_args(hint)
     if origin in (Union, types.UnionType):
         [inner] = [arg for arg in args if arg is not type(None)]
-        return optional(coding_of(inner))
+        return optional(codec_for(inner))
     if origin is tuple:
-        return sequence(coding_of(args[0])) if args[-1] is Ellipsis else _pair([coding_of(arg) for arg in args])
+        return sequence(codec_for(args[0])) if args[-1] is Ellipsis else _pair([codec_for(arg) for arg in args])
     if hint is Epoch:
-        pair = _pair([plain_coding(int), plain_coding(int)], Epoch)
-        return Coding(pair.encode, lambda value, where: Epoch(*pair.decode(value, where)))
+        pair = _pair([plain_codec(int), plain_codec(int)], Epoch)
+        return FieldCodec(pair.encode, lambda value, where: Epoch(*pair.decode(value, where)))
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return _enum(hint)
     if is_dataclass(hint) or hasattr(hint, "_fields"):
-        form = Form(hint)
-        return Coding(form.to_map, form.from_map)
+        form = RecordCodec(hint)
+        return FieldCodec(form.to_map, form.from_map)
     raise TypeError(f"no coding for {hint}")
 
 
@@ -155,12 +154,12 @@ def read_parts(values: list[Any], readers: list[Reader], where: Place) -> list[A
     ]
 
 
-class Form:
+class RecordCodec:
     """How one record is written, as a map by field name or as a list in field order."""
 
     def __init__(self, kind: Any) -> None:
         hints = get_type_hints(kind)
-        found = [(name, default, coding_of(hints[name])) for name, default in _fields(kind)]
+        found = [(name, default, codec_for(hints[name])) for name, default in _fields(kind)]
         self._kind = kind
         self._fields = [
             (name, default, None if coding.plain is int else coding.plain, coding.encode)

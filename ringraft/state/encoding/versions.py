@@ -11,12 +11,95 @@ from collections.abc import Iterable, Iterator
 from dataclasses import fields, is_dataclass, replace
 from typing import Any
 
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
-from ringraft.state.model import Command, Rejected
-from ringraft.state.record import later_fields
-from ringraft.state.records import VoterRecord, VoterTable
-from ringraft.state.scheduling.load import need_of
-from ringraft.state.scheduling.matching import GPU_FRACTIONS_SINCE, requirements_fault
+from ringraft.state import commands as ops
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, need_of, requirements_fault
+from ringraft.state.model import COMMAND_VERSION, Command, Rejected, later_fields
+from ringraft.state.records import (
+    ConfigRecord,
+    ConfiguredRecord,
+    GameRecord,
+    LineageRecord,
+    PinRecord,
+    PlaceRecord,
+    RestRecord,
+    ShareRecord,
+    SubmitterRecord,
+    VoterRecord,
+    VoterTable,
+)
+
+OPS: dict[str, type[Any]] = {
+    "add": ops.Add,
+    "add_batch": ops.AddBatch,
+    "claim": ops.Claim,
+    "start": ops.Start,
+    "renew": ops.Renew,
+    "complete": ops.Complete,
+    "complete_batch": ops.CompleteBatch,
+    "fail": ops.Fail,
+    "release": ops.Release,
+    "cancel": ops.Cancel,
+    "retry": ops.Retry,
+    "set_priority": ops.SetPriority,
+    "pause_type": ops.PauseType,
+    "resume_type": ops.ResumeType,
+    "set_weights": ops.SetWeights,
+    "set_shares": ops.SetShares,
+    "tick": ops.Tick,
+    "register_node": ops.RegisterNode,
+    "node_status": ops.NodeStatus,
+    "begin": ops.Begin,
+    "configure": ops.Configure,
+    "change_limits": ops.ChangeLimits,
+    "form_voters": ops.FormVoters,
+    "announce_voter": ops.AnnounceVoter,
+    "admit_voter": ops.AdmitVoter,
+    "add_learner": ops.AddLearner,
+    "remove_voter": ops.RemoveVoter,
+    "set_mode": ops.SetMode,
+    "set_membership": ops.SetMembership,
+    "lock_request": ops.LockRequest,
+    "lock_renew": ops.LockRenew,
+    "lock_release": ops.LockRelease,
+    "local_refused": ops.LocalRefused,
+    "record": ops.Record,
+    "drain_node": ops.DrainNode,
+    "undrain_node": ops.UndrainNode,
+    "set_node_limits": ops.SetNodeLimits,
+    "lift_quarantine": ops.LiftQuarantine,
+    "create_token": ops.CreateToken,
+    "revoke_token": ops.RevokeToken,
+    "audit": ops.Audit,
+    "reset_queue": ops.ResetQueue,
+    "pin_file": ops.PinFile,
+    "unpin_file": ops.UnpinFile,
+    "create_campaign": ops.CreateCampaign,
+    "pause_campaign": ops.PauseCampaign,
+    "resume_campaign": ops.ResumeCampaign,
+    "set_target": ops.SetTarget,
+    "end_campaign": ops.EndCampaign,
+    "hold_campaigns": ops.HoldCampaigns,
+    "set_factors": ops.SetFactors,
+    "set_curriculum": ops.SetCurriculum,
+    "promote_model": ops.PromoteModel,
+    "create_schedule": ops.CreateSchedule,
+    "pause_schedule": ops.PauseSchedule,
+    "resume_schedule": ops.ResumeSchedule,
+    "delete_schedule": ops.DeleteSchedule,
+    "fire_schedule": ops.FireSchedule,
+    "run_schedule": ops.RunSchedule,
+    "add_game": ops.AddGame,
+    "remove_game": ops.RemoveGame,
+}
+SINCE: dict[type[Any], int] = {
+    **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
+    **dict.fromkeys((ops.SetShares, ShareRecord, SubmitterRecord, ConfigRecord, ops.PromoteModel, ConfiguredRecord), 5),
+    **dict.fromkeys((RestRecord, PlaceRecord), 5),
+    **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord), 6),
+}
+"""The version since which a kind exists, of those that came after ``BASELINE``. It is proposed only once every voter
+has announced that version; forming and announcing, by which versions become known, were there from the start."""
+TAGS = {op: tag for tag, op in OPS.items()}
 
 
 def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:

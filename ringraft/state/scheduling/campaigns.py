@@ -15,7 +15,18 @@ import msgpack
 
 from ringraft.state.commands import Claim
 from ringraft.state.model import NewItem, WorkState
-from ringraft.state.records import BIRTHS_PER_ENTRY, ClassKey, Item, ItemSpec, ShapeKey, with_code
+from ringraft.state.records import (
+    ACTIVE,
+    BIRTHS_PER_ENTRY,
+    CampaignOrder,
+    CampaignRecord,
+    ClassKey,
+    Item,
+    ItemSpec,
+    ShapeKey,
+    TallyRecord,
+    with_code,
+)
 from ringraft.state.scheduling.fair_share import Queue
 from ringraft.state.scheduling.games import game_of, requirements_of, with_game
 from ringraft.state.scheduling.policy import (
@@ -25,8 +36,7 @@ from ringraft.state.scheduling.policy import (
     leases_left,
     unsatisfiable_because,
 )
-from ringraft.state.standing import ACTIVE, CampaignOrder, CampaignRecord, TallyRecord
-from ringraft.state.tables import At, RecordId, Tables
+from ringraft.state.tables import EntryContext, RecordId, Tables
 
 MENDED_SINCE = 5
 """The version of the rules from which on held campaigns feed idle nodes, items may have no count, and a training's
@@ -139,7 +149,7 @@ def has_shape(tables: Tables, order: CampaignOrder) -> bool:
 class Mint:
     """What campaigns make while one claim is decided. Nothing changes in the state: the decision has it all."""
 
-    def __init__(self, tables: Tables, op: Claim, at: At, spare: Spare) -> None:
+    def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: Spare) -> None:
         self._tables = tables
         self._at = at
         self._op = op

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ringraft.state.decide.drain import DRAINING, is_drained
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, place_of
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
@@ -14,6 +13,7 @@ from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, u
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME
 from ringraft.state.scheduling.gang import has_place, may_offer, size_of, standing_offers, standing_promises
 from ringraft.state.scheduling.policy import (
+    DRAINING,
     OPERATOR,
     Spare,
     cost_of,
@@ -22,6 +22,7 @@ from ringraft.state.scheduling.policy import (
     gathering,
     has_leases,
     has_room,
+    is_drained,
     is_firm,
     is_quarantined,
     leases_left,

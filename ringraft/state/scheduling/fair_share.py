@@ -122,7 +122,7 @@ class Account:
         """The newest turn of each class that had one."""
 
 
-class Turns:
+class FairQueue:
     """Takes items by turns of submitters, and of each one's classes: who is due first, ties by name.
 
     A class is due one cost after its newest grant, or its coming; a grant sets the clock to when it was due

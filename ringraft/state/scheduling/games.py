@@ -14,10 +14,9 @@ from typing import NamedTuple
 
 import msgpack
 
+from ringraft.state.matching import unpack_map
 from ringraft.state.model import ATTEMPTS_DEFAULT, NewItem
-from ringraft.state.records import Item, NodeRecord, ShapeKey, needs_code
-from ringraft.state.scheduling.matching import unpack_map
-from ringraft.state.standing import GameRecord
+from ringraft.state.records import GameRecord, Item, NodeRecord, ShapeKey, needs_code
 from ringraft.state.tables import Offers, Tables
 
 GAMES_SINCE = 6

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Iterator
 
 from ringraft.state.indexes import ClassIndex, Shape, seq_at
+from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.records import (
     BIRTHS_PER_ENTRY,
@@ -20,9 +21,10 @@ from ringraft.state.records import (
     Vain,
 )
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME, game_name, game_refusal, registered_offer, requirements_of
-from ringraft.state.scheduling.load import Load, need_of
-from ringraft.state.scheduling.matching import GPU_FRACTIONS_SINCE, mismatch
 from ringraft.state.tables import Tables
+
+DRAINING = "node_draining"
+"""Why a drained node's claim gets nothing."""
 
 TURN = 1 << 16
 """Virtual time that one grant costs a class of the usual weight."""
@@ -343,7 +345,7 @@ def due_at(tables: Tables, key: ClassKey) -> tuple[int, str, int, ClassKey]:
 
 
 def after_grant(tables: Tables, key: ClassKey) -> tuple[ClassRecord, int, SubmitterRecord | None]:
-    """What one grant to a class comes to outside a ``Turns``: its record, the clock, and its submitter's record."""
+    """What one grant to a class comes to outside a ``FairQueue``: its record, the clock, and its submitter's record."""
     due, _, due_by_own, _ = due_at(tables, key)
     if tables.version < SHARES_SINCE:
         clock = max(tables.clock, due_by_own)
@@ -357,3 +359,8 @@ def backoff_ms(limits: Limits, attempt: int, index: int, work_id: str) -> int:
     whole_ms = min(limits.backoff_cap_ms, limits.backoff_base_ms << min(max(attempt - 1, 0), 40))
     jitter = int.from_bytes(hashlib.sha256(f"{index}:{work_id}".encode()).digest()[:4], "big")
     return whole_ms * ((1 << 32) + jitter) >> 33
+
+
+def is_drained(tables: Tables, node_id: str) -> bool:
+    """Whether a node is to be granted nothing."""
+    return node_id.lower() in tables.drained

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from ringraft.base.schema import Checker
+from ringraft.state.commands import SetFactors
 from ringraft.state.model import Command
-from ringraft.state.standing_commands import SetFactors
 from ringraft.training.boards import GAMES_MAX, MATCH
 from tests.api.fake_node import Asker, FakeCluster, one_node
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.state.containers import ordered_index
-from ringraft.state.containers.ordered_index import Order
+from ringraft.state.containers.ordered_index import OrderedIndex
 
 numbers = st.integers(-(100 << 56), (1 << 56) - 1) | st.integers(0, 60)
 steps = st.lists(st.tuples(st.sampled_from(["put", "put", "remove"]), numbers), max_size=120)
@@ -16,7 +16,7 @@ steps = st.lists(st.tuples(st.sampled_from(["put", "put", "remove"]), numbers), 
 
 @given(steps, numbers)
 def test_it_says_what_a_sorted_list_says(drawn: list[tuple[str, int]], at: int) -> None:
-    kept: Order[str] = Order()
+    kept: OrderedIndex[str] = OrderedIndex()
     plain: dict[int, str] = {}
     with patch.object(ordered_index, "BLOCK_MAX", 4):
         for verb, number in drawn:
@@ -38,7 +38,7 @@ def test_it_says_what_a_sorted_list_says(drawn: list[tuple[str, int]], at: int) 
 
 def test_orders_with_the_same_references_are_equal() -> None:
     with patch.object(ordered_index, "BLOCK_MAX", 4):
-        one, other = Order[str](), Order[str]()
+        one, other = OrderedIndex[str](), OrderedIndex[str]()
         for number in range(40):
             one.put(number, str(number))
             other.put(39 - number, str(39 - number))
@@ -48,7 +48,7 @@ def test_orders_with_the_same_references_are_equal() -> None:
 
 
 def test_no_block_grows_beyond_its_bound() -> None:
-    kept: Order[int] = Order()
+    kept: OrderedIndex[int] = OrderedIndex()
     for number in (*range(0, 4000, 2), *range(3999, 0, -2)):
         kept.put(number, number)
     blocks = kept.holders()

@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.decide import preempt
 from ringraft.state.encoding.codec import (
     decode_command,
@@ -22,13 +21,11 @@ from ringraft.state.encoding.codec import (
     encode_entry,
 )
 from ringraft.state.encoding.fields import CodecError
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, OPS
-from ringraft.state.encoding.snapshot import unpack_one
+from ringraft.state.encoding.versions import OPS
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
-from ringraft.state.record import BASELINE
-from ringraft.state.records import VoterRecord
-from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
+from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord
+from ringraft.state.snapshot import unpack_one
 from tests.breadth import examples
 from tests.state.drive import WALL_START_MS, commands, entries_of, steps
 
@@ -108,12 +105,12 @@ EVERY_OP_SINCE_4 = (
     ops.SetNodeLimits((("*", "selfplay", 4), ("w1", "training", None))),
     ops.CreateToken("t1", bytes(32), "worker", "w1", "rig", 60_000, "ops"), ops.RevokeToken("t1", "ops"),
     ops.Audit("admin", "POST /admin/drain", "{}", "n1", "r"), ops.ResetQueue(7),
-    standing.CreateCampaign(FULL_ORDER, "k"), standing.PauseCampaign("k"), standing.ResumeCampaign("k"),
-    standing.SetTarget("k", None), standing.EndCampaign("k", "enough", 7), standing.HoldCampaigns(True, 600),
-    standing.SetFactors((("selfplay", 60),), (("hex8_2p", 12, (("velocity", 400),)),)),
-    standing.SetCurriculum((("hex8_2p", 900), ("hex8_3p", None))),
-    standing.CreateSchedule(FULL_SCHEDULE, 5, "s"), standing.PauseSchedule("s"), standing.ResumeSchedule("s", 7),
-    standing.DeleteSchedule("s"), standing.FireSchedule("s", 1, 5, 9), standing.RunSchedule("s"),
+    ops.CreateCampaign(FULL_ORDER, "k"), ops.PauseCampaign("k"), ops.ResumeCampaign("k"),
+    ops.SetTarget("k", None), ops.EndCampaign("k", "enough", 7), ops.HoldCampaigns(True, 600),
+    ops.SetFactors((("selfplay", 60),), (("hex8_2p", 12, (("velocity", 400),)),)),
+    ops.SetCurriculum((("hex8_2p", 900), ("hex8_3p", None))),
+    ops.CreateSchedule(FULL_SCHEDULE, 5, "s"), ops.PauseSchedule("s"), ops.ResumeSchedule("s", 7),
+    ops.DeleteSchedule("s"), ops.FireSchedule("s", 1, 5, 9), ops.RunSchedule("s"),
     ops.Claim("w1", None, 1, None, None, (("selfplay", "hex8_2p", 1500),)), ops.Add(GANG_ITEM),
 )  # fmt: skip
 """The kinds that came with version 4 of the commands."""
@@ -121,7 +118,7 @@ EVERY_OP_SINCE_5 = (
     ops.ChangeLimits((("retention_ms", 7_200_000),)),
     ops.PinFile(bytes(32), "the best of May", "ops"),
     ops.UnpinFile(bytes(32)),
-    standing.PromoteModel("hex8_2p", bytes(32)),
+    ops.PromoteModel("hex8_2p", bytes(32)),
     ops.SetShares((("submitter:a", "weight", 20), ("*", "leases", None))),
     ops.Add(FULL_ITEM, "submitter:a"),
     ops.AddBatch((FULL_ITEM,), "submitter:a"),
@@ -130,8 +127,8 @@ EVERY_OP_SINCE_5 = (
 """The kinds that came with version 5, and older ones with a field that did."""
 
 
-NIM = standing.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
-EVERY_OP_SINCE_6 = (NIM, standing.RemoveGame("nim", "dev"), ops.Claim("w1", None, 1, None, None, (), b"\x80"))
+NIM = ops.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
+EVERY_OP_SINCE_6 = (NIM, ops.RemoveGame("nim", "dev"), ops.Claim("w1", None, 1, None, None, (), b"\x80"))
 """The same for version 6."""
 
 
@@ -242,15 +239,15 @@ def every_record(version: int = BASELINE, later: tuple[Any, ...] = ()) -> StateM
                 ops.PauseType("t"),
                 ops.SetPriority(80, "s"),
                 ops.SetWeights((("training", 40),), (("hex8_2p", 5),)),
-                standing.CreateCampaign(FULL_ORDER, "Full"),
-                standing.CreateCampaign(CampaignOrder("selfplay", b"\x80", "hex8_2p", target=500), "games"),
-                standing.SetFactors((("selfplay", 30),), (("hex8_2p", 20, (("freshness", 700),)),)),
-                standing.SetCurriculum((("hex8_2p", 900),)),
-                standing.CreateSchedule(TIDY, WALL_START_MS, "tidy"),
+                ops.CreateCampaign(FULL_ORDER, "Full"),
+                ops.CreateCampaign(CampaignOrder("selfplay", b"\x80", "hex8_2p", target=500), "games"),
+                ops.SetFactors((("selfplay", 30),), (("hex8_2p", 20, (("freshness", 700),)),)),
+                ops.SetCurriculum((("hex8_2p", 900),)),
+                ops.CreateSchedule(TIDY, WALL_START_MS, "tidy"),
                 ops.Claim("W1", ("selfplay",), 6, None, None),
                 ops.Start(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
                 ops.Complete(f"c{(MADE_AT << 20) + 1:x}-0", PACED),
-                standing.HoldCampaigns(True, 600),
+                ops.HoldCampaigns(True, 600),
                 ops.DrainNode("w1", "ops"),
                 ops.SetNodeLimits((("*", "selfplay", 4), ("W1", "training", 2))),
                 ops.CreateToken("t1", bytes(range(32)), "worker", "w1", "rig", 60_000, "ops"),
@@ -304,7 +301,7 @@ def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) ->
     )
     tables = machine.tables
     assert tables.agenda and tables.keys and tables.nodes and tables.classes and tables.voters and tables.locks
-    assert all(tables.kept.values()), "a kind of record is not in the story"
+    assert all(tables.by_kind.values()), "a kind of record is not in the story"
     assert any(item.spec.minted for item in tables.items.values())
     assert tables.items["s"].set_priority == 80
     assert len(tables.items["g"].members) == 2

@@ -17,8 +17,8 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import pytest
 
 from ringraft.state.encoding.codec import KINDS
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, OPS, SINCE
-from ringraft.state.record import BASELINE, Since
+from ringraft.state.encoding.versions import OPS, SINCE
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Since
 from ringraft.state.records import Item, ItemSpec
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -26,7 +26,7 @@ CLOSED = range(BASELINE, COMMAND_VERSION)
 """Versions that a release may speak already."""
 ADVICE = f"""
 A new field is the last of its record and has a default: NAME: Annotated[TYPE, Since({COMMAND_VERSION})] = DEFAULT
-A new kind of command or record has a line in opcodes.SINCE: KIND: {COMMAND_VERSION}
+A new kind of command or record has a line in versions.SINCE: KIND: {COMMAND_VERSION}
 No field goes, and none gets another type, place or default. CONTRIBUTING.md has an example."""
 
 

@@ -8,11 +8,9 @@ import pytest
 
 from ringraft.state import commands as ops
 from ringraft.state.encoding import versions
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import SINCE, fitted
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Entry, Epoch, Key, Rejected
-from ringraft.state.record import BASELINE, Since, record
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry, Epoch, Key, Rejected, Since, record
 from ringraft.state.records import VoterRecord, VoterTable
 
 OLD = COMMAND_VERSION - 1

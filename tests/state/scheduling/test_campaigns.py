@@ -12,14 +12,12 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state import standing_commands as standing
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Done, Limits
-from ringraft.state.record import BASELINE
+from ringraft.state.model import BASELINE, Done, Limits
+from ringraft.state.records import CampaignOrder
 from ringraft.state.scheduling.campaigns import idle_because
 from ringraft.state.scheduling.explain import pending_by_reason
 from ringraft.state.scheduling.unmet_demand import unmet_demands
-from ringraft.state.standing import CampaignOrder
 from tests.state.newest import newest
 from tests.state.test_model_properties import LEASE_MS, PROFILE, Queue, code, new_item
 
@@ -35,7 +33,7 @@ def order(**fields: Any) -> CampaignOrder:
 
 
 def create(queue: Queue, name: str = "k", **fields: Any) -> dict[str, Any]:
-    return queue.done(standing.CreateCampaign(order(**fields), name))
+    return queue.done(ops.CreateCampaign(order(**fields), name))
 
 
 def restored(queue: Queue) -> None:
@@ -99,10 +97,10 @@ class Watched:
         elif verb == "restore":
             restored(queue)
         elif verb in ("pause", "resume"):
-            queue.do((standing.PauseCampaign if verb == "pause" else standing.ResumeCampaign)("k"))
+            queue.do((ops.PauseCampaign if verb == "pause" else ops.ResumeCampaign)("k"))
         elif verb == "target":
             self.target = max(self.tally.done + self.tally.open + number, 1)
-            if code(queue.do(standing.SetTarget("k", self.target))) != "done":
+            if code(queue.do(ops.SetTarget("k", self.target))) != "done":
                 self.target = 10**9
         elif verb == "expire":
             queue.do(ops.Tick(), step_ms=LEASE_MS)
@@ -144,7 +142,7 @@ def test_all_is_minted_once_and_nothing_beyond_the_target(
     if record.has_ended:
         assert watched.tally.done >= (record.target or 0)
         return
-    queue.done(standing.ResumeCampaign("k"))
+    queue.done(ops.ResumeCampaign("k"))
     for _ in range(200):
         queue.do(ops.Tick(), step_ms=LEASE_MS)
         watched.leased.clear()
@@ -203,7 +201,7 @@ def test_failing_items_pause_it_and_are_minted_anew() -> None:
     assert queue.claim() == []
     record, tally = queue.machine.tables.campaigns["k"], queue.machine.tables.tallies["k"]
     assert (record.state, tally.open, tally.done, tally.failed) == ("PAUSED", 0, 0, 4) and "in a row" in record.why
-    queue.done(standing.ResumeCampaign("k"))
+    queue.done(ops.ResumeCampaign("k"))
     assert len(queue.claim(max_items=9)) == 2
 
 
@@ -211,11 +209,11 @@ def test_its_end_cancels_what_is_live_and_a_late_result_counts_nothing() -> None
     queue = Queue(limits=LIMITS)
     create(queue, target=30)
     items = queue.claim(max_items=3)
-    assert queue.done(standing.EndCampaign("K", "enough"))["count"] == 3
+    assert queue.done(ops.EndCampaign("K", "enough"))["count"] == 3
     assert all(queue.item(item["work_id"])["state"] == "CANCELLED" for item in items)
     assert code(queue.do(ops.Complete(items[0]["work_id"], items[0]["lease"]["token"]))) == "already_final"
     assert queue.claim() == [] and not queue.machine.tables.classes
-    assert code(queue.do(standing.ResumeCampaign("k"))) == "already_final"
+    assert code(queue.do(ops.ResumeCampaign("k"))) == "already_final"
 
 
 def test_an_item_that_is_taken_back_counts_again() -> None:
@@ -272,7 +270,7 @@ def test_items_of_the_class_go_by_priority_beside_the_campaigns() -> None:
 def test_while_campaigns_are_held_what_waits_goes_first_and_nobody_is_idle() -> None:
     queue = Queue(limits=LIMITS)
     create(queue, priority=90)
-    queue.done(standing.HoldCampaigns(True, 600))
+    queue.done(ops.HoldCampaigns(True, 600))
     queue.done(ops.AddBatch(tuple(new_item(f"w{n}", class_key="hex8_2p", priority=1) for n in range(3))))
     queue.done(ops.Add(new_item("elsewhere", target_node="n9")))
     assert [item["work_id"] for item in queue.claim(max_items=2)] == ["w0", "w1"]
@@ -292,7 +290,7 @@ def played(queue: Queue, number: int, games: int) -> None:
 def test_a_training_comes_by_rule_with_its_set_frozen() -> None:
     queue = Queue(limits=LIMITS)
     rule = order(work_type="training", games=100, cooldown_ms=60_000, window=2)
-    queue.done(standing.CreateCampaign(rule, "t"))
+    queue.done(ops.CreateCampaign(rule, "t"))
     trainer = ops.Claim("t", ("training",), 5, None, None)
     played(queue, 1, 60)
     assert queue.done(trainer)["claimed"] == []
@@ -312,7 +310,7 @@ def test_a_training_comes_by_rule_with_its_set_frozen() -> None:
 
 def test_results_that_make_no_sense_count_nothing() -> None:
     queue = Queue(limits=LIMITS)
-    queue.done(standing.CreateCampaign(order(work_type="training", games=1, window=2), "t"))
+    queue.done(ops.CreateCampaign(order(work_type="training", games=1, window=2), "t"))
     for number, result in enumerate((b"", b"\xc1", msgpack.packb([1]), msgpack.packb({"games": -5, "sha256": "x" * 64}),
                                      msgpack.packb({"games": True, "sha256": 7}))):  # fmt: skip
         queue.done(ops.Add(new_item(f"g{number}", class_key="hex8_2p")))
@@ -324,34 +322,34 @@ def test_results_that_make_no_sense_count_nothing() -> None:
 
 def test_games_of_a_test_are_counted_for_its_stop_rule() -> None:
     queue = Queue(limits=LIMITS)
-    queue.done(standing.CreateCampaign(order(work_type="evaluation", sprt=(0, 50, 50_000, 50_000)), "k"))
+    queue.done(ops.CreateCampaign(order(work_type="evaluation", sprt=(0, 50, 50_000, 50_000)), "k"))
     for _ in range(2):
         [item] = queue.claim()
         result = msgpack.packb({"wins": 2, "draws": 1, "losses": 0})
         queue.done(ops.Complete(item["work_id"], item["lease"]["token"], result))
     record, tally = queue.machine.tables.campaigns["k"], queue.machine.tables.tallies["k"]
     assert (tally.wins, tally.draws, tally.losses) == (4, 2, 0)
-    assert code(queue.do(standing.EndCampaign("k", "better", record.born + 1))) == "conflict"
-    queue.done(standing.EndCampaign("k", "better", record.born))
+    assert code(queue.do(ops.EndCampaign("k", "better", record.born + 1))) == "conflict"
+    queue.done(ops.EndCampaign("k", "better", record.born))
     assert queue.machine.tables.campaigns["k"].state == "DONE"
 
 
 def test_what_cannot_be_is_refused_field_by_field() -> None:
     queue = Queue(limits=LIMITS)
     wrong = order(target=0, share=0, config=b"\x90", item_units=10**9, sprt=(5, 5, 0, 0))
-    outcome = queue.do(standing.CreateCampaign(wrong, "k"))
+    outcome = queue.do(ops.CreateCampaign(wrong, "k"))
     assert {pointer for pointer, _ in outcome.errors} == {"/target", "/share", "/config", "/item_units", "/stop/sprt"}
     create(queue, target=5)
     assert create(queue, target=5)["status"] == "exists"
-    assert code(queue.do(standing.CreateCampaign(order(target=6), "K"))) == "conflict"
-    assert code(queue.do(standing.SetTarget("nobody", 5))) == "not_found"
+    assert code(queue.do(ops.CreateCampaign(order(target=6), "K"))) == "conflict"
+    assert code(queue.do(ops.SetTarget("nobody", 5))) == "not_found"
 
 
 def test_computed_weights_give_way_to_what_somebody_says() -> None:
     queue = Queue(limits=Limits(lease_default_ms=3_600_000))
     create(queue, "a", class_key="a")
     create(queue, "b", class_key="b")
-    queue.done(standing.SetFactors((), (("a", 30, (("freshness", 900),)), ("b", 10, ()))))
+    queue.done(ops.SetFactors((), (("a", 30, (("freshness", 900),)), ("b", 10, ()))))
     assert Counter(item["campaign"] for item in queue.claim(max_items=40)) == {"a": 30, "b": 10}
     queue.done(ops.SetWeights((), (("b", 90),)))
     assert Counter(item["campaign"] for item in queue.claim(max_items=40)) == {"a": 10, "b": 30}
@@ -360,7 +358,7 @@ def test_computed_weights_give_way_to_what_somebody_says() -> None:
 def test_a_training_that_fails_gives_its_games_back() -> None:
     queue = Queue(limits=LIMITS)
     rule = order(work_type="training", games=100, cooldown_ms=60_000, window=2, max_attempts=1)
-    queue.done(standing.CreateCampaign(rule, "t"))
+    queue.done(ops.CreateCampaign(rule, "t"))
     trainer = ops.Claim("t", ("training",), 5, None, None)
     played(queue, 1, 110)
     [first] = queue.done(trainer)["claimed"]

@@ -9,13 +9,11 @@ import pytest
 
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
-from ringraft.state import standing_commands as standing
 from ringraft.state.encoding.versions import fitted
 from ringraft.state.machine import StateMachine
+from ringraft.state.matching import gpu_count
 from ringraft.state.model import Command, NewItem
-from ringraft.state.records import VoterRecord, VoterTable
-from ringraft.state.scheduling.matching import gpu_count
-from ringraft.state.standing import CampaignOrder, ScheduleOrder
+from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord, VoterTable
 from ringraft.training import gauntlet
 from tests.breadth import by_tier
 from tests.state.scheduling.test_campaigns import restored
@@ -27,7 +25,7 @@ TWO_CPUS = pack({"cpus": 2})
 
 
 def nim(version=1, stages=()):
-    return standing.AddGame("nim", bytes([version]) * 32, ("greedy", "random"), stages, b"\x80", "dev")
+    return ops.AddGame("nim", bytes([version]) * 32, ("greedy", "random"), stages, b"\x80", "dev")
 
 
 def item(game, work_id=None, work_type="selfplay", config=None, **fields):
@@ -60,7 +58,7 @@ def test_an_item_keeps_the_version_that_it_was_made_with():
     assert queue.done(ops.Add(item("nim", "old")))["status"] == "exists"
     assert queue.done(ops.Add(item("nim", "new")))["status"] == "exists"
     assert code(queue.do(ops.Add(item("nim", "new", requirements=pack({"cpus": 1}))))) == "work_id_taken"
-    queue.done(standing.RemoveGame("nim"))
+    queue.done(ops.RemoveGame("nim"))
     restored(queue)
     assert [queue.item(name)["game"]["bundle"] for name in ("old", "new")] == ["01" * 32, "02" * 32]
     register(queue, "stock", STOCK)
@@ -143,9 +141,9 @@ def finish(queue, work_type, result, artifacts=None):
 
 def campaigns(queue, training=None):
     config = {"board_type": "nim", "params": {"piles": 3}}
-    queue.done(standing.CreateCampaign(CampaignOrder("selfplay", pack(config), "nim_2p", item_units=10), "play"))
+    queue.done(ops.CreateCampaign(CampaignOrder("selfplay", pack(config), "nim_2p", item_units=10), "play"))
     order = CampaignOrder("training", pack(config | (training or {})), "nim_2p", games=10, window=60)
-    queue.done(standing.CreateCampaign(order, "train"))
+    queue.done(ops.CreateCampaign(order, "train"))
     return finish(queue, "selfplay", None, [{"name": name, "sha256": name * 32} for name in ("aa", "bb")])[0]
 
 
@@ -164,7 +162,7 @@ def test_the_model_of_a_campaign_is_judged_whoever_trained_it(result):
     }  # fmt: skip
     assert queue.machine.tables.lineages["nim_2p"].models == (b"\xcd" * 32,)
     assert queue.machine.tables.configs["nim_2p"].files == (b"\xaa" * 32, b"\xbb" * 32)
-    assert "play, train" in queue.do(standing.RemoveGame("nim")).detail
+    assert "play, train" in queue.do(ops.RemoveGame("nim")).detail
     restored(queue)
 
 
@@ -283,17 +281,17 @@ def test_a_declared_game_keeps_its_items_with_params_and_a_dot_alone_names_anoth
 def test_a_game_that_a_schedule_uses_is_not_removed():
     queue = Queue()
     queue.done(nim())
-    queue.done(standing.CreateSchedule(ScheduleOrder(item("nim"), "", 60_000, "UTC", "skip", 0), 1, "nightly"))
-    assert "nightly" in queue.do(standing.RemoveGame("nim")).detail
-    queue.done(standing.DeleteSchedule("nightly"))
-    queue.done(standing.RemoveGame("nim"))
+    queue.done(ops.CreateSchedule(ScheduleOrder(item("nim"), "", 60_000, "UTC", "skip", 0), 1, "nightly"))
+    assert "nightly" in queue.do(ops.RemoveGame("nim")).detail
+    queue.done(ops.DeleteSchedule("nightly"))
+    queue.done(ops.RemoveGame("nim"))
 
 
 def test_the_model_of_a_removed_game_is_not_judged_as_openspiels():
     queue = Queue()
     queue.done(nim())
     queue.done(ops.Add(item("nim", "a", "training", {"judge": {}})))
-    queue.done(standing.RemoveGame("nim"))
+    queue.done(ops.RemoveGame("nim"))
     _, answer = finish(queue, "training", {"model": "cd" * 32})
     assert queue.item(answer["then"])["config"]["source"] == "bundle"
 
@@ -310,7 +308,7 @@ def test_the_model_of_a_declared_game_is_judged_without_options_of_the_built_in_
 def test_the_window_of_a_campaign_holds_all_files_of_its_newest_items():
     queue = Queue()
     order = CampaignOrder("training", pack({"board_type": "nim"}), "nim_2p", games=10, window=2)
-    queue.done(standing.CreateCampaign(order, "train"))
+    queue.done(ops.CreateCampaign(order, "train"))
     numbers, made = itertools.count(), []
     for count, kept in ((1, 1), (5, 6), (3, 8), (1, 4), (1, 2), (200, 201), (200, 256)):
         made += [f"{next(numbers):064x}" for _ in range(count)]
@@ -349,9 +347,9 @@ def random_command(chance, machine):
     order = CampaignOrder(work_type, new.config, new.class_key, requirements=new.requirements, **rule)
     claim = ops.Claim(node_id, None, pick([1, 3]), None, None, (), pick([None, None, None, *offers]))
     return pick([
-        *[ops.Add(new)] * 5, *[claim] * 6, nim(pick([1, 2, 3]), stages), *[standing.RemoveGame("nim")] * 2,
+        *[ops.Add(new)] * 5, *[claim] * 6, nim(pick([1, 2, 3]), stages), *[ops.RemoveGame("nim")] * 2,
         ops.RegisterNode(node_id, 1, ("worker",), pick([STAGES, None]), ONE_GPU, (), "", pick(offers)),
-        standing.CreateCampaign(order, work_type), standing.EndCampaign(work_type, "enough"),
+        ops.CreateCampaign(order, work_type), ops.EndCampaign(work_type, "enough"),
         ops.Retry(pick(names), None), ops.Cancel(None, "g"), ops.SetPriority(90, pick(names), None),
     ])  # fmt: skip
 

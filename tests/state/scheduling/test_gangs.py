@@ -13,8 +13,7 @@ from ringraft.state import commands as ops
 from ringraft.state import invariants
 from ringraft.state.decide.gang import GATHER_MS_MAX
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import TOKENS_PER_ENTRY, Limits
-from ringraft.state.record import BASELINE
+from ringraft.state.model import BASELINE, TOKENS_PER_ENTRY, Limits
 from ringraft.state.scheduling.policy import rests_until
 from tests.breadth import by_tier, sampled
 from tests.state.test_model_properties import PROFILE, Queue, new_item

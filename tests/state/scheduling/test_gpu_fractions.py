@@ -14,9 +14,9 @@ from ringraft.state import commands as ops
 from ringraft.state import invariants, view
 from ringraft.state.encoding.versions import fitted
 from ringraft.state.machine import StateMachine
+from ringraft.state.matching import fits_gpu
 from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
-from ringraft.state.scheduling.matching import fits_gpu
 from ringraft.worker.gpus import Gpus
 from tests.breadth import examples
 from tests.state.encoding.test_versions import row

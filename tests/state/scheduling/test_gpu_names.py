@@ -7,7 +7,7 @@ import pytest
 
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
-from ringraft.state.scheduling.matching import fits_gpu
+from ringraft.state.matching import fits_gpu
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from tests.state.encoding.test_versions import row
 from tests.state.test_model_properties import Queue, new_item

@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants
-from ringraft.state.encoding.opcodes import COMMAND_VERSION, SINCE
+from ringraft.state.encoding.versions import SINCE
 from ringraft.state.machine import StateMachine
-from ringraft.state.model import Command, Limits, Rejected
-from ringraft.state.record import BASELINE
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Limits, Rejected
 from ringraft.state.records import VoterRecord
 from tests.breadth import examples
 from tests.state.drive import entries_of, held_tokens, steps

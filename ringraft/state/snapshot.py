@@ -1,7 +1,7 @@
 """The snapshot's bytes: a header, every record in canonical encoding, and the digest at the end.
 
 The records are immutable, so an image that has begun stays as it is while apply goes on: it is
-encoded slice by slice, and ``Frozen`` keeps what changes before it is written. Reading one back goes
+encoded slice by slice, and ``FrozenState`` keeps what changes before it is written. Reading one back goes
 in steps as well.
 """
 
@@ -27,9 +27,7 @@ from ringraft.state.encoding.codec import (
     spec_from_list,
 )
 from ringraft.state.encoding.fields import CodecError, Place, told
-from ringraft.state.encoding.opcodes import COMMAND_VERSION
-from ringraft.state.model import FINAL, LEASED, Limits
-from ringraft.state.record import BASELINE
+from ringraft.state.model import BASELINE, COMMAND_VERSION, FINAL, LEASED, Limits
 from ringraft.state.records import (
     AgendaRecord,
     ClassRecord,
@@ -40,7 +38,7 @@ from ringraft.state.records import (
     NodeRecord,
     VoterRecord,
 )
-from ringraft.state.tables import KEPT, Tables
+from ringraft.state.tables import RECORD_IDS, Tables
 
 MAGIC = "ringraft state"
 SLICE_BYTES = 64 * 1024
@@ -63,7 +61,7 @@ def pack_clock(tables: Tables) -> bytes:
     )
 
 
-class Frozen:
+class FrozenState:
     """The records as they are when it is made, however long after that they are written.
 
     Nothing is copied: it walks the records in order of age and is told what changes meanwhile
@@ -83,7 +81,7 @@ class Frozen:
         self.others += tables.classes.values()
         self.others += tables.agenda.values()
         self.others += tables.locks.values()
-        for kept in tables.kept.values():
+        for kept in tables.by_kind.values():
             self.others += kept.values()
         self._tables = tables
         self._last = tables.items.newest_seq
@@ -143,7 +141,7 @@ class Frozen:
         yield from (was for was in kept.values() if was is not None)
 
 
-def slices(frozen: Frozen) -> Iterator[bytes]:
+def slices(frozen: FrozenState) -> Iterator[bytes]:
     """The image, in slices; ``frozen`` is told of every entry that is applied between them."""
     buffer = bytearray(pack_value(frozen.head))
     while page := frozen.page():
@@ -308,8 +306,8 @@ class Reader:
                 tables.keys[record.principal, record.key] = record
                 tables.indexes.replace_key(None, record)
             case _:
-                kind, name = KEPT[type(record)](record)
-                tables.kept[kind][name] = record
+                kind, name = RECORD_IDS[type(record)](record)
+                tables.by_kind[kind][name] = record
                 tables.indexes.follow(kind, name, None, record)
 
 
