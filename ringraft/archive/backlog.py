@@ -1,8 +1,8 @@
-"""Final items that the archive still lacks.
+"""Queue of finished items that are not archived yet.
 
-Apply notes records here and never waits. A background task seals a few at a time and hands them to
-the archive's thread, so that a burst of completions costs the log nothing but a longer backlog.
-Records never change, so a note still has the item when the state has retired it.
+``apply`` appends records here and never waits. A background task converts them to rows in batches and passes those to
+the archive's thread, so a burst of completions only lengthens the backlog. Records are immutable, so a queued record
+stays valid after the state machine has retired its item.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ from ringraft.state.model import FINAL
 log = logging.getLogger(__name__)
 
 PENDING_MAX = 500_000
-"""Ids kept; beyond it they are dropped and found again by a scan of the state's final items."""
+"""Maximum length of the backlog. On overflow the backlog is dropped and rebuilt by scanning the state."""
 
 BATCH_ITEMS = 500
-"""Items sealed in one go: about 4 ms of the loop at 8 µs an item."""
+"""Items per batch: about 4 ms of the event loop at 8 µs per item."""
 
 PAUSE_S = 0.05
-"""Between two batches, so that archiving takes a bounded share of the loop (10,000 items/s)."""
+"""Pause between batches. It limits archiving to 10,000 items/s, and so its share of the event loop."""
 
 READ_WAIT_S = 2.0
-"""How long a read of the archive waits for the backlog. With a full disk it answers with what is stored."""
+"""Longest time that a read of the archive waits for the backlog. After that it returns the rows stored so far."""
 
 RETRY_S = 5.0
-"""After a failed write (a full disk): the items stay in the backlog."""
+"""Delay after a failed write, such as on a full disk. The items stay in the backlog."""
 
 
 class Items(Protocol):
-    """What is read of the state machine."""
+    """The part of the state machine that the backlog reads."""
 
     @property
     def index(self) -> int: ...
@@ -46,14 +46,14 @@ class Items(Protocol):
 
 
 class Record(Protocol):
-    """An item of the state, at one instant (``state.records.Item``)."""
+    """An immutable item record (``state.records.Item``)."""
 
     @property
     def is_final(self) -> bool: ...
 
 
 class Shelf(Protocol):
-    """Where final items go (``archive.Archive``)."""
+    """The part of ``Archive`` that the backlog writes to."""
 
     archived_index: int
     is_lacking: bool
@@ -62,7 +62,7 @@ class Shelf(Protocol):
 
 
 class Backlog:
-    """Notes from apply, in order, and at times a scan of everything final."""
+    """Items to archive, in log order. After a snapshot or an overflow it also scans all finished items."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Backlog:
         seal: Callable[[Any], Sealed],
         pending_max: int = PENDING_MAX,
     ) -> None:
-        """``find`` gives the record of an item as it is now, ``seal`` turns one into a row."""
+        """``find`` returns an item's current record, and ``seal`` converts a record to a row."""
         self._shelf = shelf
         self._state = state
         self._find = find
@@ -91,33 +91,31 @@ class Backlog:
     def is_scanning(self) -> bool:
         return self._scan is not None
 
-    # What the replica calls in apply: neither blocks nor raises.
+    # Called by the replica during apply. These methods do not block or raise.
 
     def finished(self, index: int, work_id: str) -> None:
         """The item became final in entry ``index``."""
         self._note(index, work_id)
 
     def reopened(self, index: int, work_id: str) -> None:
-        """The final item was taken back in entry ``index``."""
+        """The finished item was retried in entry ``index``."""
         self._note(index, work_id)
 
     def rescan(self, index: int) -> None:
-        """The state is now an image as of entry ``index``: what it holds may be unknown to the archive."""
+        """A snapshot at ``index`` replaced the state. It may contain finished items that the archive lacks."""
         self._pending.clear()
-        # Between what is archived and the image items may have become final and retired.
+        # Items may have finished and been retired between the archived index and the snapshot.
         is_ahead = index > self._shelf.archived_index
         self._shelf.is_lacking = self._shelf.is_lacking or is_ahead
         self._scan = _Scan() if is_ahead else None
         self._work.set()
 
     def _note(self, index: int, work_id: str) -> None:
-        # The log's replay after a start tells of much that was archived before.
+        # Replaying the log after a restart reports items that are archived already.
         if index <= self._shelf.archived_index:
             return
         if len(self._pending) >= self._pending_max:
-            log.warning(
-                "archive backlog dropped, scanning instead action=archive_rescan pending=%d", len(self._pending)
-            )
+            log.warning("archive backlog overflowed; rescanning action=archive_rescan pending=%d", len(self._pending))
             self._pending.clear()
             self._scan = _Scan()
         self._pending.append((index, work_id, self._find(work_id)))
@@ -134,7 +132,7 @@ class Backlog:
     # The background task.
 
     async def run(self) -> None:
-        """Archive for ever; a failed write is logged and tried again."""
+        """Archive until cancelled. A failed write is logged and retried."""
         while True:
             await self._work.wait()
             try:
@@ -146,7 +144,7 @@ class Backlog:
                 await asyncio.sleep(PAUSE_S)
 
     async def drain(self, timeout_s: float) -> bool:
-        """Whether everything is archived, working on it for at most ``timeout_s`` seconds, or until a write fails."""
+        """Archive for at most ``timeout_s`` seconds, or until a write fails. Return True if the backlog is empty."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + timeout_s
         try:
@@ -157,7 +155,7 @@ class Backlog:
         return not self._work.is_set()
 
     async def step(self) -> None:
-        """Archive one batch. Raises sqlite3.Error and keeps the batch then."""
+        """Archive one batch. On sqlite3.Error the batch stays in the backlog."""
         state = self._state()
         batch = [self._pending[position] for position in range(min(BATCH_ITEMS, len(self._pending)))]
         newest = {work_id: record for _, work_id, record in batch}
@@ -168,7 +166,7 @@ class Backlog:
         final += [self._seal(record) for record in page]
         through = self._through(len(batch), state.index) if scan_next is None else self._shelf.archived_index
         await self._shelf.store(final, reopened, through)
-        # A rescan may have begun meanwhile: then the notes were cleared and the scan is another.
+        # A rescan that began during the write has cleared the queue and replaced the scan.
         if self._scan is scan:
             self._scan = scan_next
             for _ in batch:
@@ -178,20 +176,20 @@ class Backlog:
             self._work.clear()
 
     def _through(self, taken: int, index: int) -> int:
-        """Up to where everything final is archived once the first ``taken`` notes are."""
+        """Return the log index that is fully archived once the first ``taken`` queued items are stored."""
         reached = self._pending[taken][0] - 1 if taken < len(self._pending) else index
         return max(self._shelf.archived_index, reached)
 
 
 class _Scan:
-    """A walk over the final items of the state, page by page."""
+    """A paged scan of the finished items in the state."""
 
     def __init__(self, states: tuple[str, ...] = tuple(sorted(FINAL)), cursor: str | None = None) -> None:
         self._states = states
         self._cursor = cursor
 
     def page(self, state: Items) -> tuple[Sequence[Any], _Scan | None]:
-        """The next items, and the rest of the walk (None at its end)."""
+        """Return the next page and the rest of the scan, which is None after the last page."""
         records, cursor = state.records(state=self._states[0], cursor=self._cursor, limit=BATCH_ITEMS)
         if cursor is not None:
             return records, _Scan(self._states, cursor)

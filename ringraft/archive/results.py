@@ -1,8 +1,8 @@
-"""The log of results of a voter: a table beside the archive, filled as items are archived, only ever longer.
+"""A voter's table of game results, and the ratings computed from it.
 
-Every row is a function of one final item, keyed by it, so the table is a set that any order of arrival, any
-repeat and any restart leaves the same. A voter whose archive lacks items (it was away while they retired)
-takes the rows from the others: a union, which has one outcome whoever asks whom.
+The table lives in the archive's database and grows as items are archived. Each row is derived from one finished item
+and keyed by it, so arrival order, duplicates and restarts do not change the table. A voter that was down while items
+were retired copies the missing rows from the other voters. That merge is a set union.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ringraft.training.results import WORK_TYPES, GameResult, result_of
 log = logging.getLogger(__name__)
 
 VERSION: Final = 2
-"""Of how a result is read from an item; another one has the table made anew from the archive."""
+"""Version of the conversion from item to result. When it changes, the table is rebuilt from the archive."""
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS result (
     key TEXT PRIMARY KEY,
@@ -48,23 +48,23 @@ CREATE TABLE IF NOT EXISTS result_bucket (bucket INTEGER PRIMARY KEY, count INTE
 CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER NOT NULL, replaced INTEGER NOT NULL);
 """
 READ_ROWS: Final = 1000
-"""Items looked at in one statement when the table is made anew."""
+"""Items read per statement during a rebuild."""
 MATCHES_AT_ONCE: Final = 5000
 CONFIGS_KEPT: Final = 64
-"""Configurations whose ratings are kept until their results change."""
+"""Number of configs whose ratings are cached."""
 DIGEST_MOD: Final = 1 << 256
 
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """How many results a part of the log holds, and the sum of their hashes."""
+    """The number of results in one hash bucket, and the sum of their hashes."""
 
     count: int
     digest: str
 
 
 class ResultTable:
-    """What the archive keeps beside its items; see ``archive.Beside``."""
+    """Maintains the result tables inside the archive's transactions (``archive.store.Beside``)."""
 
     def __init__(self, unseal: Callable[[bytes], dict[str, Any]]) -> None:
         self._unseal = unseal
@@ -84,7 +84,7 @@ class ResultTable:
                 connection.execute("ROLLBACK")
 
     def _fill(self, connection: sqlite3.Connection) -> None:
-        """Read everything archived. Rows are kept whose items are not here: they came from other voters."""
+        """Derive results from all archived items. Rows that were copied from other voters are kept."""
         after = 0
         while True:
             rows = connection.execute(
@@ -107,7 +107,7 @@ class ResultTable:
 
 
 def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
-    """Put results in, each once; how many were new. Of two with one key the earlier is kept."""
+    """Insert results and return the number of new ones. Of two results with one key, the earlier wins."""
     new = 0
     for result in results:
         body = result.body()
@@ -130,7 +130,7 @@ def add(connection: sqlite3.Connection, results: Iterable[GameResult]) -> int:
 
 
 def _note(connection: sqlite3.Connection, config: str, rated: int, replaced: int) -> None:
-    """Raise the numbers by which a configuration's ratings are known to be of yesterday."""
+    """Increase the counters that invalidate the cached ratings of a config."""
     connection.execute(
         "INSERT INTO result_config VALUES (?, ?, ?) ON CONFLICT (config) DO UPDATE SET "
         "rated = rated + excluded.rated, replaced = replaced + excluded.replaced",
@@ -144,7 +144,7 @@ def _find(connection: sqlite3.Connection, key: str) -> GameResult | None:
 
 
 def _count(connection: sqlite3.Connection, bucket: int, body: bytes, replaced: bytes | None) -> None:
-    """Keep the sum of a bucket up: it hangs on what is there, and not on the order in which it came."""
+    """Update a bucket's digest. The digest is a sum, so it does not depend on insertion order."""
     found = connection.execute("SELECT count, digest FROM result_bucket WHERE bucket = ?", (bucket,)).fetchone()
     count, digest = (found[0], int(found[1], 16)) if found else (0, 0)
     digest += _hash(body) - (_hash(replaced) if replaced is not None else 0)
@@ -159,48 +159,48 @@ def _hash(body: bytes) -> int:
 
 
 def digest_of(buckets: Mapping[int, Bucket]) -> str:
-    """One hash of the whole log; the same on two nodes that hold the same results."""
+    """Return one hash of all results. It is equal on nodes that hold the same results."""
     told = "".join(f"{number}:{each.digest}\n" for number, each in sorted(buckets.items()) if each.count)
     return hashlib.sha256(told.encode()).hexdigest()
 
 
 class Results:
-    """The log of results as the API reads it, and the ratings that follow from it."""
+    """Reads results for the API, and computes and caches ratings."""
 
     def __init__(self, archive: Archive, anchor_of: Callable[[str], str | None] = lambda config: None) -> None:
-        """``anchor_of`` names the agent whose rating is fixed in a config, where that is not ``random``."""
+        """``anchor_of`` returns the agent whose rating is fixed in a config, or None for ``random``."""
         self._anchor_of = anchor_of
         self._anchors: dict[str, Mapping[str, float]] = {}
         self._archive = archive
-        # Ratings are arithmetic for seconds when much was played: they get a thread, and never more than one.
+        # Computing ratings from many games takes seconds, so it runs on one separate thread.
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-ratings")
         self._lock = asyncio.Lock()
         self._known: dict[str, tuple[tuple[int, int], list[Rating]]] = {}
         self._ladders: dict[str, tuple[int, Ladder]] = {}
         self._seen: dict[str, tuple[tuple[int, int], dict[str, int]]] = {}
         self._computing: dict[str, asyncio.Task[list[Rating]]] = {}
-        """By configuration: whoever asks waits for the one under way, and it ends whoever goes away."""
+        """Running computations by config. Callers share one, and it continues if they disconnect."""
 
     def close(self) -> None:
-        """Let the thread go; a computation under way ends by itself."""
+        """Cancel the computations and release the thread without waiting for it."""
         for task in self._computing.values():
             task.cancel()
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     async def buckets(self) -> dict[int, Bucket]:
-        """The parts of the log that hold anything. Raises ArchiveBusy."""
+        """Return the non-empty buckets. Raises ArchiveBusy."""
         rows = await self._archive.read(
             lambda connection: connection.execute("SELECT bucket, count, digest FROM result_bucket").fetchall()
         )
         return {number: Bucket(count, digest) for number, count, digest in rows}
 
     async def page(self, bucket: int, after: str, limit: int) -> list[GameResult]:
-        """Results of one part behind key ``after``, by key. Raises ArchiveBusy."""
+        """Return the results of one bucket after the key ``after``, in key order. Raises ArchiveBusy."""
         sql = "SELECT body FROM result WHERE bucket = ? AND key > ? ORDER BY key LIMIT ?"
         return await self._archive.read(lambda connection: _results(connection.execute(sql, (bucket, after, limit))))
 
     async def add(self, results: Sequence[GameResult]) -> int:
-        """Take in what another voter holds; how many were new here. Raises ArchiveBusy, sqlite3.Error."""
+        """Insert results from another voter and return the number of new ones. Raises ArchiveBusy, sqlite3.Error."""
         return await self._archive.write(lambda connection: add(connection, results))
 
     async def find(self, key: str) -> GameResult | None:
@@ -217,7 +217,7 @@ class Results:
         if cursor is not None:
             conditions.append("(at_wall_ms, key) < (?, ?)")
             values += parse_cursor(cursor)
-        # The conditions are the fixed ones above, values only parameters.
+        # The conditions are constants. User values are passed only as parameters.
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         sql = f"SELECT body FROM result {where} ORDER BY at_wall_ms DESC, key DESC LIMIT ?"
         found = await self._archive.read(lambda connection: _results(connection.execute(sql, (*values, limit + 1))))
@@ -226,7 +226,7 @@ class Results:
 
     async def configs(self) -> list[str]:
         """Configurations with rated results. Raises ArchiveBusy."""
-        # A rated result may have been replaced by an earlier one of its key that is not.
+        # A rated result may have been replaced by an earlier, unrated result with the same key.
         sql = (
             "SELECT config FROM result_config WHERE rated > 0 AND EXISTS "
             "(SELECT 1 FROM result WHERE result.config = result_config.config AND is_rated) ORDER BY config"
@@ -234,7 +234,7 @@ class Results:
         return await self._archive.read(lambda connection: [row[0] for row in connection.execute(sql)])
 
     async def first_seen(self, config: str) -> dict[str, int]:
-        """When each agent had its first rated game of two in a configuration, on the wall clock. Raises ArchiveBusy."""
+        """Return the wall-clock time of each agent's first rated two-player game. Raises ArchiveBusy."""
         version = await self._archive.read(lambda connection: _version(connection, config))
         if config in self._seen and self._seen[config][0] == version:
             return self._seen[config][1]
@@ -252,11 +252,10 @@ class Results:
         return found
 
     async def leaderboard(self, config: str) -> list[Rating]:
-        """Everybody's strength in one configuration, the strongest first. Raises ArchiveBusy."""
+        """Return the ratings of one config, strongest first. Raises ArchiveBusy."""
         if earlier := self._computing.get(config):
-            await asyncio.shield(
-                earlier
-            )  # It may have begun before the newest result, so the version is read after it.
+            # That computation may predate the newest result, so the version is read after it ends.
+            await asyncio.shield(earlier)
         version = await self._archive.read(lambda connection: _version(connection, config))
         known = self._known.get(config)
         if known is not None and known[0] == version and self._anchors[config] == self._anchors_of(config):
@@ -276,7 +275,7 @@ class Results:
     def _computed(self, config: str, task: asyncio.Task[list[Rating]]) -> None:
         del self._computing[config]
         if not task.cancelled() and task.exception() is not None:
-            log.info("ratings not computed action=elo_not_computed config=%s fault=%r", config, task.exception())
+            log.info("computing ratings failed action=elo_not_computed config=%s fault=%r", config, task.exception())
 
     async def _compute(self, config: str) -> list[Rating]:
         async with self._lock:
@@ -298,8 +297,8 @@ class Results:
         return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
 
     async def _climb(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
-        """Go on from the matches taken in before, or anew when an older one has come in between."""
-        # Half way through it says nothing: it is kept only once it has taken in everything.
+        """Update multiplayer ratings with the new matches. Start over if an older match has arrived since."""
+        # A partly updated ladder is invalid, so it returns to the cache only when it is complete.
         of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))
         last = ladder.last
         folded = await self._archive.read(lambda connection: _before(connection, config, last))
@@ -318,13 +317,13 @@ def _results(rows: Iterable[Sequence[Any]]) -> list[GameResult]:
 
 
 def _version(connection: sqlite3.Connection, config: str) -> tuple[int, int]:
-    """What rises with every rated result of ``config``, and with every one that takes another's place."""
+    """Return the counts of rated and of replaced results, which together identify the ratings of ``config``."""
     found = connection.execute("SELECT rated, replaced FROM result_config WHERE config = ?", (config,)).fetchone()
     return (found[0], found[1]) if found else (0, 0)
 
 
 def _pairs(connection: sqlite3.Connection, config: str) -> list[Result]:
-    """All games of each two agents as one result, which is all that a likelihood hangs on."""
+    """Sum the games of each pair of agents. The likelihood depends only on these sums."""
     rows = connection.execute(
         "SELECT first, second, SUM(wins), SUM(draws), SUM(losses) FROM result "
         "WHERE config = ? AND is_rated GROUP BY first, second",

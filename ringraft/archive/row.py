@@ -1,7 +1,7 @@
-"""A final item as the archive keeps it: what is searched for in columns, the item itself packed.
+"""A finished item as a row of the archive: searchable columns and the packed item.
 
-Packing is a few microseconds where rendering for a person is thirty, and every final item is
-archived while few are ever asked for: so it is rendered when it is read.
+Packing an item takes a few microseconds, and rendering it for the API takes thirty. Every item is archived and few are
+read, so an item is rendered when it is read.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Sealed(NamedTuple):
 
 
 def seal(item: Item, body: bytes) -> Sealed:
-    """A final item as a row; ``body`` is what the state machine packs it into."""
+    """Build the row of a finished item. ``body`` is the item as the state machine packs it."""
     new, end, grant = item.spec.new, item.end, item.grant
     assert end is not None, f"{item.spec.work_id} is not final"
     node_id = None if grant is None else grant.node_id
@@ -35,5 +35,5 @@ def seal(item: Item, body: bytes) -> Sealed:
 
 
 def unseal(body: bytes) -> dict[str, Any]:
-    """The item of a row in the API's shape."""
+    """Render a row's body in the API's format."""
     return view.item(snapshot.unpack_one(body))

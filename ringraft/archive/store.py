@@ -1,8 +1,7 @@
-"""The archive of final items: SQLite in ``state.db``, on one thread of its own.
+"""The archive of finished items: the SQLite database ``state.db``, used from one thread.
 
-It is never the truth about live work: an item is read here only when the state no longer holds it.
-A crash loses at most what was not yet written, and the state still holds that for
-``queue.retention_s``, so the backlog writes it again after the next start.
+An item is read from here only after the state machine has retired it. A crash loses at most the rows not yet written.
+The state keeps those items for ``queue.retention_s``, so the backlog writes them after the restart.
 """
 
 from __future__ import annotations
@@ -40,8 +39,11 @@ CREATE TABLE IF NOT EXISTS meta (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 """
 
 ROWS_AT_ONCE = 64
-"""Rows of one statement. Between two statements the thread gives the interpreter away and has to get it back
-from a busy loop, so one statement a row takes three times as long."""
+"""Rows per INSERT statement.
+
+After each statement the thread has to take the GIL back from a busy event loop, so one statement per row takes three
+times as long.
+"""
 
 INSERT = "INSERT OR REPLACE INTO item VALUES "
 ROW = "(?, ?, ?, ?, ?, ?, ?)"
@@ -54,7 +56,7 @@ ADD = (
 )
 
 READS_MAX = 64
-"""Reads that may wait for the archive's thread at once; beyond it they are refused."""
+"""Maximum number of reads that wait for the archive's thread. Further reads are refused."""
 
 HISTORY_LIMIT_MAX = 1000
 
@@ -63,44 +65,44 @@ log = logging.getLogger(__name__)
 CURSOR_TIME = re.compile(r"-?[0-9]{1,18}")
 
 BUSY_TIMEOUT_S = 5.0
-"""How long a write waits for another process (a person with sqlite3 open) to let go."""
+"""Longest time that a write waits for another process, such as a sqlite3 shell, to release its lock."""
 
 
 class ArchiveBusy(Exception):
-    """The archive cannot be read now, mostly since too many reads wait already: try again later (429)."""
+    """The archive cannot be read now, usually because too many reads are queued. The API answers 429."""
 
-    def __init__(self, told: str | None = None) -> None:
-        super().__init__(told or f"{READS_MAX} reads of the archive wait already; ask again later")
+    def __init__(self, message: str | None = None) -> None:
+        super().__init__(message or f"{READS_MAX} archive reads are already queued; retry later")
 
 
 class ArchiveDamaged(Exception):
-    """``state.db`` cannot be used; the message says which file and what to do."""
+    """``state.db`` cannot be opened. The message names the file and the next step."""
 
     def __init__(self, path: Path, fault: str) -> None:
         super().__init__(
-            f"the archive {path} cannot be opened ({fault}); move it away to start with an empty one: "
-            "only items that are retired already are then missing here"
+            f"the archive {path} cannot be opened ({fault}); move it away to start with an empty archive; "
+            "this node will then lack only the items that were already retired"
         )
 
 
 class BadCursor(Exception):
-    """The cursor was not made by ``history``."""
+    """The cursor was not returned by ``history``."""
 
 
 class Beside(Protocol):
-    """What is kept in the same file, made of what is archived. Called on the archive's thread."""
+    """Tables in the same database that are derived from archived items. Called on the archive's thread."""
 
     def opened(self, connection: sqlite3.Connection) -> None:
-        """Make or take up the tables; may read all that is archived."""
+        """Create or migrate the tables. This may read the whole archive."""
         ...
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[Sealed]) -> None:
-        """These were archived in the transaction that is open."""
+        """Process rows that were inserted in the open transaction."""
         ...
 
 
 class Archive:
-    """Final items by id and by time of their end. Unbounded on purpose: it is the record of the work."""
+    """Finished items by id and by finish time. The archive has no size limit, because it is the record of all work."""
 
     def __init__(self, path: Path, *, unseal: Callable[[bytes], dict[str, Any]], beside: Sequence[Beside] = ()) -> None:
         """``unseal`` renders the body of a row."""
@@ -112,12 +114,12 @@ class Archive:
         self._reads = 0
         self._is_closed = False
         self.archived_index = 0
-        """Every item that became final in an entry up to this one is here, unless ``is_lacking``."""
+        """Every item that finished at or before this log index is archived, unless ``is_lacking`` is set."""
         self.is_lacking = False
-        """Items may have retired before this node had the log: other archives have them."""
+        """Items may have been retired before this node received the log. Other voters' archives have them."""
 
     async def open(self) -> None:
-        """Open or make the file. Raises ArchiveDamaged."""
+        """Open or create the database. Raises ArchiveDamaged."""
         try:
             self.archived_index, self.is_lacking = await self._on_thread(self._open)
         except sqlite3.DatabaseError as fault:
@@ -125,15 +127,15 @@ class Archive:
             raise ArchiveDamaged(self._path, str(fault)) from fault
 
     async def close(self) -> None:
-        """Close the file after everything asked for before is done; what is asked from here on is refused."""
+        """Finish the queued operations and close the database. Later operations are refused."""
         self._is_closed = True
         await self._on_thread(self._close)
         self._thread.shutdown(wait=True)
 
     async def store(self, items: Sequence[Sealed], reopened: Sequence[str], through: int) -> None:
-        """Put final items in, take reopened ones out, durably move ``archived_index`` to ``through``.
+        """Insert finished items, delete retried ones and advance ``archived_index``, in one transaction.
 
-        Raises sqlite3.Error; nothing of the batch is stored then.
+        Raises sqlite3.Error, in which case nothing is stored.
         """
         keys = [(work_id.lower(),) for work_id in reopened]
         meta = (("archived_index", through), ("is_lacking", int(self.is_lacking)))
@@ -167,40 +169,40 @@ class Archive:
         return [self._unseal(body) for body in bodies], following
 
     async def newest_row(self) -> int:
-        """The place of the row stored last, for ``page``. Raises ArchiveBusy."""
+        """Return the newest rowid, for use with ``page``. Raises ArchiveBusy."""
         return await self.read(_newest_row)
 
     async def page(self, after: int, upto: int, limit: int) -> tuple[list[Sealed], int]:
-        """Rows stored after place ``after``, none beyond ``upto``, and the place of the last. Raises ArchiveBusy."""
+        """Return rows with ``after < rowid <= upto``, and the last rowid returned. Raises ArchiveBusy."""
         return await self.read(lambda connection: _page(connection, after, upto, limit))
 
     async def page_of_bytes(self, after: int, limit: int, bytes_max: int) -> tuple[list[Sealed], int]:
-        """As ``page`` to the end, but none behind the row that exceeds ``bytes_max``. Raises ArchiveBusy."""
+        """Like ``page``, but stop after the row that takes the total size over ``bytes_max``. Raises ArchiveBusy."""
         return await self.read(lambda connection: _page_of_bytes(connection, after, limit, bytes_max))
 
     async def add(self, rows: Sequence[Sealed]) -> None:
-        """Take in rows of another archive; of two ends of one item the later stays.
+        """Insert rows from another voter's archive. If an item finished twice, the later row wins.
 
         Raises ArchiveBusy, sqlite3.Error.
         """
         await self.write(lambda connection: self._add(connection, rows))
 
     async def filled(self) -> None:
-        """Nothing is lacking any more. Raises ArchiveBusy, sqlite3.Error."""
+        """Record that no items are missing any more. Raises ArchiveBusy, sqlite3.Error."""
         await self.write(lambda connection: _set_meta(connection, (("is_lacking", 0),)))
         self.is_lacking = False
 
     async def count(self) -> int:
-        """How many items are here. Raises ArchiveBusy."""
+        """Return the number of archived items. Raises ArchiveBusy."""
         return await self.read(_count)
 
-    # On the loop.
+    # These methods run on the event loop.
 
     async def _on_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def read(self, query: Callable[[sqlite3.Connection], T]) -> T:
-        """What ``query`` finds, on the archive's thread. Raises ArchiveBusy."""
+        """Run ``query`` on the archive's thread and return its result. Raises ArchiveBusy."""
         self._check_open()
         if self._reads >= READS_MAX:
             raise ArchiveBusy
@@ -208,25 +210,25 @@ class Archive:
         try:
             return await self._on_thread(lambda: query(self._opened()))
         except sqlite3.OperationalError as fault:
-            # The disk, or another process with the file open: the state serves on, and the others have the same.
+            # A disk error, or another process holds a lock. The node keeps serving, and other voters have the rows.
             log.warning("the archive cannot be read action=archive_unread path=%s fault=%s", self._path, fault)
             raise ArchiveBusy(
-                f"this node's archive cannot be read now ({fault}); ask another node, or later"
+                f"this node's archive cannot be read now ({fault}); try another node, or retry later"
             ) from fault
         finally:
             self._reads -= 1
 
     async def write(self, change: Callable[[sqlite3.Connection], T]) -> T:
-        """Have ``change`` done in a transaction of its own. Raises ArchiveBusy, sqlite3.Error: nothing is changed."""
+        """Run ``change`` in its own transaction. Raises ArchiveBusy or sqlite3.Error, and then changes nothing."""
         self._check_open()
         return await self._on_thread(lambda: self._changed(change))
 
     def _check_open(self) -> None:
         if self._is_closed:
-            # Requests under way outlive the archive while a node stops.
-            raise ArchiveBusy("this node stops and has closed its archive; ask another node")
+            # During shutdown, requests in flight can outlive the archive.
+            raise ArchiveBusy("this node is stopping and has closed its archive; try another node")
 
-    # On the thread.
+    # These methods run on the archive's thread.
 
     def _opened(self) -> sqlite3.Connection:
         assert self._connection is not None, "open comes first"
@@ -236,12 +238,12 @@ class Archive:
         connection = sqlite3.connect(self._path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
         try:
             connection.execute("PRAGMA journal_mode=WAL")
-            # In WAL mode NORMAL survives the death of the process; what power loss takes, the state
-            # still holds and the backlog writes again.
+            # In WAL mode, NORMAL survives a process crash. Rows lost in a power failure are still in the state, and the
+            # backlog writes them again.
             connection.execute("PRAGMA synchronous=NORMAL")
             (version,) = connection.execute("PRAGMA user_version").fetchone()
             if version not in (0, SCHEMA_VERSION):
-                raise sqlite3.DatabaseError(f"it has schema {version}, this version knows {SCHEMA_VERSION}")
+                raise sqlite3.DatabaseError(f"it has schema {version}, and this release supports {SCHEMA_VERSION}")
             connection.executescript(SCHEMA)
             connection.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
             meta = dict(connection.execute("SELECT name, value FROM meta").fetchall())
@@ -290,7 +292,7 @@ class Archive:
 
 
 def fill(path: Path, rows: Iterable[Sealed]) -> int:
-    """Make an archive of these rows, for a node that has not started yet; how many. Raises sqlite3.Error."""
+    """Create an archive for a node that has not started yet, and return the row count. Raises sqlite3.Error."""
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         connection.executescript(SCHEMA)
@@ -348,7 +350,7 @@ def _history(
     conditions = [f"{column} = ?{' COLLATE NOCASE' if column == 'node_id' else ''}" for column in filters]
     values: list[Any] = list(filters.values())
     if filters.get("work_type") == "plan":
-        # Few among many, and often asked for. An index of them is only used for a word that stands in the statement.
+        # Plans are rare and often listed. SQLite uses their partial index only if the statement has the literal.
         conditions.append("work_type = 'plan'")
     if after is not None:
         conditions.append("(finished_wall_ms, key) < (?, ?)")
@@ -370,5 +372,5 @@ def _count(connection: sqlite3.Connection) -> int:
 def parse_cursor(cursor: str) -> tuple[int, str]:
     finished, separator, key = cursor.partition("~")
     if not separator or not key or not CURSOR_TIME.fullmatch(finished):
-        raise BadCursor(f"cursor {cursor!r} is not one that this list gave; begin again without a cursor")
+        raise BadCursor(f"cursor {cursor!r} was not returned by this list; start again without a cursor")
     return int(finished), key

@@ -1,8 +1,8 @@
-"""Auto-scaling: says how many workers are wanted, and has an operator's program add and remove them.
+"""The autoscaler: computes how many workers are needed, and calls the operator's program to add or remove them.
 
-The program is called with ``add COUNT GPU`` or ``remove NODE…`` and may be told either twice. A node is drained
-before it is removed. That record in the log is all that is kept of a removal under way, so whoever leads next goes on
-with it. A new leader adds and drains nothing before it has looked on for as long as one waits between two acts.
+The program is called with ``add COUNT GPU`` or ``remove NODE…``, and may receive the same call twice. A node is drained
+before it is removed. The drain record in the log is the only state of a removal in progress, so the next leader
+continues it. A new leader waits for one cooldown before it adds or drains a node.
 """
 
 from __future__ import annotations
@@ -31,26 +31,26 @@ from ringraft.state.scheduling.policy import is_drained
 log = logging.getLogger(__name__)
 
 BY: Final = "auto_scaling"
-"""Who has drained the nodes that are to be removed."""
+"""The actor recorded in the drains that the autoscaler makes."""
 PROPOSE_S: Final = 5.0
 PROGRAM_S: Final = 120.0
-"""How long the program may take; it asks for machines and does not wait for them."""
+"""Timeout of the program. It should request machines and not wait for them to boot."""
 DEADLINE_S: Final = 2 * PROGRAM_S + 60.0
-"""Of a round, which calls it twice at most."""
+"""Timeout of one round, which calls the program at most twice."""
 COMING_S: Final = 86_400.0
-"""How long a worker that was asked for and has not come counts as one there is: it may be paid for all the same."""
+"""Time for which a requested worker that has not registered still counts, because it may be costing money."""
 
 
 class ProgramFailed(RuntimeError):
-    """The operator's program says that it did not do what it was asked; the loop says so until it does."""
+    """The operator's program exited with an error. The loop reports the failure until a call succeeds."""
 
 
 class ProgramHung(RuntimeError):
-    """It was ended for taking too long, and nobody knows what it has done."""
+    """The program was killed after its timeout, so its effect is unknown."""
 
 
 async def run_program(words: Sequence[str]) -> None:
-    """Run it to its end. Raises ProgramFailed and ProgramHung, or OSError when it cannot be started."""
+    """Run the program and wait for it. Raises ProgramFailed, ProgramHung, or OSError if it cannot start."""
     process = await asyncio.create_subprocess_exec(
         *words, stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL, start_new_session=True
     )
@@ -58,26 +58,26 @@ async def run_program(words: Sequence[str]) -> None:
         async with asyncio.timeout(PROGRAM_S):
             code = await process.wait()
     except TimeoutError:
-        raise ProgramHung(f"{words[0]} {words[1]} took longer than {PROGRAM_S:g} s and was ended") from None
+        raise ProgramHung(f"{words[0]} {words[1]} took longer than {PROGRAM_S:g} s and was killed") from None
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
     if code:
-        raise ProgramFailed(f"{words[0]} {words[1]} ended with code {code}")
+        raise ProgramFailed(f"{words[0]} {words[1]} exited with code {code}")
 
 
 class Peak:
-    """The most workers with one GPU that were wanted lately."""
+    """Sliding-window maximum of the number of workers wanted for one GPU model."""
 
     def __init__(self, now_s: float) -> None:
         self._since_s = now_s
         self._falling: deque[tuple[float, int]] = deque()
-        """(when, how many): each is more than all that came after it."""
+        """Monotonic queue of (time, workers): each count is greater than all later ones."""
 
     def note(self, now_s: float, workers: int, idle_s: float) -> None:
-        """So many are wanted now; what is older than ``idle_s`` is forgotten."""
+        """Record the current count, and drop samples older than ``idle_s``."""
         falling = self._falling
         while falling and falling[-1][1] <= workers:
             falling.pop()
@@ -86,12 +86,12 @@ class Peak:
             falling.popleft()
 
     def highest(self, now_s: float, idle_s: float) -> int | None:
-        """The most within ``idle_s``; None before it was looked at for so long."""
+        """Return the maximum over the last ``idle_s`` seconds, or None if the window is not full yet."""
         return self._falling[0][1] if now_s - self._since_s >= idle_s else None
 
 
 class Scaler:
-    """Of one voter; does something only while that leads."""
+    """Runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Scaler:
         members: Callable[[], Mapping[str, Member]] = dict,
         run: Callable[[Sequence[str]], Awaitable[None]] = run_program,
     ) -> None:
-        """``usual_s``: how long an item runs of which nothing is known."""
+        """``usual_s`` is the assumed run time of an item whose kind has never completed."""
         self._replica = replica
         self._consensus = consensus
         self._settings = settings
@@ -116,28 +116,28 @@ class Scaler:
         self._run = run
         self._runs = RunTimes(usual_s)
         self._acted_s: float | None = None
-        """When something was added or drained last, or this node began to lead."""
+        """Time of the last add or drain, or the time at which this node became leader."""
         self._peaks: dict[str, Peak] = {}
-        """By GPU."""
+        """Peak demand by GPU model."""
         self._asked_s: dict[str, float] = {}
-        """By GPU: when more were asked for."""
+        """Time of the last request for more workers, by GPU model."""
         self._coming_s: deque[float] = deque()
-        """When each worker was asked for that has not come yet."""
+        """Request time of each worker that has not registered yet."""
         self._up: set[str] = set()
-        """The workers that were up in the newest round."""
+        """The workers that were up in the last round."""
         self._is_full = False
-        """The log says that more are wanted than there may be."""
+        """True after logging that demand exceeds ``workers_max``."""
         self._told_s: dict[str, float] = {}
-        """When the program was told to remove a node (lower-case id)."""
+        """Time at which the program was asked to remove a node, by lower-case node id."""
         self.last: Mapping[str, Wanted] = {}
-        """By GPU, as of the newest round; empty where this node does not lead."""
+        """Demand by GPU model in the last round. Empty unless this node is the leader."""
 
     def applied(self, applied: Applied) -> None:
-        """Called in apply: neither blocks nor raises."""
+        """Called during apply. Does not block or raise."""
         self._runs.applied(self._replica.machine.tables, applied)
 
     async def run(self) -> None:
-        """Look once, and do one thing about it at most. Raises what the program does, see ``run_program``."""
+        """Run one round, which adds or drains workers at most once. Raises the errors of ``run_program``."""
         if not self._leads():
             self.last, self._acted_s = {}, None
             self._peaks, self._asked_s, self._told_s = {}, {}, {}
@@ -154,7 +154,7 @@ class Scaler:
             wall_ms=self._clock.wall_ms(),
             unwell=unwell(self._members()),
         )
-        # Up to a second where both work and workers are of many kinds: not on the loop.
+        # With many kinds of work and workers this takes up to a second, so it runs in a thread.
         self.last = await asyncio.to_thread(wanted, found)
         self._note_peaks(now_s)
         self._note_arrivals(now_s)
@@ -162,7 +162,7 @@ class Scaler:
             return
         await self._finish_removals(now_s)
         await self._take_back()
-        # The program may have taken so long that somebody else leads by now.
+        # Leadership may have changed while the program ran.
         if self._leads() and now_s - self._acted_s >= settings.cooldown_s and not await self._add(now_s):
             await self._drain(now_s)
 
@@ -179,11 +179,10 @@ class Scaler:
             self._coming_s.popleft()
             arrived -= 1
 
-    # More.
+    # Scaling up.
 
     async def _take_back(self) -> None:
-        """Let nodes that were to be removed go on where they are wanted again: those still at work, for of the others
-        the program may have been told."""
+        """Undrain nodes that are needed again. Only busy nodes qualify: the program may be removing the idle ones."""
         tables = self._replica.machine.tables
         lacking = {name: one.workers - one.there for name, one in self.last.items()}
         for name, record in list(tables.drained.items()):
@@ -193,15 +192,15 @@ class Scaler:
             gpu, _ = gpu_of(node.capabilities)
             if lacking.get(gpu, 0) > 0:
                 lacking[gpu] -= 1
-                log.info("a worker is wanted after all action=scale_take_back node=%s gpu=%s", node.node_id, gpu)
+                log.info("a draining worker is needed again action=scale_take_back node=%s gpu=%s", node.node_id, gpu)
                 await self._say(UndrainNode(node.node_id))
 
     async def _add(self, now_s: float) -> bool:
-        """Ask for more workers with one GPU; whether that was done."""
+        """Request more workers of one GPU model. Return True if a request was made."""
         lacking = {name: one.workers - one.there for name, one in self.last.items() if one.workers > one.there}
         if not lacking:
             return False
-        # By turns, so that one GPU that cannot be had does not keep the others from coming.
+        # Round robin, so that an unavailable GPU model does not block requests for the others.
         name = min(lacking, key=lambda name: (self._asked_s.get(name, 0.0), -lacking[name], name))
         settings, one = self._settings, self.last[name]
         coming = len(self._coming_s)
@@ -210,15 +209,15 @@ class Scaler:
         if self._is_full:
             log.log(
                 logging.DEBUG if was_full else logging.INFO,
-                "more workers are wanted than there may be action=scale_full gpu=%s wanted=%d there=%d coming=%d"
+                "demand exceeds the maximum number of workers action=scale_full gpu=%s wanted=%d there=%d coming=%d"
                 " workers_max=%d", name, one.workers, one.there, coming, settings.workers_max,
             )  # fmt: skip
             return False
         log.info(
-            "adds workers action=scale_add gpu=%s count=%d wanted=%d there=%d dry_run=%s",
+            "adding workers action=scale_add gpu=%s count=%d wanted=%d there=%d dry_run=%s",
             name, count, one.workers, one.there, settings.dry_run,
         )  # fmt: skip
-        # Before it is known how that ends: what is asked for twice is paid for twice.
+        # Record the request before its outcome is known, because a duplicate request costs money.
         self._acted_s = self._asked_s[name] = now_s
         if not settings.dry_run:
             await self._ask_for(count, name, now_s)
@@ -233,10 +232,10 @@ class Scaler:
                 self._coming_s.pop()
             raise
 
-    # Less.
+    # Scaling down.
 
     async def _drain(self, now_s: float) -> None:
-        """Give no more work to nodes that nobody has wanted for ``idle_s``, those with the least to finish first."""
+        """Drain nodes that were not needed for ``idle_s``, starting with those that hold the fewest leases."""
         leases, settings = self._replica.machine.tables.indexes.leases, self._settings
         left = min(settings.step_max, sum(one.there for one in self.last.values()) - settings.workers_min)
         for name, one in self.last.items():
@@ -246,20 +245,20 @@ class Scaler:
             able.sort(key=lambda node: (len(leases.get(node.node_id.lower(), ())), node.node_id))
             for node in able[: max(0, spare)]:
                 log.info(
-                    "drains a worker to remove it action=scale_drain node=%s gpu=%s wanted=%d there=%d dry_run=%s",
+                    "draining a worker for removal action=scale_drain node=%s gpu=%s wanted=%d there=%d dry_run=%s",
                     node.node_id, name, one.workers, one.there, settings.dry_run,
                 )  # fmt: skip
                 left, self._acted_s = left - 1, now_s
                 await self._say(DrainNode(node.node_id, BY))
 
     def _may_go(self, node: NodeRecord) -> bool:
-        """Whether it is one that may be removed: it says so by its label, and keeps no log."""
+        """Return True if the node has the scaling label, is not a voter and is not drained already."""
         tables, labels = self._replica.machine.tables, unpack_map(node.capabilities).get("labels") or {}
         is_free = not is_drained(tables, node.node_id) and node.node_id.lower() not in tables.voters
         return is_free and self._settings.label in labels
 
     async def _finish_removals(self, now_s: float) -> None:
-        """Have those removed that were drained for it and have nothing left to finish."""
+        """Ask the program to remove the drained nodes that hold no more leases."""
         tables, ready = self._replica.machine.tables, []
         self._told_s = {name: told_s for name, told_s in self._told_s.items() if name in tables.drained}
         for name, record in list(tables.drained.items()):
@@ -269,15 +268,15 @@ class Scaler:
             if told_s is None or (now_s - told_s >= self._settings.cooldown_s and node is not None and node.is_up):
                 ready.append(record.node_id)
             elif node is None or not node.is_up:
-                # It is gone. Another machine of its name is to have work.
+                # The node is gone. Undrain its id, so that a new machine with that name gets work.
                 await self._say(UndrainNode(record.node_id))
         if ready:
-            log.info("removes workers action=scale_remove nodes=%s", ",".join(ready))
+            log.info("removing workers action=scale_remove nodes=%s", ",".join(ready))
             if not self._settings.dry_run:
                 await self._tell("remove", *ready)
             self._told_s.update((node_id.lower(), now_s) for node_id in ready)
 
-    # Both.
+    # Shared by both directions.
 
     def _workers(self) -> list[NodeRecord]:
         return [node for node in self._replica.machine.tables.nodes.values() if node.is_worker and node.is_up]
@@ -287,13 +286,13 @@ class Scaler:
         await self._run([*self._settings.command, *words])
 
     async def _say(self, op: DrainNode | UndrainNode) -> None:
-        """Propose it; what is not done now is seen again in the next round."""
+        """Propose the command. If that fails, the next round tries again."""
         if self._settings.dry_run:
             return
         try:
             outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:
-            log.info("the log did not hear it action=scale_unheard op=%s fault=%s", type(op).__name__, fault)
+            log.info("scaling proposal failed action=scale_unheard op=%s fault=%s", type(op).__name__, fault)
             return
         if isinstance(outcome, Rejected):
-            log.warning("was refused action=scale_refused op=%s %s", type(op).__name__, outcome.detail)
+            log.warning("scaling command rejected action=scale_refused op=%s %s", type(op).__name__, outcome.detail)

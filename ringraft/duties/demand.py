@@ -1,10 +1,12 @@
-"""How many workers the queue wants, by GPU: a function of the state and of how long items run.
+"""Computes how many workers the queue needs, by GPU model, from the state and from measured run times.
 
-``survey`` takes from the state what it comes to, and ``wanted``, which takes longer, needs the state no more.
+``survey`` copies the inputs out of the state. ``wanted`` is slower and does not read the state, so it can run in a
+thread.
 
-What waits is to begin within a time, and campaigns are to keep the rates that were set for them. Both come to a
-number of items that have to run at once. They are placed on the workers there are, the most particular first; what
-finds no place asks for more workers with the smallest GPU that will do.
+Pending items should start within a given time, and campaigns should reach their target rates. Each goal translates into
+a number of items that must run concurrently. Those items are placed on the existing workers, most constrained first.
+The remainder asks for more workers with the smallest GPU that fits. Queue length alone would ask for as many machines
+for a thousand short items as for a thousand long ones.
 """
 
 from __future__ import annotations
@@ -26,34 +28,34 @@ from ringraft.state.scheduling.policy import is_drained, offered_classes
 from ringraft.state.tables import Tables
 
 SHAPES_MAX: Final = 2048
-"""Shapes of waiting items that are looked at: some 20 ms of the loop."""
+"""Maximum number of shapes of pending items examined: about 20 ms of the event loop."""
 NEEDS_MAX: Final = 256
-"""Kinds of work that are placed, those that need the most workers; the others hardly change the answer."""
+"""Only this many kinds of work are placed, the largest first. The rest hardly change the result."""
 CLASSES_MAX: Final = 64
-"""Names of GPUs: nodes say them, and each is a series of ``/metrics``."""
+"""Maximum number of GPU models. Nodes choose the names, and each name is a series in ``/metrics``."""
 OFFERS_MAX: Final = 8
-"""Different workers with one GPU that are asked whether they could run something."""
+"""Maximum number of distinct worker configurations checked per GPU model."""
 NAME_CHARS_MAX: Final = 48
 NO_GPU, ANY_GPU, OTHER = "none", "any", "other"
 KINDS_MAX: Final = 4096
 """Kinds of work whose run times are remembered."""
 RUNS_WEIGHED: Final = 20
-"""A run time is the mean of about so many runs."""
+"""A run time is a moving average over about this many runs."""
 
 Offer = tuple[tuple[str, ...] | None, bytes]
 """(work types, capabilities) of a worker."""
 
 
 class RunTimes:
-    """How long items run, by work type and config, as seen from their start to their completion."""
+    """Mean time from start to completion, by work type and config."""
 
     def __init__(self, usual_s: float) -> None:
-        """``usual_s``: of a kind of which nothing was completed yet."""
+        """``usual_s`` is the assumed run time of a kind that has never completed."""
         self._usual_s = usual_s
         self._means: dict[tuple[str, str], tuple[float, int]] = {}
 
     def applied(self, tables: Tables, applied: Applied) -> None:
-        """Called in apply: neither blocks nor raises."""
+        """Called during apply. Does not block or raise."""
         for event in applied.events:
             if event.type == "WORK_COMPLETED":
                 item = tables.item(event.data["work_id"])
@@ -61,7 +63,7 @@ class RunTimes:
                     self.note(item.spec.shape[:2], max(0, tables.log_ms - item.grant.started_log_ms) / 1000)
 
     def note(self, kind: tuple[str, str], run_s: float) -> None:
-        """One run; ``kind`` is (work type, config)."""
+        """Record one run. ``kind`` is (work type, config)."""
         mean_s, runs = self._means.pop(kind, (0.0, 0))
         runs = min(runs + 1, RUNS_WEIGHED)
         if len(self._means) >= KINDS_MAX:
@@ -69,42 +71,42 @@ class RunTimes:
         self._means[kind] = mean_s + (run_s - mean_s) / runs, runs
 
     def expected_s(self, kind: tuple[str, str]) -> float:
-        """How long the next one will probably run."""
+        """Return the expected run time of the next item of this kind."""
         known = self._means.get(kind)
         return self._usual_s if known is None else known[0]
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Of one GPU."""
+    """Demand and supply for one GPU model."""
 
     workers: int
-    """How many the queue wants."""
+    """Workers that the queue needs."""
     there: int
-    """How many are up and not drained."""
+    """Workers that are up and not drained."""
 
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """Items of one kind that have to run at once."""
+    """The number of items of one kind that must run concurrently."""
 
     work_type: str
     requirements: bytes
     at_once: float
     is_late: bool = False
-    """One has waited too long: those at work do not get through, so it counts beside them."""
+    """An item has waited too long. The busy workers are not keeping up, so this need is added on top of them."""
 
 
 @dataclass(slots=True)
 class GpuClass:
-    """The workers with one GPU, and what was placed on them."""
+    """The workers of one GPU model, and the work placed on them."""
 
     vram_gb: float
     offers: dict[Offer, None] = field(default_factory=dict)
     there: int = 0
     busy: int = 0
     kept: int = 0
-    """Busy with something that no target rate accounts for."""
+    """Workers that run items which no target rate covers."""
     leases: float = 0.0
     """An item that asks for a fraction of a GPU counts as that fraction, here and in ``due`` and ``late``."""
     due: float = 0.0
@@ -112,17 +114,19 @@ class GpuClass:
 
     @property
     def at_once(self) -> float:
-        """How many items one of them runs at once."""
+        """Items that one such worker runs concurrently."""
         return max(1.0, self.leases / self.busy) if self.busy else 1.0
 
     def size(self, need: Need) -> float:
-        """What one item of a need counts as here. A fraction counts for more where the busy workers do not fill a GPU,
-        for want of slots or CPUs."""
+        """Return the capacity that one item takes.
+
+        A fractional GPU counts for more if the busy workers lack the slots or CPUs to fill a GPU.
+        """
         filled = min(1.0, self.leases / self.busy) if self.busy else 1.0
         return min(1.0, _size(need.requirements) / filled)
 
     def refusals(self, need: Need) -> Iterator[str | None]:
-        """Why each kind of its workers could not run it; None: it could."""
+        """Yield, for each worker configuration, the reason why it cannot run the item, or None if it can."""
         for work_types, capabilities in self.offers:
             if work_types is not None and need.work_type not in work_types:
                 yield "work_type"
@@ -130,7 +134,7 @@ class GpuClass:
                 yield mismatch(need.requirements, capabilities)
 
     def room(self, *, is_late: bool) -> float:
-        """How many more items find a worker here."""
+        """Return the number of further items that fit on these workers."""
         left = self.there * self.at_once - self.late - self.due
         return max(0.0, min(left, (self.there - self.busy) * self.at_once - self.late) if is_late else left)
 
@@ -147,7 +151,7 @@ class GpuClass:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What there is and what has to run at once, detached from the state."""
+    """Supply and demand, copied out of the state."""
 
     classes: dict[str, GpuClass]
     """The workers by the name of their GPU."""
@@ -163,20 +167,23 @@ def survey(
     wall_ms: int,
     unwell: Container[str] = (),
 ) -> Survey:
-    """``wait_s``: how long an item may wait; ``rates``: units an hour of campaigns, by ``TYPE/CONFIG``; ``unwell``:
-    workers (lower-case ids) that claim nothing because of their machines, and so are not there."""
+    """Copy supply and demand out of the state.
+
+    ``wait_s`` is the longest time that an item should wait. ``rates`` has the campaigns' units per hour, by
+    ``TYPE/CONFIG``. ``unwell`` has the lower-case ids of unhealthy workers, which claim nothing and do not count.
+    """
     needs = [*islice(_queued(tables, runs, wait_s, wall_ms), SHAPES_MAX), *_rated(tables, rates)]
     return Survey(gpu_classes(tables, rates, unwell), nlargest(NEEDS_MAX, needs, key=lambda one: one.at_once))
 
 
 def wanted(found: Survey) -> dict[str, Wanted]:
-    """How many workers are wanted and there, by GPU; uses the survey up."""
+    """Return the needed and the existing workers by GPU model. Modifies the survey."""
     classes, choices = found.classes, []
     for need in found.needs:
         fitting = [name for name, one in classes.items() if None in one.refusals(need)]
         fitting.sort(key=lambda name: (classes[name].vram_gb, name))
         choices.append((need, fitting))
-    # Who has the least choice is placed first, and what has waited too long before the rest.
+    # Place the most constrained work first, and among equals the overdue work.
     choices.sort(key=lambda pair: (len(pair[1]), not pair[0].is_late))
     for need, fitting in choices:
         left = need.at_once
@@ -193,7 +200,7 @@ def wanted(found: Survey) -> dict[str, Wanted]:
 
 
 def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[str]) -> dict[str, GpuClass]:
-    """The workers that are known, by the name of their GPU."""
+    """Group the known workers by GPU model."""
     classes: dict[str, GpuClass] = {}
     for node_id, node in tables.nodes.items():
         if not node.is_worker:
@@ -216,7 +223,7 @@ def gpu_classes(tables: Tables, rates: Mapping[str, float], unwell: Container[st
 
 @lru_cache(maxsize=4096)
 def gpu_of(capabilities: bytes) -> tuple[str, float]:
-    """(name, GiB) of a worker's first GPU; the name as ``fold_gpu_name`` writes it, so letters and digits only."""
+    """Return (name, GiB) of a worker's first GPU. The name is normalised to letters and digits."""
     gpus = unpack_map(capabilities).get("gpus") if capabilities else None
     if not gpus:
         return NO_GPU, 0.0
@@ -228,7 +235,10 @@ def _short(name: str) -> str:
 
 
 def _size(requirements: bytes) -> float:
-    """The part of a GPU that an item takes, where only so many fit on one: 0.5 for 0.4. 1 for all other items."""
+    """Return the share of a GPU that an item occupies.
+
+    Two items of 0.4 fill a GPU, so 0.4 gives 0.5. Items that ask for no fraction give 1.
+    """
     fraction = need_of(requirements).fraction
     return 1 / (WHOLE_GPU // fraction) if fraction else 1.0
 
@@ -238,13 +248,13 @@ def _is_rated(item: Item, rates: Mapping[str, float]) -> bool:
 
 
 def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iterator[Need]:
-    """What it takes to get through all that waits within ``wait_s``."""
+    """Yield the concurrency needed to get through the pending items within ``wait_s``."""
     for key, of_class in offered_classes(tables, None):
         run_s = runs.expected_s(key[:2])
         for shape in of_class.shapes.values():
             work_type, _, requirements, target_node, _, gang_size, _ = shape.key
             top = shape.ready.top()
-            # What only one node may run is not sooner done by others.
+            # More workers do not help items that are pinned to one node.
             if target_node is None and top is not None:
                 count = len(shape.ready) * max(1, gang_size)
                 is_late = wall_ms - _since_wall_ms(tables.items[top[-1]]) > wait_s * 1000
@@ -252,14 +262,14 @@ def _queued(tables: Tables, runs: RunTimes, wait_s: float, wall_ms: int) -> Iter
 
 
 def _since_wall_ms(item: Item) -> int:
-    """Since when an item that is ready has waited."""
+    """Return the time at which a ready item began to wait."""
     new = item.spec.new
     since_ms = item.history[-1].at_wall_ms if item.history else item.spec.created_wall_ms
     return max(since_ms, new.not_before_wall_ms or 0)
 
 
 def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
-    """What it takes to do so many units an hour; one worker, until it is known how fast they are."""
+    """Yield the concurrency needed for each target rate. It is one worker until the speed has been measured."""
     units_us: dict[str, list[int]] = {key: [] for key in rates}
     for record in tables.paces.values() if rates else ():
         for work_type, class_key, unit_us in record.paces:
@@ -267,7 +277,7 @@ def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
                 units_us[key].append(unit_us)
     for campaign in able(tables) if rates else ():
         order = campaign.order
-        # Of several campaigns of one kind the first stands for all.
+        # If several campaigns have the same type and config, the first represents them all.
         measured = units_us.pop(f"{order.work_type}/{order.class_key}", None)
         if measured is not None:
             unit_s = sum(measured) / len(measured) / 1e6 if measured else None
@@ -276,7 +286,7 @@ def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
 
 
 def _lacking(need: Need, classes: Iterable[GpuClass]) -> str | None:
-    """The GPU that somebody would have to have; None where it is for want of something else that nobody fits."""
+    """Return the GPU model to request, or None if a requirement other than the GPU excludes the workers."""
     reasons = {reason for one in classes for reason in one.refusals(need)}
     if reasons and ("gpu" not in reasons or reasons - {"gpu", "work_type"}):
         return None
@@ -290,5 +300,5 @@ def _lacking(need: Need, classes: Iterable[GpuClass]) -> str | None:
 
 
 def _whole(workers: float) -> int:
-    """Rounded up, but not for what adding fractions leaves behind."""
+    """Round up, ignoring floating-point error."""
     return math.ceil(round(workers, 6))

@@ -1,4 +1,4 @@
-"""Which files the state names: these stay, whatever their age."""
+"""Finds the files that the state refers to. Garbage collection keeps these, however old they are."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from ringraft.state.tables import Tables
 NAME_CHARS: Final = 64
 NAMES: Final = re.compile(rb"[0-9a-f]{64,}")
 SLICE_S: Final = 0.002
-"""How long items are looked at before the loop has its turn."""
+"""Time spent on scanning before yielding to the event loop."""
 PAGE_ITEMS: Final = 32
-"""Items looked at between two looks at the clock."""
+"""Items scanned between two reads of the clock."""
 
 
 async def referenced(tables: Tables, after_seq: int = -1) -> set[str]:
-    """Every file that an item, a campaign, a schedule, a game or a pin names, and each config's newest files.
+    """Return every file that an item, campaign, schedule, game or pin refers to, and each config's newest files.
 
-    Items are looked at in slices, those that come meanwhile as well; ``after_seq``: only those younger than that.
+    The scan is time-sliced and includes items added while it runs. It skips items up to ``after_seq``.
     """
     found = set(_standing(tables))
     until_s = time.perf_counter() + SLICE_S
@@ -63,9 +63,9 @@ def _named_by(item: Item) -> Iterable[str]:
 
 
 def _named_in(packed: bytes | None) -> Iterable[str]:
-    """Names are text, and text lies in the packed form as it is."""
+    """Find SHA-256 hex strings in msgpack data, which stores strings verbatim."""
     for run in NAMES.findall(packed) if packed else ():
-        # The byte before a text says how long that is, and may look like one more digit.
+        # The length byte before a string can look like one more hex digit.
         for first in {0, len(run) % NAME_CHARS}:
             for start in range(first, len(run) - NAME_CHARS + 1, NAME_CHARS):
                 yield run[start : start + NAME_CHARS].decode()

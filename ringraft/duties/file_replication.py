@@ -1,4 +1,8 @@
-"""The leader's duty to files: as many copies as are wanted, and none of what nothing keeps any more."""
+"""File replication and garbage collection, planned by the leader.
+
+Each node announces its files to the leader, and the response lists files to fetch and to delete. References are read
+behind a read barrier before any deletion, so a deposed leader deletes nothing.
+"""
 
 from __future__ import annotations
 
@@ -22,34 +26,34 @@ log = logging.getLogger(__name__)
 
 BARRIER_S: Final = 5.0
 SETTLE_ROUNDS: Final = 3
-"""So many rounds a new leader waits for nodes to tell what they have, unless all have done so before."""
+"""A new leader waits at most this many rounds for all nodes to announce their files."""
 AWAY_S: Final = 600.0
-"""So long the copies of a node that is away count: most come back, and copying costs."""
+"""The replicas on an absent node count for this long, because most nodes return and copying is expensive."""
 LOOK_S: Final = 600.0
-"""How often it is looked at what may go."""
+"""Interval between garbage collections."""
 DEADLINE_S: Final = 600.0
-"""Of a round: two million items take a busy leader more than a minute."""
+"""Timeout of one round. Scanning two million items takes a busy leader more than a minute."""
 TRAINERS_TOLD: Final = 2
-"""Trainers that files of games are brought to: one is enough, the other is there if it is full."""
+"""Number of trainers that receive game files in advance. The second is a fallback in case the first is full."""
 TRAINING: Final = "training"
 
 
 class State(Protocol):
-    """The state machine, to be read."""
+    """Read-only view of the state machine."""
 
     @property
     def tables(self) -> Tables: ...
 
 
 class StateHolder(Protocol):
-    """What it reads of the replica."""
+    """Read-only view of the replica."""
 
     @property
     def machine(self) -> State: ...
 
 
 class Keeper:
-    """Of one voter; does something only while that leads."""
+    """Runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,
@@ -71,10 +75,10 @@ class Keeper:
         self._catalog: Catalog | None = None
         self._looked_s = clock.monotonic_s()
         self._looked_seq = -1
-        """The youngest item there was when it was looked at what may go."""
+        """Sequence number of the newest item at the last garbage collection."""
         self._turn = asyncio.Lock()
         self.last = Plan()
-        """What the newest round found."""
+        """The plan of the last round."""
         self.last_s: float | None = None
         self.by_copies: Mapping[str, int] = {}
         link_bytes = int(settings.link_bytes_per_s * settings.sync_s)
@@ -82,7 +86,7 @@ class Keeper:
 
     @property
     def catalog(self) -> Catalog:
-        """What nodes have told in the present epoch. Only for who leads."""
+        """The files that nodes have announced in the current epoch. Use it only on the leader."""
         name = "-".join(map(str, self._consensus.status().epoch))
         if self._catalog is None or self._catalog.catalog_id != name:
             self._catalog = Catalog(
@@ -94,7 +98,7 @@ class Keeper:
         return self._catalog
 
     async def run(self) -> None:
-        """One round: see what lacks or may go, and have it done."""
+        """Run one round of replication and, when it is due, garbage collection."""
         if not self.leads():
             self._catalog = None
             return
@@ -103,24 +107,24 @@ class Keeper:
             await self.carry_out(looks=is_due)
 
     async def carry_out(self, *, looks: bool) -> Plan:
-        """Make a plan and ask the nodes to do it. ``looks``: see as well what may go, which reads every item."""
+        """Make a plan and queue its orders. With ``looks``, also collect garbage, which scans every item."""
         async with self._turn:
             catalog, newest = self.catalog, self._replica.machine.tables.items.newest_seq
             if looks:
-                # Not after the plan: a copy that it counts on must not go by an older one meanwhile.
+                # Cancel older deletions first: they could remove a replica that the new plan counts on.
                 catalog.recall()
             found = await self._plan(looks=looks)
             if looks:
                 self._looked_s, self._looked_seq = self._clock.monotonic_s(), newest
-            # Of an epoch that ended meanwhile nobody is told: its catalog is gone with it.
+            # If the epoch ended meanwhile, these orders go to a discarded catalog and reach no node.
             catalog.order(found, self._clock.monotonic_s())
             self.last, self.last_s = found, self._clock.monotonic_s()
         for removal in found.removals[:1]:
-            log.info("files may go action=files_go count=%d first=%s", len(found.removals), removal.sha256)
+            log.info("deleting files action=files_go count=%d first=%s", len(found.removals), removal.sha256)
         return found
 
     async def preview(self) -> Plan:
-        """What would be done now, removals included; nothing is."""
+        """Return the plan, including deletions, without carrying it out."""
         async with self._turn:
             return await self._plan(looks=True)
 
@@ -139,28 +143,28 @@ class Keeper:
             files = files_of(rows, coming, now_s, is_lone=is_lone)
             return plan(files, sites, self._rules, links=links, kept=kept), by_copies(rows)
 
-        # Seconds of a million files' worth: not on the loop.
+        # Planning a million files takes seconds, so it runs in a thread.
         found, self.by_copies = await asyncio.to_thread(make)
         return found
 
     async def _kept(self, after_seq: int = -1) -> set[str] | None:
-        """What must stay; None when nobody can tell whether this is all that the log says.
+        """Return the referenced files, or None if this node cannot confirm that its state is current.
 
-        ``after_seq``: of items only what those younger than that name.
+        Items up to ``after_seq`` are skipped.
         """
         try:
             await self._consensus.read_barrier(deadline_s=BARRIER_S)
         except ProposalError as fault:
-            log.info("nothing may go now action=keeper_waits fault=%s", fault)
+            log.info("no files are deleted: the read barrier failed action=keeper_waits fault=%s", fault)
             return None
         tables = self._replica.machine.tables
         if tables.version < LINEAGES_SINCE:
-            log.info("nothing may go before all voters are upgraded action=keeper_waits")
+            log.info("no files are deleted until all voters are upgraded action=keeper_waits")
             return None
         return await referenced(tables, after_seq)
 
     def has_settled(self) -> bool:
-        """Whether everybody who is up has told what it has, or has had the time to."""
+        """Return True if every live node has announced its files, or has had enough time to do so."""
         catalog = self.catalog
         told = {name.lower() for name, each in catalog.nodes.items() if each.is_all}
         is_up = {name.lower() for name, member in self._members().items() if member.state is MemberState.ALIVE}
@@ -168,7 +172,7 @@ class Keeper:
         return is_up <= told or waited_s >= SETTLE_ROUNDS * self._settings.sync_s
 
     def sites(self) -> dict[str, Site]:
-        """The nodes that have told of their files."""
+        """Return the nodes that have announced their files."""
         tables, members = self._replica.machine.tables, self._members()
         is_up = {name.lower() for name, member in members.items() if member.state is MemberState.ALIVE}
         trainers = {name.lower() for name in self.trainers()}
@@ -184,7 +188,7 @@ class Keeper:
         }
 
     def trainers(self) -> list[str]:
-        """Workers that train, the fastest first; of equals those with the most GPU memory."""
+        """Return the workers that can train, fastest first. GPU memory breaks ties."""
         tables = self._replica.machine.tables
         able = [
             node
@@ -196,7 +200,7 @@ class Keeper:
         return [node.node_id for node in able[:TRAINERS_TOLD]]
 
     def status(self) -> dict[str, Any]:
-        """How it stands with files, as of the newest round."""
+        """Return the replication status as of the last round."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
         sites = self.sites()
         return {
@@ -226,8 +230,10 @@ class Keeper:
         }
 
     def _may_go(self, removals: Sequence[Removal], kept: Set[str]) -> list[str]:
-        """Those of one node that still may: what has expired while nothing names it, the rest while enough others
-        have it who are up and are to keep it."""
+        """Filter a node's deletions to those that are still safe.
+
+        An expired file must still be unreferenced. A surplus replica needs enough other replicas on live nodes.
+        """
         sites = self.sites()
         is_up = {name for name, site in sites.items() if site.is_up}
         return [
@@ -241,14 +247,14 @@ class Keeper:
         ]
 
     async def take(self, said: Mapping[str, Any]) -> dict[str, Any]:
-        """Take in an announcement; what the node is to do."""
+        """Process a node's announcement and return its orders."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
         is_lasting = said["node_id"].lower() in self._replica.machine.tables.voters
         is_known = catalog.take(said, now_s, is_lasting=is_lasting)
         copies, removals = catalog.orders(said["node_id"], now_s) if is_known else ((), ())
         going: list[str] = []
         if removals:
-            # Something may have been pinned, named or lost since it was decided that these go.
+            # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
             kept = await self._kept(self._looked_seq)
             going = [] if kept is None else self._may_go(removals, kept)
         return {

@@ -1,4 +1,4 @@
-"""How much workers can do beside each other: by the names of their GPUs, until it was measured."""
+"""Relative speed of workers: estimated from their GPU models until it has been measured."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from ringraft.state.records import NodeRecord
 from ringraft.state.tables import Tables
 
 PROCESSORS_SPEED: Final = 1.0
-"""Of a worker without a GPU, or with one that is not in the table."""
+"""Speed of a worker that has no GPU, or a GPU that is not in the table."""
 
 
 def vram_gb(node: NodeRecord) -> float:
-    """GPU memory of a worker: as it registered, else as its GPUs are sold."""
+    """Return a worker's total GPU memory: as registered, or else from the table of GPU models."""
     return float(sum(gpu.get("vram_gb") or memory_gb(gpu["name"]) or 0 for gpu in _gpus(node)))
 
 
 def speeds(tables: Tables, work_type: str) -> dict[str, float]:
-    """How fast each worker (lower-case id) does a work type, beside the others.
+    """Return each worker's relative speed for a work type, by lower-case node id.
 
-    What was measured goes before what is said of its GPUs. Configs take differently long, so each one's units are
-    first related to what the table says of all who did them: who was measured alone stays where the table has it.
+    Measurements override estimates. Configs differ in cost, so each config's times are normalised by the estimated
+    speeds of the workers that ran it. A worker that is the only one measured keeps its estimate.
     """
     said = {name: _said(node) for name, node in tables.nodes.items() if node.is_worker}
     units: dict[str, dict[str, int]] = {}

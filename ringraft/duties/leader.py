@@ -1,8 +1,8 @@
-"""What only the leader does: let timers fire, bring settings and node verdicts into the log.
+"""The leader's core duties: firing timers, and writing initial settings and node status to the log.
 
-Nothing polls. The next tick is armed from ``machine.next_due()`` after each applied entry, and an
-entry is made only when something is due. Whether this node leads is what ``consensus.watch()`` says;
-a duty that outlives its leadership by an instant is refused by the log.
+Timers are not polled. After each applied entry the next tick is scheduled from ``machine.next_due()``, and an entry is
+proposed only when a timer is due. The duties start and stop with ``consensus.watch()``. A proposal made just after
+leadership was lost is refused by the log.
 """
 
 from __future__ import annotations
@@ -23,34 +23,34 @@ from ringraft.state.records import NodeRecord
 log = logging.getLogger(__name__)
 
 PROPOSE_S = 5.0
-"""How long a duty's own proposal may take."""
+"""Timeout of a duty's proposal."""
 
 RETRY_S = 0.2
-"""After a proposal that did not end in an outcome."""
+"""Delay after a proposal that failed without an outcome."""
 
 TOO_EARLY = ("starting", "upgrading")
-"""How the log refuses what a voter would not know yet."""
+"""Rejection codes for a command that not every voter supports yet."""
 
 AGREE_S = 0.5
-"""How often it is tried again then."""
+"""Retry interval after such a rejection."""
 
 TICK_GAP_S = 0.005
-"""Between two ticks: bounded work that is left over goes on at once, but not in a tight loop."""
+"""Minimum gap between ticks. Leftover timers fire almost at once, but not in a busy loop."""
 
 WALL_RECHECK_S = 1.0
-"""A timer of the wall clock is looked at again this often, because that clock may jump. Looking proposes nothing."""
+"""Wall-clock timers are rechecked this often, because that clock can jump. A recheck proposes nothing."""
 
 VERDICT_GAP_S = 0.1
-"""Verdicts of the membership that come within this time travel together."""
+"""Node status changes within this interval are proposed together."""
 
 VERDICTS_PER_ROUND = 64
 
 VERDICT_ROUND_S = 5.0
-"""Without any change the log's view is compared this often: a node that was never heard causes no change."""
+"""Interval of the periodic comparison with the log. It finds nodes that never sent a heartbeat."""
 
 
 class State(Protocol):
-    """What duties read of the state machine."""
+    """The part of the state machine that the duties read."""
 
     @property
     def log_ms(self) -> int: ...
@@ -67,7 +67,7 @@ class State(Protocol):
 
 
 class StateHolder(Protocol):
-    """What duties use of the replica; ``machine`` is read anew each time, a restore replaces it."""
+    """The part of the replica that the duties use. Installing a snapshot replaces ``machine``, so do not cache it."""
 
     @property
     def machine(self) -> State: ...
@@ -79,22 +79,22 @@ class StateHolder(Protocol):
 
 
 class Verdicts(Protocol):
-    """What duties use of the membership."""
+    """The part of the membership that the duties use."""
 
     def members(self) -> Mapping[str, Member]: ...
 
     def watch(self) -> AsyncIterator[MemberChange]: ...
 
     def has_listened(self) -> bool:
-        """Whether this node has been up for long enough to call a node that it never heard down."""
+        """Return True if this node has been up long enough to declare a silent node down."""
         ...
 
 
 def due_in_s(due: tuple[int | None, int | None], *, log_ms: int, since_applied_s: float, wall_ms: int) -> float | None:
-    """Seconds until the earliest timer can fire; None when there is none.
+    """Return the seconds until the earliest timer is due, or None if there is no timer.
 
-    ``log_ms`` is the newest log time applied and ``since_applied_s`` how long ago: the leader's log
-    clock is at least their sum, so a tick made then is never too early.
+    ``log_ms`` is the log time of the last applied entry, and ``since_applied_s`` is that entry's age. The leader's log
+    clock is at least their sum, so a tick at that time is never early.
     """
     due_log_ms, due_wall_ms = due
     waits = []
@@ -106,7 +106,7 @@ def due_in_s(due: tuple[int | None, int | None], *, log_ms: int, since_applied_s
 
 
 class Duties:
-    """The leader's duties, taken up and laid down as leadership comes and goes."""
+    """Starts the duties when this node becomes leader, and cancels them when it steps down."""
 
     def __init__(
         self,
@@ -119,8 +119,10 @@ class Duties:
         clock: Clock,
         unsaid: Callable[[], Op | None] = lambda: None,
     ) -> None:
-        """``limits`` are this node's own, for a log that has none yet; ``unsaid`` gives what else the log
-        should be told first and was not."""
+        """``limits`` are this node's settings, used if the log has none yet.
+
+        ``unsaid`` returns the next initial command that the log lacks, or None.
+        """
         self._node_id = node_id
         self._replica = replica
         self._consensus = consensus
@@ -145,7 +147,7 @@ class Duties:
                         lead = None
                     self._is_leading = leadership.leader_id == self._node_id
                     if self._is_leading:
-                        log.info("took up the leader's duties action=duties_begin epoch=%s", tuple(leadership.epoch))
+                        log.info("started the leader's duties action=duties_begin epoch=%s", tuple(leadership.epoch))
                         lead = group.create_task(self._lead(), name="duties-lead")
             finally:
                 self._is_leading = False
@@ -155,17 +157,18 @@ class Duties:
     async def _lead(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._configure(), name="duties-configure")
-            group.create_task(self._say_first(), name="duties-say-first")
+            group.create_task(self._say_first(), name="duties-initialize")
             group.create_task(self._tick(), name="duties-tick")
             group.create_task(self._enter_verdicts(), name="duties-verdicts")
             group.create_task(self._follow_members(), name="duties-members")
 
-    # Time.
+    # Timers.
 
     def _applied(self, applied: Applied) -> None:
-        """Called in apply: wakes the ticker when there is an earlier timer than it waits for.
+        """Wake the ticker if the applied entry set an earlier timer.
 
-        One that is later now only lets it wake in vain, once; it would be moved with nearly every entry.
+        A timer that moved later only causes one spurious wake-up. Rescheduling for that would happen on nearly every
+        entry.
         """
         if self._is_leading:
             due = zip(self._replica.machine.next_due(), self._armed_for, strict=True)
@@ -194,11 +197,11 @@ class Duties:
     # Settings.
 
     async def _configure(self) -> None:
-        """Enter this node's limits into a log that has none; else say what differs.
+        """Write this node's limits to a log that has none. Otherwise warn about differences.
 
-        They are entered even when they are the defaults: a later leader's must not count as the first.
-        A proposal without an outcome may yet be applied, so the log is looked at again before the next. Limits that are
-        newer than what the voters have agreed on wait until they have, as when a cluster is being formed.
+        Default limits are written too, so that a later leader's limits do not count as the first. A proposal without an
+        outcome may still be applied, so the state is read again before each retry. Limits of a newer command version
+        wait until all voters support it, as happens during bootstrap.
         """
         outcome = None
         while outcome is None or (isinstance(outcome, Rejected) and outcome.code in TOO_EARLY):
@@ -209,10 +212,10 @@ class Duties:
                 return
             outcome = await self._propose(Configure(self._limits))
         if isinstance(outcome, Rejected):
-            log.error("limits were refused action=configure_refused code=%s %s", outcome.code, outcome.detail)
+            log.error("the limits were rejected action=configure_refused code=%s %s", outcome.code, outcome.detail)
 
     async def _say_first(self) -> None:
-        """Enter what no leader entered yet; the log is looked at again after each proposal."""
+        """Propose the initial commands that no earlier leader has written."""
         await self._catch_up()
         while (op := self._unsaid()) is not None:
             outcome = await self._propose(op)
@@ -221,7 +224,7 @@ class Duties:
             await self._catch_up()
 
     async def _catch_up(self) -> None:
-        """Wait until what earlier leaders entered is applied here."""
+        """Wait until the entries of earlier leaders are applied on this node."""
         while True:
             try:
                 await self._consensus.read_barrier(deadline_s=PROPOSE_S)
@@ -237,7 +240,10 @@ class Duties:
             if getattr(self._limits, field.name) != getattr(limits, field.name)
         ]
         if differing:
-            log.warning("own limits differ, the log's value wins action=limits_differ %s", ", ".join(differing))
+            log.warning(
+                "this node's limits differ from the cluster's, which apply action=limits_differ %s",
+                ", ".join(differing),
+            )
 
     # Nodes.
 
@@ -246,7 +252,7 @@ class Duties:
             self._verdicts_changed.set()
 
     async def _enter_verdicts(self) -> None:
-        """Bring the log's view of who is up in line with the membership's, a round at a time."""
+        """Keep the node status in the log in line with the failure detector."""
         self._verdicts_changed.set()
         while True:
             await _wait(self._verdicts_changed, VERDICT_ROUND_S)
@@ -268,11 +274,11 @@ class Duties:
             await asyncio.sleep(VERDICT_GAP_S)
 
     async def _propose(self, op: Op) -> Outcome | None:
-        """The outcome, or None after a pause when there was none."""
+        """Return the outcome of a proposal. If it has none, pause and return None."""
         try:
             return await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:
-            log.info("duty was not done action=duty_failed op=%s fault=%s", type(op).__name__, fault)
+            log.info("a duty's proposal failed action=duty_failed op=%s fault=%s", type(op).__name__, fault)
         await asyncio.sleep(RETRY_S)
         return None
 
@@ -280,7 +286,10 @@ class Duties:
 def differing_verdicts(
     members: Mapping[str, Member], nodes: Mapping[str, NodeRecord], *, unheard_are_down: bool
 ) -> list[NodeStatus]:
-    """What to tell the log. Suspicion is no verdict yet; a node that left or was never heard is down."""
+    """Return the status changes to propose.
+
+    Suspect nodes are left alone. A node that left or never reported is down.
+    """
     heard = {member.node_id.lower(): member for member in members.values()}
     recorded = {record.node_id.lower(): record for record in nodes.values()}
     differing = []

@@ -1,7 +1,7 @@
-"""The queue populator: keeps what campaigns make in its mix and within bounds, as one duty of the leader.
+"""The queue populator: the leader's duty that steers campaigns.
 
-It makes no items, claims do. It says through the log when campaigns are to give way because enough waits without
-them, how types and configs share the grants, and when a stop rule is met.
+The populator creates no items; claims do. It holds campaigns back while enough other work is pending, sets the
+scheduling weights of work types and configs, and ends campaigns whose stop rule is met.
 """
 
 from __future__ import annotations
@@ -36,33 +36,33 @@ PROPOSE_S: Final = 5.0
 DAY_S: Final = 86_400.0
 CURRICULUM_UNSAID: Final = 0.5
 POINTS_NOISE: Final = 20
-"""Thousandths that a factor may move before it is worth an entry of the log."""
+"""A factor must change by more than this many thousandths to justify a log entry."""
 MILLION: Final = 1_000_000
 CONFIGS_MAX: Final = WEIGHTS_MAX // 2
-"""Configs that are weighed: the log takes so many weights, those of types among them."""
+"""Maximum number of configs with a computed weight. The rest of ``WEIGHTS_MAX`` is left for work types."""
 
 Rated = tuple[list[Rating], Mapping[str, int]]
-"""The ratings of a config, and when each agent was seen first."""
+"""The ratings of a config, and the time of each agent's first game."""
 Points = tuple[tuple[str, int], ...]
 Factors = tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...]
 
 
 class StateHolder(Protocol):
-    """What it reads of the replica."""
+    """Read-only view of the replica."""
 
     @property
     def machine(self) -> StateView: ...
 
 
 class StateView(Protocol):
-    """The state, to be read only."""
+    """Read-only view of the state machine."""
 
     @property
     def tables(self) -> Tables: ...
 
 
 class Populator:
-    """Of one voter; does something only while that leads."""
+    """Runs on every voter, and acts only on the leader."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Populator:
         self._leads = leads
 
     async def run(self) -> None:
-        """Look once, and say what has changed."""
+        """Run one round and propose the changes."""
         if not self._leads():
             return
         tables = self._replica.machine.tables
@@ -96,10 +96,10 @@ class Populator:
             await self._stop(tables, ratings)
 
     async def _hold(self, tables: Tables) -> None:
-        """Two bounds, so that what is between them changes nothing.
+        """Hold or release campaigns, with hysteresis between ``pending_low`` and ``pending_high``.
 
-        Only what the cluster itself asked for counts, as campaigns do: what others add has a share of its own, and
-        would keep campaigns from theirs for as long as it waits.
+        Only the cluster's own items count. Users' items have their own fair share, and counting them would starve the
+        campaigns for as long as they are pending.
         """
         pending, is_held = runnable_items(tables, ""), bool(tables.held)
         if is_held and pending <= self._settings.pending_low:
@@ -108,19 +108,19 @@ class Populator:
             await self._say(HoldCampaigns(True, pending))
 
     async def _rated(self, configs: Sequence[str]) -> dict[str, Rated]:
-        """(ratings, when each agent was seen first) of configs, as far as they can be read."""
+        """Return the ratings of each config that can be read now."""
         found: dict[str, Rated] = {}
         for config in configs:
             try:
                 found[config] = await self._results.leaderboard(config), await self._results.first_seen(config)
             except (ArchiveBusy, sqlite3.Error) as fault:
-                log.info("ratings are not known now action=populator_waits config=%s fault=%s", config, fault)
+                log.info("ratings cannot be read now action=populator_waits config=%s fault=%s", config, fault)
         return found
 
     async def _weigh(
         self, tables: Tables, configs: Sequence[str], ratings: Mapping[str, Rated], has_campaigns: bool
     ) -> None:
-        """Say what configs weigh, whoever asked for their work; and types, which only campaigns keep in a mix."""
+        """Propose the weights of all configs and, while campaigns are active, the weights of work types."""
         weighed = tuple(self._weighed(tables, config, ratings.get(config)) for config in configs)
         types = tuple(self._mix(tables, weighed).items()) if has_campaigns else ()
         if differs(tables, types, weighed):
@@ -163,7 +163,7 @@ class Populator:
                 await self._say(EndCampaign(record.campaign_id, why, record.born))
 
     def _met(self, tables: Tables, record: CampaignRecord, rated: Rated | None) -> str:
-        """Which stop rule is met, in words; empty when none is."""
+        """Describe the stop rule that is met. Return an empty string if none is."""
         order, tally = record.order, tables.tallies[record.campaign_id.lower()]
         if order.sprt is not None:
             elo0, elo1, alpha, beta = order.sprt
@@ -178,20 +178,24 @@ class Populator:
         return ""
 
     async def _say(self, op: Op) -> None:
-        """Propose it; what is not done now is seen again next time."""
+        """Propose the command. If that fails, the next round tries again."""
         try:
             outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
         except ProposalError as fault:
-            log.info("the populator was not heard action=populator_failed op=%s fault=%s", type(op).__name__, fault)
+            log.info("the populator's proposal failed action=populator_failed op=%s fault=%s", type(op).__name__, fault)
             return
         if isinstance(outcome, Rejected):
-            log.info("the populator was refused action=populator_refused op=%s %s", type(op).__name__, outcome.detail)
+            log.info(
+                "the populator's command was rejected action=populator_refused op=%s %s",
+                type(op).__name__,
+                outcome.detail,
+            )
         else:
-            log.info("the populator said action=populator op=%s", type(op).__name__)
+            log.info("the populator's command was applied action=populator op=%s", type(op).__name__)
 
 
 def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors) -> bool:
-    """Whether these weights are worth an entry: small moves of a factor that leave the weights are not."""
+    """Return True if the weights changed, or a factor changed by more than ``POINTS_NOISE``."""
     known = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
     said: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
     said |= {("config", name): (weight, points) for name, weight, points in configs}
@@ -206,15 +210,15 @@ def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors
 
 
 def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_ms: int) -> float | None:
-    """How much better the best model is than the best that was known a day ago; None without one of then.
+    """Return the Elo gain of the best model over the best model of a day ago, or None if there is no baseline.
 
-    All ratings are of now: they are on one scale, and only who was there then is a question of time.
+    Both values are current ratings, so they are on the same scale.
     """
     since_ms = now_wall_ms - DAY_S * 1000
     models = [one for one in ratings if not one.is_pinned]
     before = [one.elo for one in models if seen_wall_ms.get(one.model, now_wall_ms) <= since_ms]
     if not before:
-        # Of a config younger than a day: from its first model on.
+        # The config is less than a day old: compare with its first model.
         first = min(models, key=lambda one: (seen_wall_ms.get(one.model, now_wall_ms), one.model), default=None)
         if first is None or len(models) < 2:
             return None
@@ -223,8 +227,10 @@ def elo_a_day(ratings: list[Rating], seen_wall_ms: Mapping[str, int], now_wall_m
 
 
 def gpu_share(tables: Tables, config: str) -> float:
-    """Which part of the GPU memory of the workers that are up can run something of a config; of all
-    workers where none has a GPU."""
+    """Return the share of the live workers' GPU memory that can run a config.
+
+    Without any GPU, workers count equally.
+    """
     shapes: set[ShapeKey] = {
         shape_of(tables, record.order)
         for record in tables.campaigns.values()

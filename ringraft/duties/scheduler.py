@@ -1,7 +1,8 @@
-"""Says to the log, at the leader, that the time of a schedule has come.
+"""Fires the schedules that are due.
 
-Two leaders may say it; the log hears one, since each names the time that the schedule waits for. So nothing
-is remembered here, and whoever leads next looks at the same records.
+Each firing names the due time that it is for, so the state machine accepts only one even if two leaders propose it.
+This module keeps no state. Cron is evaluated here and not in the state machine, because replicas can have different
+time zone tables.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from ringraft.state.records import ScheduleRecord
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 1.0
-"""How often the schedules are looked at; a time comes at most this late."""
+"""Polling interval. A schedule fires at most this late."""
 FIRES_MAX: Final = 64
-"""Said in one look, each an entry of its own: the rest follows in the next."""
+"""Maximum firings per round. Each is its own log entry."""
 PROPOSE_S: Final = 5.0
 
 
 class Timetable:
-    """Of one voter; says something only while that leads."""
+    """Runs on every voter, and acts only on the leader."""
 
     def __init__(self, *, replica: StateHolder, consensus: Consensus, clock: Clock, leads: Callable[[], bool]) -> None:
         self._replica = replica
@@ -38,7 +39,7 @@ class Timetable:
         self._leads = leads
 
     async def run(self) -> None:
-        """Look once, and fire what is due."""
+        """Run one round."""
         if not self._leads():
             return
         now_ms = self._clock.wall_ms()
@@ -54,12 +55,14 @@ class Timetable:
     async def _fire(self, record: ScheduleRecord, now_ms: int) -> None:
         due_ms = record.due_wall_ms
         assert due_ms is not None
-        # What nobody will catch up on is passed over in one step.
+        # Skip all times before the catch-up window in one step.
         after_ms = max(due_ms, now_ms - record.order.catch_up_ms - GRACE_MS)
         try:
             next_ms = next_after(record.order, after_ms, from_wall_ms=due_ms)
         except BadTimes as fault:
-            log.warning("a schedule cannot be read here action=schedule_bad schedule=%s %s", record.schedule_id, fault)
+            log.warning(
+                "this node cannot evaluate a schedule action=schedule_bad schedule=%s %s", record.schedule_id, fault
+            )
             return
         op = FireSchedule(record.schedule_id, record.born, due_ms, next_ms)
         try:
@@ -70,4 +73,4 @@ class Timetable:
         if isinstance(outcome, Rejected):
             log.info("a schedule was not fired action=schedule_refused %s", outcome.detail)
         else:
-            log.info("a schedule came action=schedule schedule=%s %s", record.schedule_id, outcome.value["status"])
+            log.info("a schedule fired action=schedule schedule=%s %s", record.schedule_id, outcome.value["status"])

@@ -1,1 +1,1 @@
-"""The running node: what stands between the replicated log and the REST surface."""
+"""Builds and runs one node process. This package only connects the parts that the other packages provide."""

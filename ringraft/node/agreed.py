@@ -1,4 +1,4 @@
-"""The membership's mode: what this node was told, what the cluster says, and which of them counts."""
+"""Chooses between the configured membership mode and the mode that the cluster uses."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ log = logging.getLogger(__name__)
 
 
 class AgreedMode:
-    """The configured mode counts until the log says one; a new node that insists on another one ends."""
+    """The configured mode applies until the log has one. A new node explicitly set to another mode exits."""
 
     def __init__(
         self, settings: Settings, detection: Detection, *, is_new: bool, refuse: Callable[[str], None]
     ) -> None:
-        """``is_new``: this is the node's first start, so it has agreed to nothing yet."""
+        """``is_new`` is True on the node's first start."""
         self._said = settings.membership.mode.value
         self._insists = settings.origin("membership.mode") != "default"
         self._detection = detection
@@ -29,7 +29,7 @@ class AgreedMode:
         self._refuse = refuse
 
     async def begin(self, voter: Voter) -> None:
-        """Judge as the replayed log says, or as configured. Raises StartRefused."""
+        """Start in the mode of the replayed log, or else in the configured mode. Raises StartRefused."""
         logged = voter.membership_mode
         if logged:
             self._is_new = False
@@ -40,14 +40,14 @@ class AgreedMode:
             raise StartRefused(str(fault)) from fault
 
     async def follow_log(self, voter: Voter) -> None:
-        """Judge as the log says, for ever."""
+        """Follow the mode in the log until cancelled."""
         known = voter.membership_mode
         first = known if known and known != self._current() else None
         while True:
             known = first or await voter.membership_mode_changed(known)
             first = None
             if self._is_new:
-                # A log that is read from its beginning says the modes of the past first.
+                # A new node replays past modes first, so catch up before comparing.
                 await voter.catch_up()
                 known = voter.membership_mode
                 await self.learn(known)
@@ -57,7 +57,7 @@ class AgreedMode:
             self._is_new = False
 
     async def learn(self, mode: str) -> None:
-        """Judge as the cluster does that this node met, unless it was told otherwise in so many words."""
+        """Adopt the cluster's mode, or refuse to run if another mode was set explicitly."""
         if mode != self._said and self._insists:
             self._refuse(
                 f"membership.mode is {self._said} here and {mode} in the cluster; set it to {mode}, or leave it out"
@@ -71,7 +71,7 @@ class AgreedMode:
     def _compare(self, logged: str) -> None:
         if logged != self._said and self._insists:
             log.warning(
-                "membership.mode is %s here, and the log says %s, which counts action=mode_differs", self._said, logged
+                "membership.mode is %s here, but the cluster's mode %s applies action=mode_differs", self._said, logged
             )
 
     async def _follow(self, mode: str) -> None:

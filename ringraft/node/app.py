@@ -1,4 +1,4 @@
-"""A node put together, started and stopped: the only place that knows every part."""
+"""The composition root: builds a node from its parts, starts it and stops it."""
 
 from __future__ import annotations
 
@@ -69,11 +69,11 @@ from ringraft.worker.staging import Cargo
 log = logging.getLogger(__name__)
 
 CONNECTIONS_MAX = 1024
-"""Connections of this node to others, for forwarding and heartbeats."""
+"""Maximum number of outgoing connections, for forwarding and heartbeats."""
 
 
 class Node:
-    """One process of a cluster. ``replica``, ``consensus`` and ``archive`` are None where no log is kept."""
+    """One process of a cluster. ``replica``, ``consensus`` and ``archive`` are None unless the node is a voter."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -112,7 +112,7 @@ class Node:
         self._is_graceful = True
         self._refusal: str | None = None
 
-    # What the API reads.
+    # The interface that the API uses.
 
     @property
     def replica(self) -> Replica | None:
@@ -128,7 +128,7 @@ class Node:
 
     @property
     def results(self) -> Results | None:
-        """The log of games' results."""
+        """The table of game results."""
         return self.voter.results if self.voter else None
 
     @property
@@ -137,29 +137,29 @@ class Node:
 
     @property
     def local_adds(self) -> LocalAdds | None:
-        """What is kept for a majority that is away."""
+        """Adds that are queued on this node until the cluster has a quorum again."""
         return self.voter.local_adds if self.voter else None
 
     @property
     def leader_lease(self) -> LeaderLease | None:
-        """This voter's part in electing leaders by leases."""
+        """This voter's part in lease-based leader election."""
         return lease_of(self.voter.consensus) if self.voter else None
 
     @property
     def consensus_mode(self) -> str:
-        """How it is decided who leads: as the log says, or as configured before it says anything."""
+        """The consensus mode in the log, or the configured mode until the log has one."""
         return self.voter.consensus.mode if self.voter else str(self.settings.consensus.mode)
 
     @property
     def client(self) -> aiohttp.ClientSession:
         """The session for requests to other nodes."""
-        assert self._client is not None, "start comes first"
+        assert self._client is not None, "the node is not started"
         return self._client
 
     @property
     def files(self) -> Files:
         """The files this node holds."""
-        assert self._files is not None, "start comes first"
+        assert self._files is not None, "the node is not started"
         return self._files
 
     @property
@@ -169,21 +169,21 @@ class Node:
 
     @property
     def load(self) -> Load:
-        """How busy the machine is."""
-        assert self._load is not None, "start comes first"
+        """The machine's latest load sample."""
+        assert self._load is not None, "the node is not started"
         return self._load
 
     @property
     def cluster_addresses(self) -> Sequence[str]:
-        """URLs of nodes that may be asked for the cluster, the likeliest first."""
+        """URLs of nodes that can answer for the cluster, best first."""
         return cluster_addresses(self)
 
     def leader_url(self) -> str | None:
-        """Where the leader's API is, as the consensus says now, or at a worker as the heard voter says."""
+        """Return the leader's URL, or None if no leader is known."""
         return self.leader().url
 
     def leader(self) -> Leader:
-        """Who leads a majority, as the consensus says now, or at a worker as the heard voter says."""
+        """Return the current leader. A worker knows it from a voter's last heartbeat response."""
         if self.voter is None:
             assert isinstance(self.membership, GuestMembership)
             return self.membership.leader()
@@ -192,7 +192,7 @@ class Node:
         return Leader(leader_id, None if leader_id is None else self.peer_url(leader_id), status.epoch.number)
 
     def peer_url(self, node_id: str) -> str | None:
-        """Where node ``node_id``'s API is; None when nobody knows."""
+        """Return the URL of a node, or None if it is unknown."""
         if node_id == self.identity.node_id:
             return self.url
         if found := self.book.addresses_of(node_id):
@@ -203,19 +203,19 @@ class Node:
         return self.channel.url(member.addresses[0]) if member is not None and member.addresses else None
 
     def way_to(self, node_id: str) -> Way | None:
-        """How to ask ``node_id``, through the voter that holds its connection where it takes none."""
+        """Return the route to a node, which may lead through a relaying voter."""
         return way_to(self, node_id)
 
     def resources(self) -> Mapping[str, Any]:
-        """``{cpu_percent, memory_percent, disk_percent, gpus}`` as sampled last."""
+        """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
         return self.load.resources()
 
     def last_elections(self) -> list[dict[str, Any]]:
-        """``[{at, reason, duration_s, winner}]``, the newest first; empty where no log is kept."""
+        """Return ``[{at, reason, duration_s, winner}]``, newest first. Empty unless the node is a voter."""
         return self.voter.elections.views() if self.voter is not None else []
 
     def rates(self) -> Mapping[str, float]:
-        """How fast work moves here, for ``/work/status``."""
+        """Return the work rates for ``/work/status``."""
         return self._rates.per_minute()
 
     def status_fields(self) -> dict[str, Any]:
@@ -223,23 +223,23 @@ class Node:
         return status_fields(self)
 
     def metrics_snapshot(self) -> Snapshot:
-        """What the gauges of ``/metrics`` show."""
+        """Return the values of the gauges in ``/metrics``."""
         return metrics_snapshot(self)
 
     @property
     def has_swum(self) -> bool:
-        """SWIM runs or ran in this process."""
+        """True if SWIM runs or has run in this process."""
         return hasattr(self, "detection") and self.detection.has_swum
 
     @property
     def connections(self) -> int:
-        """How many connections this node's port holds."""
+        """The number of open incoming connections."""
         return len(self._front.doors) if self._front is not None else 0
 
-    # Life.
+    # Starting and stopping.
 
     async def start(self) -> None:
-        """Bind, replay, listen. Raises StartRefused, and has changed nothing then that matters later."""
+        """Bind the port, replay the log and start serving. Raises StartRefused."""
         self._ended = asyncio.get_running_loop().create_future()
         settings = self.settings
         check_exposure(settings)
@@ -252,7 +252,10 @@ class Node:
             raise
 
     async def run_until_ended(self) -> int:
-        """Wait for a reason to end, stop, and return the exit code. Raises StartRefused: it should not have begun."""
+        """Wait for a shutdown request, stop, and return the exit code.
+
+        Raises StartRefused if the cluster refused this node.
+        """
         code = await self._ended
         await self.stop(graceful=self._is_graceful and code == EXIT_DONE)
         if self._refusal is not None:
@@ -260,28 +263,28 @@ class Node:
         return code
 
     async def reset_at_start(self) -> None:
-        """Have this node's directory emptied when it is started next."""
+        """Mark the data directory to be emptied at the next start."""
         assert self._directory is not None
         await asyncio.to_thread(self._directory.reset_at_start)
 
     def request_shutdown(self, *, graceful: bool = True) -> None:
-        """End soon. Returns at once."""
+        """Request a shutdown and return at once."""
         self._is_graceful = graceful
         self._end(EXIT_DONE)
 
     def fail(self, reason: str) -> None:
-        """End with a failure: this process cannot do its part, the others go on."""
-        log.error("node ends action=node_failed reason=%s", reason)
+        """Shut down with a failure exit code."""
+        log.error("node is stopping action=node_failed reason=%s", reason)
         self._end(EXIT_FAILED)
 
     def _refuse(self, sentence: str) -> None:
-        """End, and say why: as it is configured this node has no place in the cluster, now or later."""
-        log.error("node ends action=node_refused reason=%s", sentence)
+        """Shut down because this node's configuration conflicts with the cluster."""
+        log.error("node is stopping action=node_refused reason=%s", sentence)
         self._refusal = sentence
         self._end(EXIT_FAILED)
 
     async def stop(self, *, graceful: bool) -> None:
-        """Stop; gracefully: end the work, say goodbye and hand leadership over first."""
+        """Stop the node. A graceful stop first drains the worker, transfers leadership and announces the departure."""
         self.is_stopping = True
         log.info("stopping action=stop graceful=%s", graceful)
         if self.worker is not None:
@@ -296,15 +299,15 @@ class Node:
         await self._close()
         log.info("stopped action=stopped")
 
-    # Inside.
+    # Internals.
 
     async def _close(self) -> None:
-        """Close what was opened, whatever that is: a start that failed half way ends here too."""
+        """Close everything that is open. This also cleans up after a failed start."""
         await self.loops.stop()
         if self._bound is not None:
             self._bound.close()
         if self.voter is not None:
-            # Before the requests under way are waited for: the peers' connections are some of them.
+            # Close the voter before waiting for requests in flight, because its peers' connections are among them.
             await self.voter.close()
         if self._front is not None:
             await self._front.close()
@@ -325,14 +328,14 @@ class Node:
             self._ended.set_result(code)
 
     def _founders(self) -> Mapping[str, str]:
-        """The configured voters; none at a voter that joins."""
+        """Return the configured voters. Empty on a voter that joins an existing cluster."""
         voters = self.settings.cluster.voters
         if list(voters) == [self.settings.node.node_id]:
             return {self.settings.node.node_id: self._address}
         return voters
 
     def voter_addresses(self) -> Mapping[str, str]:
-        """Who keeps the log and where, as far as this node knows."""
+        """Return the voters' addresses by id, as far as this node knows them."""
         return self.voter.addresses() if self.voter is not None else self._founders()
 
     async def _open(self, bound: socket.socket, host: str) -> None:
@@ -372,7 +375,7 @@ class Node:
         self.outgoing = build_outgoing(
             self, self._app[SERVICE].signer, listening_at(settings.node.bind, bound.getsockname()[1])
         )
-        self._bound = None  # The front closes it from here on.
+        self._bound = None  # The server owns the socket now.
         await self._begin_detection()
         self._run_once_admitted("gossip", self.gossip.run)
         follow_files(self.channel, self.loops)
@@ -403,8 +406,10 @@ class Node:
         self.loops.standing("loop_lag", self.load.watch_lag)
 
     def _removed(self) -> None:
-        """The cluster does without this node: nothing failed, so a supervisor need not start it again."""
-        log.warning("the cluster removed this node, which ends action=node_removed node=%s", self.identity.node_id)
+        """The node was removed from the cluster. Exit with code 0, so that a supervisor does not restart it."""
+        log.warning(
+            "this node was removed from the cluster and is stopping action=node_removed node=%s", self.identity.node_id
+        )
         self.request_shutdown()
 
     async def _open_log(self, directory: DataDirectory) -> None:
@@ -425,7 +430,7 @@ class Node:
             book=self.book,
         )
         if self.identity.incarnation == 1:
-            # A log must never lie in a directory that does not say whose it is.
+            # Save the identity first: a data directory must never have a log without an identity.
             directory.save(self.identity)
         await voter.open()
         self.voter = voter
@@ -473,7 +478,7 @@ class Node:
         return Registered() if record is None else Registered(record.incarnation, name in tables.indexes.leases)
 
     async def _admitted(self) -> None:
-        """Return once this node may act under its id: a clone must not disturb the running node that has it."""
+        """Wait until a voter accepts this node's id. A cloned machine must not disturb the node that has the id."""
         if isinstance(self.membership, GuestMembership):
             await self.membership.admitted.wait()
 
@@ -492,17 +497,17 @@ class Node:
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:
-        """Go above ``known``, durably: another directory had this node's name before."""
+        """Durably raise the incarnation above ``known``, which an earlier data directory with this node id reached."""
         await self._store_identity(replace(self.identity, incarnation=known + 1))
         return self.identity.incarnation
 
     async def _learn_cluster(self, cluster_id: str, founding_id: str | None) -> None:
-        """Remember the cluster that this node met, so that its results never go to another."""
+        """Store the cluster's id, so that this node never sends results to another cluster."""
         await self._store_identity(replace(self.identity, cluster_id=cluster_id, founding_id=founding_id))
 
     async def _store_identity(self, identity: Identity) -> None:
         assert self._directory is not None
-        # Two syncs of a small file, a few times in a node's life.
+        # Two fsyncs of a small file. This happens rarely.
         await asyncio.to_thread(self._directory.save, identity)
         self.identity = identity
 
@@ -512,7 +517,7 @@ class Node:
         try:
             self.worker = Worker(
                 node_id=self.identity.node_id,
-                incarnation=lambda: self.identity.incarnation,  # It rises when voters knew this name with another disk.
+                incarnation=lambda: self.identity.incarnation,  # It rises if the voters knew this id with another disk.
                 data_dir=directory.path,
                 client=self._own_client,
                 config=settings.worker,

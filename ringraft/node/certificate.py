@@ -1,4 +1,4 @@
-"""With which certificate a node speaks to others, if it has one."""
+"""Loads the node's TLS certificate, and reloads it when the files change."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from ringraft.tls.contexts import LOOK_S, Contexts, Files, TlsFault
 
 
 def open_channel(settings: Settings, advertised: Sequence[str]) -> Channel:
-    """How this node speaks, which is reached at ``advertised`` (``host:port``). Raises StartRefused."""
+    """Return the TLS or plain channel of a node with the ``advertised`` addresses. Raises StartRefused."""
     tls, node = settings.tls, settings.node
     if tls.cert_file is None or tls.key_file is None or tls.ca_file is None:
         return CLEAR
-    # Workers and clients know a voter by its address only; a worker is asked by those who know its id.
+    # Clients and workers connect to a voter by address, so its certificate must cover its hosts. Workers are addressed
+    # by node id.
     hosts = [split_address(address)[0].strip("[]") for address in advertised] if node.is_voter else []
     try:
         return TlsChannel(
@@ -28,7 +29,7 @@ def open_channel(settings: Settings, advertised: Sequence[str]) -> Channel:
 
 
 def follow_files(channel: Channel, loops: Loops) -> None:
-    """Have another certificate used from when it is in place."""
+    """Watch the certificate files and reload them when they change."""
     contexts = channel.contexts()
     if contexts is not None:
         loops.every("tls", LOOK_S, contexts.look)

@@ -1,4 +1,4 @@
-"""Which detector judges at this node, and the change from one to another."""
+"""Selects the node's failure detector, and switches it when the membership mode changes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 class Detection:
-    """The membership's judge and, where it needs one, a SWIM. Modes are followed one at a time."""
+    """Owns the failure detector and, if the mode needs it, the SWIM instance. Mode changes are serialised."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class Detection:
         grace_s: float,
         clock: Clock,
     ) -> None:
-        """``make_swim`` gives None where this node cannot take part. Raises SwimRefused."""
+        """``make_swim`` returns None if this node cannot take part in SWIM, and may raise SwimRefused."""
         self._membership = membership
         self._make_swim = make_swim
         self._grace_s = grace_s
@@ -38,13 +38,13 @@ class Detection:
         self._lock = asyncio.Lock()
         self._unreached: set[str] = set()
         self.mode: MembershipMode | None = None
-        """None before the first; a worker learns it from the cluster."""
+        """None until the first mode is set. A worker learns the mode from the cluster."""
         self.swim: Swim | None = None
         self.has_swum = False
-        """The library's thread runs or ran in this process: see ``node.process.leave``."""
+        """True if the SWIM library's thread has run in this process. See ``node.process.leave``."""
 
     async def follow(self, mode: MembershipMode) -> None:
-        """Judge by ``mode`` from here on. Raises SwimRefused, and judges as before then."""
+        """Switch to ``mode``. On SwimRefused the previous detector stays in use."""
         async with self._lock:
             if mode is self.mode:
                 return
@@ -54,14 +54,14 @@ class Detection:
             self._membership.judge_by(judge, mode=mode.value)
 
     async def stop(self, *, graceful: bool) -> None:
-        """End SWIM, if it runs."""
+        """Stop SWIM if it runs."""
         async with self._lock:
             swim, self.swim = self.swim, None
             if swim is not None:
                 await swim.stop(graceful=graceful)
 
     def unreached(self) -> list[str]:
-        """Nodes whose heartbeats arrive and whose datagrams do not, as far as this node can tell."""
+        """Return the nodes whose HTTP heartbeats arrive but whose SWIM datagrams do not."""
         if self.swim is None:
             return []
         members = self._membership.members().values()
@@ -76,7 +76,7 @@ class Detection:
     async def _judge(self, mode: MembershipMode) -> Judge:
         if mode is MembershipMode.HTTP:
             if self.swim is not None:
-                # No goodbye: this node stays, and who has not heard of the change yet would believe that it left.
+                # Send no leave message: peers that are still in the old mode would think that this node has left.
                 await self.swim.stop(graceful=False)
                 self.swim = None
                 self._membership.announce_swim("")

@@ -1,4 +1,4 @@
-"""How a node brings files: whom it asks, by what they know it, and what it tells the leader of them."""
+"""Sets up file transfer: which peers to download from, how to authenticate, and what to report to the leader."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def open_client(node: Node) -> Client:
-    """How this node asks its cluster for what any client may."""
+    """Return the API client that this node uses to call its own cluster."""
     credential = node.settings.auth.credential()
     own = [node.url] if node.voter is not None else []
     bind, advertise = node.settings.node.bind, node.settings.node.advertise
@@ -41,7 +41,7 @@ def open_client(node: Node) -> Client:
 
 
 def build_announcer(node: Node, client: Client) -> Announcer:
-    """This node's part in keeping files, with the courier that its worker uses too; not started."""
+    """Build the file announcer, with the file transfer that the worker also uses. Does not start it."""
     return Announcer(
         node.identity.node_id,
         node.files,
@@ -53,7 +53,7 @@ def build_announcer(node: Node, client: Client) -> Announcer:
 
 
 def _places(node: Node, names: Iterable[str]) -> list[Place]:
-    """How to ask these nodes; this one and those that nobody knows are left out."""
+    """Return the routes to these nodes, leaving out this node and unknown ones."""
     found = [node.way_to(name) for name in names if name != node.identity.node_id]
     return [Place(way.base, way.node_id) for way in found if way is not None]
 
@@ -65,7 +65,7 @@ def _build_courier(node: Node) -> Courier:
     signer = HopSigner(*settings.auth.keys())
 
     def credential(place: Place, method: str, target: str, body: bytes) -> Mapping[str, str]:
-        # What a node says of its address may be a trap: a secret is only shown where the configuration points.
+        # An address that a node advertises is not trusted. Credentials are sent only to configured addresses.
         if secret is not None and place.node_id is not None:
             principal = Principal(own_id, Role.PEER, own_id)
             signature = signer.sign(
@@ -91,7 +91,7 @@ def _build_courier(node: Node) -> Courier:
     def homes(sha256: str) -> Sequence[Place]:
         members = node.membership.members().values()
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
-        # Of many voters each has its share; a file offered twice goes to the same ones.
+        # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
         voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
         return _places(node, voters) or ([] if node.voter is not None else nodes())
 

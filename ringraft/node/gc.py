@@ -1,17 +1,15 @@
-"""When a voter's process looks for garbage, so that no look ever stops it for long.
+"""Garbage collection policy that keeps pauses short on a voter with a large state.
 
-The state is millions of objects that live long and form no cycles: reference counts free them the
-instant they go (``tests/node/test_gc.py``). A full collection looks at each of them all the same,
-1.2 s at a million items, four elections long. What does form cycles is small and young: requests,
-connections, failed calls. So
+The state is millions of long-lived objects without reference cycles, so reference counting frees them
+(``tests/node/test_gc.py``). A full collection still visits them all, and at a million items that takes longer than an
+election timeout. Cycles come from small, short-lived objects: requests, connections and exceptions. So:
 
-- what is new is collected in portions: ``YOUNG`` objects, and ten such portions once more, 1 to 5 ms;
-- what survived that is *old*. While it is little, it is collected as well, every few seconds. When it
-  has become much, it is mostly new items: it is *frozen* (``gc.freeze``, a constant time), and nothing
-  looks at it any more. A burst so costs nothing, and a steady queue a few milliseconds now and then;
-- everything, frozen or not, is looked at once in ``FULL_PERIOD_S``, if the number of items tells that it
-  takes ``FULL_MS_MAX`` at most. With a large state it does not happen. What that leaves is a connection
-  that was open while old objects were frozen: 20 KiB when it closes.
+- The two young generations are collected as usual, at ``YOUNG`` objects and at ten times that. This takes 1 to 5 ms.
+- The old generation is collected every few seconds while it is small. When it is large it consists mostly of new items,
+  and is frozen with ``gc.freeze`` in constant time.
+- Everything, frozen objects included, is collected every ``FULL_PERIOD_S`` if the estimated pause is at most
+  ``FULL_MS_MAX``. With a large state this never happens. Each connection that was open during a freeze then leaks about
+  20 KiB.
 """
 
 from __future__ import annotations
@@ -26,33 +24,32 @@ from ringraft.base.clock import Clock
 log = logging.getLogger(__name__)
 
 YOUNG = 2_000
-"""Objects made, less those freed, between two collections of what is new."""
+"""Net allocations between two collections of the youngest generation."""
 PORTIONS = 10
 NEVER = 1_000_000_000
 LOOK_S = 5.0
 OLD_MAX = 20_000
-"""Old objects that are still looked at: at 0.4 µs for one that is in no cache, 8 ms."""
+"""Largest old generation that is still collected: 8 ms at 0.4 µs per uncached object."""
 FULL_PERIOD_S = 600.0
 FULL_MS_MAX = 25.0
 FULL_US_AN_ITEM = 1.2
 FULL_MS_BESIDE = 15.0
-"""What a full collection takes for everything that is no item."""
+"""Estimated duration of a full collection without any items."""
 
 
 class Memory:
-    """The policy of this process. ``items`` says how many the state holds."""
+    """Applies the policy to this process. ``items`` returns the number of items in memory."""
 
     def __init__(self, *, clock: Clock, items: Callable[[], int]) -> None:
         self._clock = clock
         self._items = items
         self._old = 0
-        """At most so many objects have become old since the last freeze."""
+        """Upper bound of the objects that entered the old generation since the last freeze."""
         self._full_s = clock.monotonic_s()
 
     @contextmanager
     def restoring(self) -> Iterator[None]:
-        """While the state is restored nothing is collected, which would take a tenth of the time and find nothing;
-        what is there then stays."""
+        """Disable collection while the state is restored, then freeze the result. This saves a tenth of the time."""
         gc.set_threshold(YOUNG, PORTIONS, NEVER)
         gc.disable()
         try:
@@ -62,12 +59,12 @@ class Memory:
         gc.freeze()
 
     def settle(self) -> None:
-        """The node has started: what that has left behind goes, the rest stays."""
+        """Collect the garbage of start-up and freeze the rest."""
         gc.collect()
         gc.freeze()
 
     async def look(self) -> None:
-        """Deal with what has become old; call it every ``LOOK_S``."""
+        """Collect or freeze the old generation. Call this every ``LOOK_S``."""
         portions = gc.get_count()[2]
         self._old += portions * PORTIONS * YOUNG
         if self._is_full_due():
@@ -89,4 +86,4 @@ class Memory:
         gc.freeze()
         self._old = 0
         took_ms = round((self._clock.monotonic_s() - began_s) * 1000, 1)
-        log.debug("collected everything action=memory_full found=%d took_ms=%s", found, took_ms)
+        log.debug("full garbage collection action=memory_full found=%d took_ms=%s", found, took_ms)

@@ -1,4 +1,4 @@
-"""A node's gossip put together: how it travels, what the node says of itself, what it keeps for a restart."""
+"""Sets up gossip: its HTTP transport, the state that this node publishes, and the peers saved for a restart."""
 
 from __future__ import annotations
 
@@ -38,18 +38,20 @@ log = logging.getLogger(__name__)
 
 PATH: Final = "/gossip"
 ASK_S: Final = 5.0
-"""How long a peer may take to answer."""
+"""Timeout of one gossip request."""
 PEERS_FILE: Final = "peers.json"
 PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
 MODELS_SAID_MAX: Final = 32
-"""With them, the files still fit into what a node may say."""
+"""Maximum number of models published. This leaves room for the file list in a node's entry."""
 NAMED: Final = re.compile(ID_PATTERN)
-"""A config of another name, such as one with spaces, is not told of."""
+"""Configs whose names do not match, such as names with spaces, are not published."""
 
 
 class HttpGossip:
-    """Messages as POST /gossip, vouched for like every request between nodes: no credential leaves this node
-    for an address that another one named. A node that has only a token of its own shows that to voters."""
+    """Sends gossip as signed ``POST /gossip`` requests, so that no credential goes to an address learned from a peer.
+
+    A node that has a token and not the cluster secret sends the token, to configured addresses only.
+    """
 
     def __init__(
         self, settings: Settings, client: aiohttp.ClientSession, book: Book, clock: Clock, channel: Channel = CLEAR
@@ -66,7 +68,7 @@ class HttpGossip:
         self._channel = channel
 
     async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-        """Deliver to ``node_id`` at ``host:port``; the answer's body. Raises Unanswered."""
+        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises Unanswered."""
         headers = {"Content-Type": "application/json", **self._credential(node_id, address, raw)}
         begun_s = self._clock.monotonic_s()
         try:
@@ -107,15 +109,18 @@ class HttpGossip:
 
 
 class PeersFile:
-    """Where the peers were, kept in the data directory: a node finds its cluster although all it was told is gone."""
+    """The peers' addresses in the data directory.
+
+    With them a node finds its cluster after the configured nodes are gone.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / PEERS_FILE
         self.kept = self._load()
-        """As of the start."""
+        """The file's content at start-up."""
 
     def _load(self) -> Kept:
-        """What was kept; nothing when there is none, or none that can be read: it is only a hint."""
+        """Read the file. It is only a hint, so a missing or damaged file counts as empty."""
         try:
             if self._path.stat().st_size > PEERS_BYTES_MAX:
                 raise ValueError(f"it has more than {PEERS_BYTES_MAX} bytes")
@@ -130,27 +135,29 @@ class PeersFile:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as fault:
-            log.warning("kept peers are not used action=peers_unreadable path=%s fault=%s", self._path, fault)
+            log.warning(
+                "ignoring the unreadable peers file action=peers_unreadable path=%s fault=%s", self._path, fault
+            )
             return {}
         return dict(list(kept.items())[:NODES_MAX])
 
     async def store(self, kept: Kept) -> None:
-        """Replace what is kept, durably."""
+        """Replace the file durably."""
         raw = json.dumps(dict(list(kept.items())[:NODES_MAX]), separators=(",", ":")).encode()
         try:
             await asyncio.to_thread(write_durably, self._path, raw)
         except OSError as fault:
-            log.warning("peers were not kept action=peers_not_kept path=%s fault=%s", self._path, fault)
+            log.warning("cannot write the peers file action=peers_not_kept path=%s fault=%s", self._path, fault)
 
 
 def doors(join: Sequence[str], kept: Kept) -> Sequence[str]:
-    """Where a node that was told ``join`` may meet its cluster: there, and where the voters were before."""
+    """Return the bootstrap addresses: those in ``join``, then the last known addresses of the voters."""
     met = [address for peer in kept.values() if peer["votes"] for address in peer["addresses"]]
     return list(dict.fromkeys((*join, *met))) if join else join
 
 
 def open_book(clock: Clock, advertised: tuple[str, ...], kept: Kept) -> Book:
-    """The node's memory of addresses, with those that were kept; a tailnet counts when this machine is in one."""
+    """Return the address book, filled with the saved peers. Tailnet addresses are used if this machine has one."""
     local = [one.address for found in psutil.net_if_addrs().values() for one in found]
     here = [*advertised, *(f"[{ip}]:1" if ":" in ip else f"{ip}:1" for ip in local if _is_ip(ip))]
     book = Book(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))
@@ -164,7 +171,7 @@ def _is_ip(text: str) -> bool:
 
 
 def _models(node: Node) -> dict[str, str]:
-    """The promoted models whose files lie here, those promoted last before others."""
+    """Return the promoted models whose files are on this node, most recently promoted first."""
     if node.replica is None:
         promoted = node.gossip.promoted()
     else:
@@ -177,7 +184,7 @@ def _models(node: Node) -> dict[str, str]:
 
 
 def build_gossip(node: Node, peers: PeersFile, advertised: tuple[str, ...]) -> Gossiper:
-    """This node's gossip, not started."""
+    """Build this node's gossip service. Does not start it."""
     whole, settings = node.settings, node.settings.gossip
     if settings.trace:
         for name in ("ringraft.gossip", __name__):
@@ -185,7 +192,7 @@ def build_gossip(node: Node, peers: PeersFile, advertised: tuple[str, ...]) -> G
     core = Gossip(
         node_id=node.identity.node_id,
         incarnation=node.identity.incarnation,
-        # Only to choose whom to tell: nothing in it needs to be repeatable or secret.
+        # Used only to pick peers, so it need not be repeatable or secret.
         rng=random.Random(),
         interval_s=settings.interval_s,
         fanout=settings.fanout,

@@ -1,4 +1,4 @@
-"""Finding out which cluster a voter joins: it asks the nodes it was told of, before it has a log."""
+"""A joining voter asks its ``cluster.join`` nodes for the cluster's id and voters, before it opens a log."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from ringraft.settings.tree import Settings
 from ringraft.tls.channel import Channel
 
 ASK_S = 10.0
-"""How long a joining voter looks for somebody who answers."""
+"""Time for which a joining voter tries to reach a node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Met:
-    """The cluster that answered: its id, and its voters' ``host:port`` by id."""
+    """The cluster's id, and each voter's ``host:port`` by node id."""
 
     cluster_id: str
     voters: Mapping[str, str]
 
 
 def differing_mode(mode: str, origin: str, counts: str) -> str:
-    """Why a new node of another mode is refused."""
+    """Return the error message for a new node whose consensus mode differs from the cluster's."""
     return (
-        f"consensus.mode {mode} ({origin}) is not this cluster's, whose log says {counts}; leave it out or set it to "
+        f"consensus.mode {mode} ({origin}) differs from this cluster's mode {counts}; leave it out or set it to "
         f"{counts}, or change the cluster with: ringraft node mode {mode}"
     )
 
 
 async def ask_cluster(settings: Settings, channel: Channel) -> Met:
-    """The cluster that ``cluster.join`` names. Raises StartRefused when nobody can say."""
+    """Query the cluster that ``cluster.join`` names. Raises StartRefused if no node answers."""
     join = ", ".join(settings.cluster.join)
     credential = settings.auth.credential()
     token = credential.reveal() if credential is not None else None
@@ -40,7 +40,7 @@ async def ask_cluster(settings: Settings, channel: Channel) -> Met:
         status = await client.get("/status", deadline_s=ASK_S)
     except ClientError as fault:
         raise StartRefused(
-            f"this voter joins a cluster, and none of {join} told which ({fault}); start it when one of them answers"
+            f"cannot join: none of {join} answered ({fault}); start this voter when one of them is up"
         ) from fault
     finally:
         await client.close()
@@ -49,6 +49,6 @@ async def ask_cluster(settings: Settings, channel: Channel) -> Met:
         raise StartRefused(differing_mode(mode, settings.origin("consensus.mode"), counts))
     cluster_id = status.get("cluster_id")
     if not isinstance(cluster_id, str):
-        raise StartRefused(f"{join} has not met its cluster yet; name a voter with --join")
+        raise StartRefused(f"{join} has not joined a cluster yet; name a voter with --join")
     rows = [(row["node_id"], row["url"]) for row in status["voters"] if row.get("url")]
     return Met(cluster_id, {node_id: url.partition("://")[2].rstrip("/") for node_id, url in rows})

@@ -1,4 +1,4 @@
-"""This voter's part in the leader's lease, as other nodes and people ask for it over REST."""
+"""Exposes this voter's part in the Bully leader lease to the REST API."""
 
 from __future__ import annotations
 
@@ -9,27 +9,30 @@ from ringraft.consensus.modes.bully import Bully, Grant
 
 
 class VoterLease:
-    """``api.served.LeaderLease`` of one voter. The voters themselves use the log's links; both reach one grant."""
+    """Implements the API's ``LeaderLease``. Voters use their Raft connections instead; both reach the same grant."""
 
     def __init__(self, bully: Bully, voter_id: str) -> None:
         self._bully = bully
         self._voter_id = voter_id
 
     async def request(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """``{holder, ttl_s, priority?}``: this voter's grant under the three rules, durable when it answers."""
+        """Handle ``{holder, ttl_s, priority?}``: grant the lease if the rules allow it.
+
+        The grant is durable on return.
+        """
         grant = await self._bully.ask(
             body["holder"], priority=body.get("priority"), epoch=0, lease_ms=round(body["ttl_s"] * 1000)
         )
         return self._said(grant)
 
     async def renew(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """``{holder?, token, ttl_s?}``, the token being the epoch: it stands for that long from now, durably."""
+        """Handle ``{holder?, token, ttl_s?}``: durably extend the grant. The token is the epoch."""
         holder, ttl_s = body.get("holder") or self._bully.grant.holder, body.get("ttl_s")
         lease_ms = None if ttl_s is None else round(ttl_s * 1000)
         return self._said(await self._bully.renew(holder, epoch=body["token"], lease_ms=lease_ms))
 
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """``{holder, token}``: nobody has this voter's grant, if that one had it."""
+        """Handle ``{holder, token}``: withdraw this voter's grant if that holder has it."""
         present = self._bully.grant
         holder = body.get("holder") or present.holder
         if present.is_granted and (holder != present.holder or body["token"] != present.epoch):
@@ -38,17 +41,20 @@ class VoterLease:
         return {"status": "released", "holder": None, "token": body["token"], "expires_in_s": 0.0}
 
     def left_s(self) -> float:
-        """How long the lease lasts without a renewal: as the holder counts it, or as this voter granted it."""
+        """Return the lease's remaining time: as the holder counts it, or on another voter as it was granted."""
         lease = self._bully.lease
         return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
 
     def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """``{holder, epoch, priority}``: another holds the lease. ``accepted`` False: a newer epoch is known."""
+        """Handle ``{holder, epoch, priority}``, a leader's announcement.
+
+        ``accepted`` is False if a newer epoch is known.
+        """
         accepted = self._bully.announced(body["holder"], epoch=body["epoch"], priority=body["priority"])
         return {"accepted": accepted, **self.greeted({})}
 
     def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """``{node_id, priority}``: another is there. What this node would say in turn."""
+        """Handle ``{node_id, priority}``, a peer's presence message, and return this node's own."""
         if "node_id" in body:
             self._bully.greeted(body["node_id"], priority=body["priority"])
         lease, own = self._bully.lease, self._bully.priorities[self._voter_id]

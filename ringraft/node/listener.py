@@ -1,4 +1,7 @@
-"""The one TCP port of a node: bound first, so that a port in use changes nothing on disk."""
+"""Binds the node's only TCP port. This is done first, so that a port conflict changes nothing on disk.
+
+REST and Raft share the port, so a node needs one address and one firewall rule.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +19,11 @@ BACKLOG = 1024
 
 
 def check_exposure(settings: Settings) -> None:
-    """Refuse a port that strangers could use, or trick, and a credential that they can read. Raises StartRefused."""
+    """Refuse to expose a port without authentication, or to use a world-readable credential. Raises StartRefused."""
     if http_parser.HttpRequestParser is http_parser.HttpRequestParserPy:
-        raise StartRefused("aiohttp runs without its C parser, the slow one is laxer; reinstall aiohttp from a wheel")
+        raise StartRefused(
+            "aiohttp lacks its C parser, and the fallback is less strict; reinstall aiohttp from a wheel"
+        )
     if not is_loopback(settings.node.bind) and not settings.knows_callers:
         raise StartRefused(
             f"node.bind {settings.node.bind} can be reached from other machines and there is no cluster secret; "
@@ -26,11 +31,11 @@ def check_exposure(settings: Settings) -> None:
         )
     for key, file in (("auth.secret_file", settings.auth.secret_file), ("auth.token_file", settings.auth.token_file)):
         if not is_loopback(settings.node.bind) and file is not None and file.stat().st_mode & stat.S_IROTH:
-            raise StartRefused(f"{key}: everybody on this machine can read it; chmod 600 {file}")
+            raise StartRefused(f"{key}: every user of this machine can read the file; run: chmod 600 {file}")
 
 
 def bind(host: str, port: int) -> socket.socket:
-    """A socket bound to ``host:port`` (port 0: a free one), not listening yet. Raises StartRefused."""
+    """Return a listening socket on ``host:port``. Port 0 picks a free port. Raises StartRefused."""
     name = host.strip("[]")
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(
@@ -38,14 +43,14 @@ def bind(host: str, port: int) -> socket.socket:
         )[0]
     except socket.gaierror as fault:
         raise StartRefused(
-            f"node.bind {host}:{port}: {host} is no address of this machine ({fault.strerror})"
+            f"node.bind {host}:{port}: {host} is not an address of this machine ({fault.strerror})"
         ) from fault
     bound = socket.socket(family, kind, protocol)
     try:
-        # A node that was killed must be able to come back at once.
+        # Lets a killed node restart at once.
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind(address)
-        # Listening here, not only when the server starts, makes a second process fail at this point.
+        # Listen now, so that a second process on this port fails here and not later.
         bound.listen(BACKLOG)
     except OSError as fault:
         bound.close()
@@ -60,7 +65,7 @@ def bind(host: str, port: int) -> socket.socket:
 
 
 def address_of(bound: socket.socket, host: str) -> str:
-    """``host:port`` under which others on the same network reach ``bound``."""
+    """Return the ``host:port`` at which machines on the same network reach ``bound``."""
     port = bound.getsockname()[1]
     if host in ANY_HOSTS:
         return f"{socket.gethostname()}:{port}"

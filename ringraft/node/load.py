@@ -1,4 +1,4 @@
-"""How busy this machine and this process's event loop are, sampled in the background."""
+"""Samples the machine's load and the event loop's lag in the background."""
 
 from __future__ import annotations
 
@@ -19,17 +19,20 @@ from ringraft.worker.nvml import Gpu
 SAMPLE_S = 2.0
 
 LAG_S = 0.25
-"""How often the loop's lateness is measured."""
+"""Interval between measurements of the event loop's lag."""
 
 LAG_KEPT = 0.9
-"""Share of the worst lateness that is kept from one measure to the next."""
+"""Decay factor of the peak lag per measurement."""
 
 
 class Load:
-    """The newest sample. Reading it costs nothing, whoever asks."""
+    """Holds the latest sample, so reading it costs nothing."""
 
     def __init__(self, data_dir: Path, capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> None:
-        """``capabilities`` and ``all_gpus`` are the worker's settings: the GPUs that it offers are the ones shown."""
+        """``capabilities`` and ``all_gpus`` are the worker's settings.
+
+        Only the GPUs that the worker offers are shown.
+        """
         self._data_dir = data_dir
         self._capabilities = capabilities
         self._all_gpus = all_gpus
@@ -39,14 +42,14 @@ class Load:
         gpus = [asdict(Gpu(gpu["name"])) | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
         self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
         self.lag_s = 0.0
-        """How late the event loop was lately: the worst, fading."""
+        """The recent peak lag of the event loop, decaying over time."""
 
     def resources(self) -> Mapping[str, Any]:
         """``{cpu_percent, memory_percent, disk_percent, gpus}``."""
         return self._resources
 
     async def sample(self) -> None:
-        """Take a new sample, on a thread of its own: a GPU driver may take its time."""
+        """Take a sample in a separate thread, because a GPU driver can block."""
         self._resources = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure)
 
     def _measure(self) -> dict[str, Any]:
@@ -58,7 +61,7 @@ class Load:
         }
 
     async def watch_lag(self) -> None:
-        """Measure the loop's lateness until cancelled."""
+        """Measure the event loop's lag until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             expected_s = loop.time() + LAG_S

@@ -1,4 +1,4 @@
-"""Which membership a node has, by its settings."""
+"""Builds the node's membership service and failure detector from its settings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ANY_HOSTS = ("0.0.0.0", "[::]")
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What a membership needs of its node. ``consensus`` is None where no log is kept."""
+    """The values that membership needs from the node. ``consensus`` is None unless the node is a voter."""
 
     settings: Settings
     own: Report
@@ -40,14 +40,14 @@ class Surroundings:
     client: aiohttp.ClientSession
     book: Book
     join: Sequence[str]
-    """Where the cluster may be met."""
+    """Bootstrap addresses."""
     clock: Clock
     resources: Callable[[], Mapping[str, Any]]
     leader: Callable[[], Leader]
     raise_incarnation: Callable[[int], Awaitable[int]]
     learn_cluster: Callable[[str, str | None], Awaitable[None]]
     learn_mode: Callable[[str], Awaitable[None]]
-    """At a worker: in which mode the cluster that it met judges."""
+    """Called on a worker with the cluster's membership mode."""
     consensus: Consensus | None
     channel: Channel = CLEAR
     registered: Callable[[str], Registered] = lambda node_id: Registered()
@@ -55,7 +55,7 @@ class Surroundings:
 
 
 def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
-    """What hears and sends heartbeats, which every mode has, not started. Raises StartRefused."""
+    """Build the heartbeat service, which every mode uses. Does not start it. Raises StartRefused."""
     settings = at.settings.membership
     if settings.trace:
         logging.getLogger("ringraft.membership").setLevel(logging.DEBUG)
@@ -98,7 +98,7 @@ def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
 def build_detection(
     at: Surroundings, membership: HeartbeatMembership | GuestMembership, *, on_failure: Callable[[str], None]
 ) -> Detection:
-    """Who judges in ``membership``, following no mode yet. Raises StartRefused for timers out of order."""
+    """Build the failure detection, with no mode set yet. Raises StartRefused if the timers are inconsistent."""
     timers = _timers(at.settings)
     try:
         swim_timers = SwimTimers.derive(heartbeat_s=timers.heartbeat_s, dead_s=timers.dead_s)
@@ -111,7 +111,7 @@ def build_detection(
     def make() -> Swim | None:
         place = _place(at.settings, at.own.addresses[0])
         if place is None:
-            log.warning("takes no part in SWIM, its heartbeats speak for it action=swim_without_secret")
+            log.warning("SWIM needs the cluster secret; this node uses heartbeats only action=swim_without_secret")
             return None
         return Swim(
             place=place,
@@ -139,9 +139,9 @@ def _timers(settings: Settings) -> Timers:
 
 
 def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry]) -> Mapping[str, str]:
-    """Where a voter's SWIM listens that said nothing yet: at its REST port + 1000.
+    """Return the default SWIM address of each voter: its REST port + 1000.
 
-    Nothing is presumed behind a port mapping, where that port may belong to another customer of the provider.
+    Voters behind a port mapping are left out, because that port may belong to another customer of the provider.
     """
     split = {node_id: split_address(address) for node_id, address in voters.items()}
     return {
@@ -152,7 +152,7 @@ def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry])
 
 
 def _place(settings: Settings, address: str) -> SwimPlace | None:
-    """Where SWIM listens; None at a node that has a token and not the secret. Raises SwimRefused."""
+    """Return SWIM's addresses and keys, or None on a node that has a token and not the secret. Raises SwimRefused."""
     member, secret = settings.membership, settings.auth.secret
     bind = member.swim_bind
     if bind is None:

@@ -1,4 +1,4 @@
-"""The ways to decide who leads: the one table of consensus modes."""
+"""The table of consensus modes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ringraft.settings.tree import Settings
 
 
 def times_of(settings: Settings) -> Times:
-    """How long elections by leases take."""
+    """Return the timing of lease-based elections."""
     consensus = settings.consensus
     return Times(
         lease_ms=round(consensus.lease_s * 1000),
@@ -26,13 +26,13 @@ def times_of(settings: Settings) -> Times:
 
 
 def lease_of(consensus: LedLog) -> VoterLease | None:
-    """This voter's part in the leader's lease, in a mode that has one."""
+    """Return this voter's part in the leader lease, or None if the mode has no lease."""
     mandate = consensus.mandate
     return VoterLease(mandate, consensus.log.node_id) if isinstance(mandate, Bully) else None
 
 
 def modes(*, priority: int, times: Times) -> Mapping[str, Found]:
-    """How the mandate of each mode is made on an open log, by the mode's name in settings and log."""
+    """Return the factory of each mode's leadership policy, by mode name."""
     return {
         "raft": ByTerm,
         "bully": lambda footing: Bully(footing, priority=priority, times=times),

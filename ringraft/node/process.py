@@ -1,4 +1,4 @@
-"""What a node's process does beside running the node: exit codes, signals, the ready line."""
+"""Process-level concerns of a node: exit codes, signals, the open-file limit and the ready line."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ log = logging.getLogger(__name__)
 EXIT_DONE, EXIT_FAILED, EXIT_REFUSED = 0, 1, 2
 
 FILES_BESIDE = 256
-"""Open files beside the connections of others: the log, the archive, executors, own connections."""
+"""File descriptors reserved for the log, the archive, executors and outgoing connections."""
 
 
 def connections_allowed(wanted: int) -> int:
-    """How many connections this process may hold; raises its limit of open files as far as it may."""
+    """Raise the open-file limit as far as needed and allowed. Return the number of connections that fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     need = wanted + FILES_BESIDE
     if soft != resource.RLIM_INFINITY and soft < need:
@@ -32,26 +32,26 @@ def connections_allowed(wanted: int) -> int:
         return wanted
     allowed = max(1, soft - FILES_BESIDE)
     log.warning(
-        "fewer connections than http.connections_max: raise the limit of open files action=files_limited "
+        "the open-file limit is too low for http.connections_max; raise it action=files_limited "
         "limit=%d allowed=%d wanted=%d", soft, allowed, wanted,
     )  # fmt: skip
     return allowed
 
 
 def leave(code: int) -> NoReturn:
-    """End this process at once with ``code``, with nothing of what it said lost.
+    """Flush all output and exit without interpreter shutdown.
 
-    For processes in which SWIM ran: its library's thread can abort an interpreter that ends as usual.
+    This is for processes that ran SWIM, whose library thread can abort the interpreter during a normal shutdown.
     """
     logging.shutdown()
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(OSError, ValueError):  # Nobody reads it, or it is closed already.
+        with contextlib.suppress(OSError, ValueError):  # The pipe has no reader, or is closed.
             stream.flush()
     os._exit(code)
 
 
 def say_ready(node_id: str, url: str) -> None:
-    """The one line on stdout: this node listens and its log is replayed."""
+    """Print the node's only line on stdout, which means that it is listening and has replayed its log."""
     print(
         json.dumps({"event": "ready", "node_id": node_id, "url": url, "pid": os.getpid()}, separators=(",", ":")),
         flush=True,
@@ -65,11 +65,11 @@ def end_on_signals(shut_down: Callable[[], None]) -> None:
     def stop(name: str) -> None:
         nonlocal asked
         if asked:
-            log.warning("ends at once action=end_at_once signal=%s", name)
+            log.warning("second signal: exiting at once action=end_at_once signal=%s", name)
             logging.shutdown()
             os._exit(EXIT_FAILED)
         asked = True
-        log.info("asked to stop action=signal signal=%s", name)
+        log.info("received a stop signal action=signal signal=%s", name)
         shut_down()
 
     loop = asyncio.get_running_loop()

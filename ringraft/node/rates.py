@@ -1,4 +1,4 @@
-"""How fast work moves: events of the last minute, counted by the second."""
+"""Work rates over the last minute."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COUNTED = {
 
 
 class Rates:
-    """Counts what entries did here; ``WINDOW_S`` counters at most."""
+    """Counts work events in one bucket per second."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -29,7 +29,7 @@ class Rates:
         self._seconds: deque[tuple[int, Counter[str]]] = deque(maxlen=WINDOW_S)
 
     def applied(self, applied: Applied) -> None:
-        """Called in apply: neither blocks nor raises."""
+        """Called during apply. Does not block or raise."""
         counted = Counter(map(TYPE, applied.events)) if applied.events else {}
         if counted.keys().isdisjoint(COUNTED):
             return

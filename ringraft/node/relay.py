@@ -1,4 +1,4 @@
-"""How a node is reached and reaches others: its own relay connection, and the way to each member."""
+"""Sets up a worker's outgoing relay connection, through which voters reach a worker behind NAT."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ def cluster_addresses(node: Node) -> Sequence[str]:
 
 
 def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing | None:
-    """The relay connection of a node without a log; None where there is none to keep.
+    """Build the relay connection. Return None on a voter, or if relaying is off.
 
-    ``signer`` is that of this node's port, ``listens_at`` is ``host:port`` where this process listens.
+    ``signer`` is the signer of this node's HTTP server, and ``listens_at`` is that server's ``host:port``.
     """
     settings, membership = node.settings, node.membership
     if settings.relay.mode is RelayMode.NEVER or not isinstance(membership, GuestMembership):
@@ -69,8 +69,8 @@ def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing |
         return sign(Principal(own_id, Role.PEER, own_id), door.node_id, "GET", target, b"")
 
     def vouch(head: Head, body: bytes) -> Mapping[str, str]:
-        # The holder's signature is checked by this node's own port. One that does not have the cluster's secret
-        # cannot check it: it believes the connection that it made itself to a voter.
+        # This node's own server checks the relaying voter's signature. Without the cluster secret it cannot, so it
+        # trusts the connection that it opened to that voter and signs the request itself.
         if secret is not None:
             return {HOP_HEADER: str(head["headers"].get(HOP_HEADER, ""))}
         name, role, node_id = head["principal"]
@@ -106,7 +106,7 @@ def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing |
         told=membership.announce_relay,
         book=node.book,
         channel=node.channel,
-        # Only to spread when nodes come back: nothing in it needs to be secret.
+        # Used only for reconnect jitter, so it need not be secret.
         rng=random.Random(),
         streams_max=config.streams_max,
         ping_s=config.ping_s,

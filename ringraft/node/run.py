@@ -1,4 +1,4 @@
-"""A node as a process: it starts, says that it is ready, and ends with an exit code."""
+"""Runs a node as a process: starts it, prints the ready line and returns an exit code."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ log = logging.getLogger(__name__)
 
 
 def run(settings: Settings) -> int:
-    """Run a node until it is told to end; the process's exit code.
+    """Run a node until it stops, and return the exit code.
 
-    0 after a stop that was asked for, 1 after a failure, 2 when this process must not start: one
-    sentence on stderr says why, and nothing changed.
+    The code is 0 after a requested stop, 1 after a failure, and 2 if the node refused to start. A refusal prints its
+    reason on stderr.
     """
     if not __debug__:
-        print("ringraft: broken invariants must stop a node, so it does not run under python -O", file=sys.stderr)
+        print("ringraft: a node relies on assertions and does not run under python -O", file=sys.stderr)
         return EXIT_REFUSED
     try:
         begin_logging(settings.node.log_level.value, settings.node.log_dir, settings.node.node_id)
@@ -41,7 +41,7 @@ def run(settings: Settings) -> int:
     except Exception:
         if not node.has_swum:
             raise
-        log.exception("node broke action=node_broke")
+        log.exception("node crashed action=node_broke")
         code = EXIT_FAILED
     finally:
         trace.tracer.close()
@@ -51,7 +51,7 @@ def run(settings: Settings) -> int:
 
 
 def begin_tracing(settings: Settings) -> None:
-    """Have a collector told how long things take, where that is asked for. Raises StartRefused."""
+    """Start the OpenTelemetry exporter if ``tracing.export`` is set. Raises StartRefused."""
     if not settings.tracing.export:
         return
     try:
@@ -61,14 +61,14 @@ def begin_tracing(settings: Settings) -> None:
     try:
         trace.tracer = Collector(settings.tracing.endpoint, settings.node.node_id)
     except ValueError as fault:
-        raise StartRefused(f"the OTEL_* variables say what OpenTelemetry does not take: {fault}") from None
+        raise StartRefused(f"OpenTelemetry rejects the OTEL_* variables: {fault}") from None
 
 
 async def _run(node: Node) -> int:
     starting = asyncio.create_task(node.start(), name="start")
 
     def end() -> None:
-        # Nothing was promised before the ready line: a start is broken off, not waited for.
+        # Nothing is acknowledged before the ready line, so a start can be cancelled.
         if starting.done():
             node.request_shutdown()
         else:

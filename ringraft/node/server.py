@@ -1,4 +1,4 @@
-"""The one port of a node: who may connect, what answers, how it closes."""
+"""The node's HTTP server: its connection limits and its shutdown."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from ringraft.settings.tree import HttpSettings
 from ringraft.tls.contexts import Contexts
 
 CLOSE_REQUESTS_S = 1.0
-"""How long requests under way may take to end when the node stops."""
+"""Time that requests in flight get to finish when the node stops."""
 
 LINGER_S = 2.0
-"""How long what is left of a refused body is read away, so that its sender sees the refusal."""
+"""Time spent discarding the rest of a refused body, so that the sender receives the error."""
 
 
 class Front:
-    """The application behind its listener."""
+    """Serves the aiohttp application on the node's socket."""
 
     def __init__(self, runner: web.AppRunner, listener: asyncio.Server, doors: Doors) -> None:
         self._runner = runner
@@ -33,12 +33,12 @@ class Front:
     async def open(
         cls, app: web.Application, bound: socket.socket, http: HttpSettings, contexts: Contexts | None = None
     ) -> Front:
-        """Serve ``app`` on ``bound``, which closes with this; by TLS with ``contexts``."""
+        """Serve ``app`` on ``bound``, with TLS if ``contexts`` is given. Closing the server closes the socket."""
         runner = web.AppRunner(
             app,
             access_log=None,
             handle_signals=False,
-            # A claim that waits for a client that is gone would be granted work that nobody does.
+            # Otherwise the long poll of a disconnected client would be granted work that no worker runs.
             handler_cancellation=True,
             shutdown_timeout=CLOSE_REQUESTS_S,
         )
@@ -59,6 +59,6 @@ class Front:
         return cls(runner, listener, doors)
 
     async def close(self) -> None:
-        """Take nobody in any more, and end the requests under way within ``CLOSE_REQUESTS_S``."""
+        """Stop accepting connections, and end the requests in flight within ``CLOSE_REQUESTS_S``."""
         self._listener.close()
         await self._runner.cleanup()

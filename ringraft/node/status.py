@@ -1,4 +1,4 @@
-"""What a node says about itself, beside what the log and the membership say."""
+"""Collects a node's own data for ``/status``, ``/metrics`` and heartbeats."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from ringraft.node.app import Node
 
 FAULT_CHARS_MAX = 200
-"""Of what is wrong with a machine, as its heartbeats say it; its own ``/status`` has the whole."""
+"""Maximum length of the health faults in a heartbeat. The node's own ``/status`` has the full text."""
 
 
 def machine_report(node: Node) -> dict[str, Any]:
-    """What heartbeats say of this machine: how busy it is, and why it claims nothing, if something is wrong with it."""
+    """Return the machine's load for a heartbeat, with the health faults that stop the worker from claiming."""
     faults = [] if node.worker is None else node.worker.faults
     return {**node.load.resources(), **({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})}
 
@@ -62,10 +62,10 @@ def status_fields(node: Node) -> dict[str, Any]:
 
 
 def metrics_snapshot(node: Node) -> Snapshot:
-    """What the gauges of ``/metrics`` show."""
+    """Return the values of the gauges in ``/metrics``."""
     gauges = {
         "uptime_seconds": node.clock.monotonic_s() - node.started_s,
-        # Beside the time of the scrape it shows a clock that is wrong.
+        # Compared with the scrape time, this reveals a wrong clock.
         "time_seconds": node.clock.wall_ms() / 1000,
         "loop_lag_seconds": node.load.lag_s,
         "background_loops_failed": float(len(node.loops.faults())),
@@ -104,14 +104,13 @@ def metrics_snapshot(node: Node) -> Snapshot:
 
 
 def unpromoted_s(tables: Tables) -> float:
-    """How long a campaign's trainings have ended without a model of their config being promoted, from the last
-    promotion to the newest training; of several the longest."""
+    """Return the longest time from a config's last promotion to the newest training of one of its campaigns."""
     found = [0.0]
     for name, campaign in tables.campaigns.items():
         order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
         if order.games is None or campaign.state != ACTIVE or newest_wall_ms is None:
             continue
-        # One that says null for ``judge`` wants nobody promoted.
+        # A campaign with ``judge: null`` never promotes.
         if unpacked(order.config).get("judge", {}) is not None:
             config = tables.configs.get(order.class_key)
             promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0
@@ -125,7 +124,7 @@ def _members_by_state(node: Node, role: str | None = None) -> dict[str, int]:
 
 
 def _gpus(node: Node) -> dict[tuple[str, str], int]:
-    """By (model, state of the node that has them)."""
+    """Count the GPUs by (model, state of their node)."""
     found: Counter[tuple[str, str]] = Counter()
     for member in node.membership.members().values():
         names = [str(gpu.get("name")) if isinstance(gpu, Mapping) else str(gpu) for gpu in member.gpus]

@@ -1,4 +1,4 @@
-"""How often the membership suspected a node, and how often wrongly."""
+"""Counts the failure detector's suspicions and false alarms."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ringraft.telemetry.metrics import Metrics
 
 
 async def count_suspicions(membership: Membership, metrics: Metrics) -> None:
-    """Follow ``membership`` for ever. Wrong is a verdict that ends without a restart of the node."""
+    """Count until cancelled. An alarm was false if the node returns without having restarted."""
     seen: dict[str, int] = {}
     async for change in membership.watch():
         node_id, incarnation = change.member.node_id, change.member.incarnation

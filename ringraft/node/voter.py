@@ -1,4 +1,4 @@
-"""What a voter has beside what every node has: the log, its state, the archive, the duties."""
+"""Builds the parts that only a voter has: the Raft log, the replica, the archive and the leader's duties."""
 
 from __future__ import annotations
 
@@ -57,22 +57,22 @@ ARCHIVE_FILE = "state.db"
 LOCAL_ADDS_DIRECTORY = "spool/local"
 
 SWEEP_S = 1.0
-"""How often parked claims are looked at for what no event tells."""
+"""Interval at which long-polling claims are checked for work that no event announced."""
 
 HANDOVER_S = 2.0
-"""How long a stopping leader waits for another to lead."""
+"""Time that a stopping leader waits for the leadership transfer."""
 
 CATCH_UP_S = 5.0
-"""How long one try to learn where the log ends may take."""
+"""Timeout of one read barrier while catching up."""
 CATCH_UP_AGAIN_S = 0.2
-"""Until the next try: nobody leads, or not for this node yet."""
+"""Delay before the next attempt, while this node knows no leader."""
 
 DRAIN_S = 2.0
-"""How long a stopping voter archives; the rest follows after the next start."""
+"""Time that a stopping voter spends on the archive backlog. The rest is archived after the next start."""
 
 
 def _disk(armed: str | None) -> Disk:
-    """This machine's disk, which fails where a test wants it to. Raises StartRefused."""
+    """Return the local disk, wrapped with a failpoint if a test has armed one. Raises StartRefused."""
     if armed is None:
         return LOCAL_DISK
     try:
@@ -82,7 +82,7 @@ def _disk(armed: str | None) -> Disk:
 
 
 class Voter:
-    """The log-keeping part of a node."""
+    """The part of a node that replicates the log."""
 
     def __init__(
         self,
@@ -101,8 +101,7 @@ class Voter:
         channel: Channel,
         book: Book,
     ) -> None:
-        """``founders`` are the configured voters; none at a node that joins a cluster, whose
-        voters are its ``contacts``."""
+        """``founders`` are the configured voters. A node that joins has none, and uses ``contacts`` instead."""
         self._founders, self._contacts = dict(founders), dict(contacts)
         self._table: VoterTable | None = None
         self._membership: HeartbeatMembership | None = None
@@ -117,7 +116,7 @@ class Voter:
         self._mode_news = asyncio.Event()
         self._mode_origin = settings.origin("consensus.mode")
         self._may_be_refused = own.incarnation == 1 and self._mode_origin != "default"
-        """It is new here and was told a mode: that must be the cluster's."""
+        """True on a first start with an explicit consensus mode, which must then match the cluster's."""
         self._on_refused = on_refused
         self._limits = settings.limits()
         self._campaign = settings.campaign
@@ -210,7 +209,7 @@ class Voter:
             secret=settings.auth.secret,
             cluster_id=cluster_id,
             clock=self._clock,
-            # Only to spread elections: nothing in it needs to be repeatable or secret.
+            # Used only for election jitter, so it need not be repeatable or secret.
             rng=random.Random(),
             on_failure=on_failure,
             on_removed=on_removed,
@@ -221,18 +220,18 @@ class Voter:
 
     @property
     def membership_mode(self) -> str:
-        """How it is judged who is alive, as the log says; empty until it does."""
+        """The membership mode in the log. Empty until the log has one."""
         return self.replica.machine.tables.membership
 
     async def membership_mode_changed(self, known: str) -> str:
-        """Wait until the log says another mode than ``known``, and return it."""
+        """Wait until the log has a mode other than ``known``, and return it."""
         while self.membership_mode in ("", known):
             self._mode_news.clear()
             await self._mode_news.wait()
         return self.membership_mode
 
     async def catch_up(self) -> None:
-        """Wait until all that the log held when this was called is applied here."""
+        """Wait until every entry committed before this call is applied on this node."""
         while True:
             try:
                 await self.consensus.read_barrier(deadline_s=CATCH_UP_S)
@@ -250,22 +249,22 @@ class Voter:
         return SetMembership(self._configured_membership, "") if not self.membership_mode else None
 
     def _compare_mode(self, mode: str) -> None:
-        """The log says how it is decided who leads."""
+        """Compare the log's consensus mode with the configured one."""
         may_be_refused, self._may_be_refused = self._may_be_refused, False
         if mode != self._mode and may_be_refused:
             self._on_refused(differing_mode(self._mode, self._mode_origin, mode))
         elif mode != self._mode:
             log.warning(
-                "consensus.mode is %s here, and the log says %s, which counts action=mode_differs", self._mode, mode
+                "consensus.mode is %s here, but the cluster's mode %s applies action=mode_differs", self._mode, mode
             )
 
     def addresses(self) -> Mapping[str, str]:
-        """Who keeps the log, by id: as the log says, or as configured before it says anything."""
+        """Return the voters' addresses by id: from the log, or from the settings until the log has voters."""
         table = self.replica.voter_table.voters
         return {record.node_id: record.address for record in table.values()} or self._founders or self._contacts
 
     def _follow_voters(self, _applied: Applied | None = None) -> None:
-        """Let heartbeats go to those who keep the log now; say once how they differ from the configuration."""
+        """Send heartbeats to the current voters. Warn once if they differ from the configured ones."""
         table = self.replica.voter_table
         if table is self._table or not table.voters or self._membership is None:
             return
@@ -278,7 +277,7 @@ class Voter:
         configured = set(self._founders)
         if configured and known != configured:
             log.warning(
-                "the log names other voters than the configuration, the log's count action=voters_differ "
+                "the configured voters differ from those in the log, which apply action=voters_differ "
                 "only_in_log=%s only_configured=%s",
                 ",".join(sorted(known - configured)) or "-", ",".join(sorted(configured - known)) or "-",
             )  # fmt: skip
@@ -301,7 +300,7 @@ class Voter:
             raise
 
     def begin(self, membership: HeartbeatMembership) -> None:
-        """Take up what runs in the background."""
+        """Start the background loops."""
         self._membership = membership
         self._follow_voters()
         duties = Duties(
@@ -336,7 +335,7 @@ class Voter:
         return self.consensus.status().acting_leader_id == self._node_id
 
     async def hand_over(self) -> None:
-        """Hand leadership to another voter, when this one has it; bounded by ``HANDOVER_S``."""
+        """If this node is the leader, transfer leadership to another voter within ``HANDOVER_S``."""
         status = self.consensus.status()
         others = [voter for voter in status.voters if voter.node_id != self._node_id]
         if status.role is not Role.LEADER or not any(voter.connected for voter in others):
@@ -344,18 +343,18 @@ class Voter:
         try:
             leader_id = await self.consensus.transfer(None, deadline_s=HANDOVER_S)
         except ProposalError as fault:
-            log.warning("leadership was not handed over action=hand_over_failed fault=%s", fault)
+            log.warning("leadership transfer failed action=hand_over_failed fault=%s", fault)
         else:
-            log.info("handed leadership over action=hand_over to=%s", leader_id)
-            # While this node still answers, so that parked claims go on at the new leader.
+            log.info("transferred leadership action=hand_over to=%s", leader_id)
+            # Release long polls while this node still serves, so that they continue at the new leader.
             self.replica.release_parked()
 
     async def close(self) -> None:
-        """Stop the log, archive what can be archived quickly, close everything."""
+        """Stop the log, archive for at most ``DRAIN_S``, and close everything."""
         self.replica.release_parked()
         await self.consensus.stop()
         if not await self.backlog.drain(DRAIN_S):
-            log.info("left items to archive after the next start action=archive_left count=%d", len(self.backlog))
+            log.info("some items will be archived after the next start action=archive_left count=%d", len(self.backlog))
         self.results.close()
         await self.archive.close()
 
@@ -370,7 +369,7 @@ class Voter:
             log.info("leader is %s action=leader epoch=%s", leadership.leader_id, tuple(leadership.epoch))
             self.elections.leader_is(leadership.leader_id)
             if leadership.leader_id != self._node_id:
-                # Claims are parked at the leader only; here they would wait for what others hand out.
+                # Only the leader holds long-polling claims.
                 self.replica.release_parked()
 
     async def _sweep(self) -> None:

@@ -1,4 +1,4 @@
-"""The last elections, for people: who won, when, and how long nobody led."""
+"""Recent elections for display: the winner, the time, and how long there was no leader."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ KEPT = 16
 
 
 class Elections:
-    """Read from ``LEADER_ELECTED`` events; reasons and gaps are what this node saw of them."""
+    """Built from ``LEADER_ELECTED`` events. The reasons and durations are this node's own observations."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -21,10 +21,10 @@ class Elections:
         self._leader_id: str | None = None
         self._without_since_s: float | None = None
         self._seen: tuple[str, str, float] | None = None
-        """(winner, reason, seconds) of a change whose event may still come."""
+        """(winner, reason, seconds) of a leader change whose event has not been applied yet."""
 
     def leader_is(self, leader_id: str | None) -> None:
-        """The consensus names another leader, or none."""
+        """Record that the leader has changed. None means that there is no leader."""
         before, self._leader_id = self._leader_id, leader_id
         if leader_id is None:
             if self._without_since_s is None:
@@ -39,7 +39,7 @@ class Elections:
         self._match()
 
     def applied(self, applied: Applied) -> None:
-        """Called in apply: neither blocks nor raises."""
+        """Called during apply. Does not block or raise."""
         for event in applied.events:
             if event.type == "LEADER_ELECTED":
                 winner = event.data["leader_id"]
@@ -48,11 +48,11 @@ class Elections:
                 self._match()
 
     def views(self) -> list[dict[str, Any]]:
-        """The newest first."""
+        """Return the elections, newest first."""
         return [dict(past) for past in self._past]
 
     def _match(self) -> None:
-        """Event and change of leader arrive in either order."""
+        """Join the event and the observed leader change, which can arrive in either order."""
         if self._seen is None or not self._past:
             return
         newest, (winner, reason, duration_s) = self._past[0], self._seen

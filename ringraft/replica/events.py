@@ -1,7 +1,7 @@
-"""The newest events of the log, kept in memory for ``/events``.
+"""An in-memory ring buffer of the newest events, for ``/events``.
 
-Events are derived from applied entries, so every node has the same ones with the same numbers. The
-ring holds the newest ``size``; a reader that asks for older ones is told that it lost some.
+Events are derived from applied entries, so every voter has the same events with the same sequence numbers. A reader
+that asks for events older than the buffer is told that it lost some.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from ringraft.state.model import EVENTS_PER_ENTRY, Event
 
 @dataclass(frozen=True, slots=True)
 class EventPage:
-    """What followed a sequence number. ``next`` is the number to ask with next time."""
+    """The events after a sequence number. ``next`` is the number to pass in the next request."""
 
     events: tuple[Event, ...]
     next: int
     lost: bool
-    """Events between the number asked with and the first one here are gone from this node."""
+    """True if events between the requested number and this page are no longer on this node."""
 
 
 class EventRing:
@@ -30,27 +30,26 @@ class EventRing:
     def __init__(self, size: int) -> None:
         assert size > 0
         self._size = size
-        # A list with its oldest part cut off now and then: appends and binary search stay cheap,
-        # and cutting costs O(1) an event.
+        # A list that is trimmed at twice its size: appends and binary search are cheap, and trimming is amortised O(1).
         self._events: list[Event] = []
         self._lost_through = 0
         self._changed: asyncio.Future[None] | None = None
 
     @property
     def newest_seq(self) -> int:
-        """The number of the newest event, or of the newest lost one when none is held."""
+        """The sequence number of the newest event, or of the newest lost event if the buffer is empty."""
         return self._events[-1].seq if self._events else self._lost_through
 
     @property
     def lost_through(self) -> int:
-        """Events up to this number are gone; 0 when none is."""
+        """Events up to this sequence number are gone. 0 if none is."""
         return self._lost_through
 
     def __len__(self) -> int:
         return min(len(self._events), self._size)
 
     def append(self, events: Sequence[Event]) -> None:
-        """Take the events of one applied entry, in order; neither blocks nor raises."""
+        """Append the events of one applied entry. Does not block or raise."""
         if not events:
             return
         self._events.extend(events)
@@ -61,7 +60,7 @@ class EventRing:
         self._wake()
 
     def restart_after(self, index: int) -> None:
-        """Forget everything: the state was replaced by an image as of ``index``."""
+        """Clear the buffer after a snapshot at ``index`` has replaced the state."""
         self._events.clear()
         self._lost_through = (index + 1) * EVENTS_PER_ENTRY - 1
         self._wake()
@@ -71,7 +70,7 @@ class EventRing:
         start = bisect.bisect_right(self._events, seq, key=lambda event: event.seq)
         if newest:
             start = max(start, len(self._events) - limit)
-        # What lies beyond ``size`` is as good as cut: how much a reader gets must not depend on when.
+        # Treat events beyond ``size`` as trimmed, so that the result does not depend on when trimming happens.
         oldest = max(0, len(self._events) - self._size)
         lost = seq < (self._events[oldest - 1].seq if oldest else self._lost_through)
         page = tuple(self._events[max(start, oldest) : max(start, oldest) + limit])
@@ -79,7 +78,7 @@ class EventRing:
         return EventPage(events=page, next=following, lost=lost)
 
     async def wait(self, seq: int, wait_s: float) -> bool:
-        """Whether there is an event above ``seq``, waiting at most ``wait_s`` seconds for one."""
+        """Wait at most ``wait_s`` seconds for an event above ``seq``. Return True if there is one."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         while self.newest_seq <= seq:

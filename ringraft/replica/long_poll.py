@@ -1,9 +1,8 @@
-"""Claims that found nothing and wait for something.
+"""Long polling for claims that found no work.
 
-Waking everyone for each new item would make a crowd of idle workers claim in vain; waking nobody
-until a poll would cost them seconds. So each thing that became ready is worth one credit, a credit
-wakes the longest-waiting claim that could get something, and a claim that got its share passes on a
-credit while there is more for its like. A wake-up is only a hint: the claim asks the log again.
+Waking every claim for each new item would cause a thundering herd. So each item that becomes ready gives one credit,
+and a credit wakes the longest-waiting claim that could get work. A claim that got work passes a credit on if more work
+of its kind is ready. A wake-up is only a hint: the woken claim is proposed again.
 """
 
 from __future__ import annotations
@@ -19,34 +18,36 @@ from ringraft.state.model import Applied
 READYING_EVENTS = frozenset(
     {"WORK_ADDED", "WORK_RELEASED", "WORK_EXPIRED", "WORK_RETRIED", "WORK_UNBLOCKED", "HOST_ONLINE"}
 )
-"""After one of these a parked claim may get something."""
+"""Events that may make one item claimable."""
 
 RESUMED_EVENTS = frozenset(
     {"WORK_TYPE_RESUMED", "NODE_UNDRAINED", "CONFIG_QUARANTINE_LIFTED", "NODE_LIMITS_CHANGED", "CAMPAIGN_CREATED",
      "CAMPAIGN_RESUMED", "CAMPAIGN_TARGET_CHANGED", "CAMPAIGNS_RELEASED", "GANG_TIMED_OUT", "GAME_ADDED",
      "GAME_REMOVED", "HOST_FORGOTTEN"}
 )  # fmt: skip
-"""After one of these many items may be ready, and which claims they suit is not known here."""
+"""Events that may make many items claimable."""
 
 DRAINED_EVENT = "NODE_DRAINED"
-"""After this the claims of one node are answered that they will get nothing."""
+"""After this event, the waiting claims of the drained node return empty."""
 
 TIMER_CREDITS = 8
-"""What fired timers are worth: how many items they readied is not known here. Claims that get
-something pass credits on, so a low guess only spreads the claims over more entries."""
+"""Credits for an entry that fired timers, which make an unknown number of items ready.
+
+Successful claims pass credits on, so a low estimate only spreads the claims over more entries.
+"""
 
 RECLAIM_PAUSE_S = 0.02
-"""How long a claim that came back empty although it had a chance waits before the next try."""
+"""Delay before retrying a claim that returned empty although work seemed ready."""
 
 
 class Ready(Protocol):
-    """What parking asks of the state machine."""
+    """The part of the state machine that long polling reads."""
 
     def could_claim(self, op: Claim) -> bool: ...
 
 
 class Spot:
-    """One parked claim."""
+    """One waiting claim."""
 
     __slots__ = ("_wake", "op")
 
@@ -56,12 +57,12 @@ class Spot:
 
     @property
     def is_asleep(self) -> bool:
-        """Nobody has woken it and it does not claim."""
+        """True if the claim is neither woken nor being proposed."""
         return self._wake is not None and not self._wake.done()
 
     @property
     def was_woken(self) -> bool:
-        """It holds a credit that it has not used."""
+        """True if the claim holds an unused credit."""
         return self._wake is not None and self._wake.done() and not self._wake.cancelled()
 
     def wake(self) -> None:
@@ -69,7 +70,7 @@ class Spot:
             self._wake.set_result(None)
 
     async def woken(self, wait_s: float) -> bool:
-        """Whether it was woken within ``wait_s`` seconds."""
+        """Wait at most ``wait_s`` seconds. Return True if the claim was woken."""
         if self._wake is None:
             self._wake = asyncio.get_running_loop().create_future()
         if wait_s > 0:
@@ -77,12 +78,12 @@ class Spot:
         return self._wake.done()
 
     def claiming(self) -> None:
-        """The wake-up is used: the claim asks the log now."""
+        """Use the credit: the claim is being proposed."""
         self._wake = None
 
 
 class ParkedClaims:
-    """All parked claims, in order of arrival."""
+    """All waiting claims, in order of arrival."""
 
     def __init__(self) -> None:
         self._spots: dict[int, Spot] = {}
@@ -97,7 +98,7 @@ class ParkedClaims:
 
     @contextmanager
     def park(self, op: Claim) -> Iterator[Spot]:
-        """A spot while the block runs; a wake-up that it leaves unused goes to the next."""
+        """Register a waiting claim for the duration of the block. An unused credit goes to the next claim."""
         self._arrivals += 1
         number = self._arrivals
         spot = Spot(op)
@@ -110,7 +111,7 @@ class ParkedClaims:
                 self._wake_next()
 
     def applied(self, machine: Ready, applied: Applied, *, timers_fired: bool) -> None:
-        """Wake as many as an applied entry could serve."""
+        """Wake as many claims as the applied entry could serve."""
         credits = TIMER_CREDITS if timers_fired else 0
         for event in applied.events:
             if event.type in READYING_EVENTS:
@@ -128,15 +129,12 @@ class ParkedClaims:
             self.sweep(machine, credits)
 
     def pass_on(self, machine: Ready, op: Claim) -> None:
-        """A claim got something: when there is more for its like, another may be woken."""
+        """After a successful claim, wake another if more work of its kind is ready."""
         if self._spots and machine.could_claim(op):
             self.sweep(machine, 1)
 
     def sweep(self, machine: Ready, credits: int) -> None:
-        """Wake up to ``credits`` claims that could get something, the longest-waiting first.
-
-        Left-over credits are dropped: whoever still sleeps could get nothing.
-        """
+        """Wake up to ``credits`` claims that could get work, longest-waiting first. Unused credits are dropped."""
         for spot in self._spots.values():
             if credits <= 0:
                 break
@@ -145,7 +143,7 @@ class ParkedClaims:
                 credits -= 1
 
     def wake_all(self) -> None:
-        """Everyone asks again."""
+        """Wake every claim."""
         for spot in self._spots.values():
             spot.wake()
 

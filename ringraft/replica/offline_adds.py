@@ -1,9 +1,9 @@
-"""Adds that a node keeps for a majority that is away: one file each, oldest first.
+"""A disk queue of adds that a node accepted while the cluster had no quorum.
 
-A file is whole or not there, and is there before the caller is told. It goes once the cluster has
-answered the add, which is sent with one key however often: a death at any step hands it in once more,
-and the key lets it have one effect. So an add must not be handed in when its key may be forgotten:
-half of the retention after it was taken at the latest.
+Each add is one file, written atomically before the caller gets an answer. That answer is not an acknowledgement by the
+cluster. The file is deleted when the cluster has answered the add. The add is always sent with the same idempotency
+key, so resending it after a crash has no second effect. Keys expire, so an add is not sent once half of the retention
+time has passed.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from ringraft.base.clock import Clock
 log = logging.getLogger(__name__)
 
 QUEUED_MAX: Final = 10_000
-"""Adds that wait; beyond it they are refused."""
+"""Maximum number of queued adds. Further ones are refused."""
 QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Of their bodies together."""
+"""Maximum total size of their bodies."""
 ENDED_MAX: Final = 1_000
-"""Refused and expired ones that are kept to be looked at; older ones make room."""
+"""Number of refused and expired adds that are kept for inspection."""
 CLOCK_BACK_MS_MAX: Final = 60_000
-"""A wall clock that shows an add this far in the future has been set back: how old it is, nobody knows."""
+"""An add dated further in the future than this means that the clock was set back, so its age is unknown."""
 DIRECTORY_MODE: Final = 0o700
 
 
 class LocalState(StrEnum):
-    """What became of a local add; one that was taken by the majority is gone."""
+    """The state of a local add. An add that the cluster accepted is deleted."""
 
     QUEUED = "queued"
     REFUSED = "refused"
@@ -41,16 +41,16 @@ class LocalState(StrEnum):
 
 
 class LocalFull(Exception):
-    """This node keeps as many adds as it may."""
+    """The queue of local adds is full."""
 
 
 class KeyTaken(Exception):
-    """The key waits here with another request."""
+    """A different request is queued with the same idempotency key."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocalAdd:
-    """One ``/work/add`` or ``/work/add_batch``, with whom it is from and the key it is sent with."""
+    """One ``/work/add`` or ``/work/add_batch`` request, with its caller and idempotency key."""
 
     number: int
     verb: str
@@ -63,24 +63,24 @@ class LocalAdd:
     size_bytes: int
     state: LocalState = LocalState.QUEUED
     code: str = ""
-    """Why it was refused."""
+    """The error code of the refusal."""
     detail: str = ""
     ended_wall_ms: int | None = None
     was_told: bool = False
-    """The cluster's events tell of its end."""
+    """True once the refusal or expiry has been published as a cluster event."""
 
     @property
     def call(self) -> tuple[str, str]:
-        """A repeat of the same call has the same."""
+        """Identifies the call and its retries."""
         return (self.principal, self.key)
 
     def encoded(self) -> bytes:
-        """The form on disk."""
+        """Return the file's content."""
         return json.dumps({"version": 1, **asdict(self)}, allow_nan=False).encode()
 
     @classmethod
     def decoded(cls, data: bytes) -> LocalAdd:
-        """Raises ValueError for anything that ``encoded`` did not make."""
+        """Parse a file's content. Raises ValueError if it is not valid."""
         parts = json.loads(data)
         if not isinstance(parts, dict) or parts.pop("version", None) != 1:
             raise ValueError("not a local add of version 1")
@@ -91,48 +91,48 @@ class LocalAdd:
 
 
 class LocalAdds:
-    """The adds kept. A change is on the disk before it is in here; changes go one after the other."""
+    """The queue. Changes are serialised, and each is written to disk before it is visible in memory."""
 
     def __init__(self, directory: Path, clock: Clock) -> None:
         self._directory = directory
         self._clock = clock
         self._held: dict[int, LocalAdd] = {}
-        """By number, in their order: a file's number never comes again."""
+        """The adds by number, in order. Numbers are not reused."""
         self._since_s: dict[int, float] = {}
         self._calls: dict[tuple[str, str], int] = {}
         self._bytes = 0
         self._last = 0
         self._disk = asyncio.Lock()
         self.changed = asyncio.Event()
-        """Set by every change, for whoever hands in."""
+        """Set on every change, to wake the task that submits the adds."""
 
     async def open(self) -> None:
-        """Read what an earlier life kept; what is no local add is set aside. Raises OSError."""
+        """Load the adds of an earlier run. Damaged files are renamed. Raises OSError."""
         for found in await asyncio.to_thread(_read, self._directory):
             self._hold(found)
 
     def __len__(self) -> int:
-        """How many wait for a majority."""
+        """Return the number of queued adds."""
         return len(self._calls)
 
     def listed(self) -> list[LocalAdd]:
-        """All that are kept, the oldest first."""
+        """Return all adds, oldest first."""
         return list(self._held.values())
 
     def next(self) -> LocalAdd | None:
-        """The oldest that waits, or whose end was not told."""
+        """Return the oldest add that is queued, or whose outcome has not been published."""
         return next((one for one in self._held.values() if one.state is LocalState.QUEUED or not one.was_told), None)
 
     def is_too_old(self, add: LocalAdd, retention_ms: int) -> bool:
-        """Whether it may no longer be handed in: its key may be forgotten, or nobody knows how old it is."""
+        """Return True if the add must not be sent, because its key may have expired or its age is unknown."""
         since_ms = self._clock.wall_ms() - add.taken_wall_ms
         held_ms = (self._clock.monotonic_s() - self._since_s[add.number]) * 1000
         return since_ms < -CLOCK_BACK_MS_MAX or max(since_ms, held_ms) >= retention_ms // 2
 
     async def take(self, add: LocalAdd) -> LocalAdd:
-        """Keep an add, once for each call; returns when it is on the disk.
+        """Queue an add durably. A retry of a queued call returns the existing add.
 
-        Raises LocalFull, KeyTaken, and OSError when it is not kept. Whoever waits may go: it is kept all the same.
+        Raises LocalFull, KeyTaken or OSError. Cancelling the caller does not cancel the write.
         """
         return await asyncio.shield(asyncio.ensure_future(self._take(add)))
 
@@ -141,11 +141,13 @@ class LocalAdds:
             known = self._calls.get(add.call)
             if known is not None:
                 if (self._held[known].verb, self._held[known].body) != (add.verb, add.body):
-                    raise KeyTaken(f"the key {add.key} waits here with another request: use a new one")
+                    raise KeyTaken(
+                        f"the key {add.key} is already queued on this node with a different request; use a new key"
+                    )
                 return self._held[known]
             if len(self) >= QUEUED_MAX or self._bytes + add.size_bytes > QUEUED_BYTES_MAX:
                 raise LocalFull(
-                    f"{len(self)} adds of {self._bytes} bytes wait here for a majority already; the most are "
+                    f"{len(self)} adds of {self._bytes} bytes are already queued on this node; the limit is "
                     f"{QUEUED_MAX} of {QUEUED_BYTES_MAX} bytes"
                 )
             numbered = replace(add, number=self._last + 1)
@@ -154,7 +156,7 @@ class LocalAdds:
             return numbered
 
     async def end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
-        """It was refused or came too late; kept to be looked at."""
+        """Mark an add as refused or expired. It stays available for inspection."""
         ended = replace(add, state=state, code=code, detail=detail, ended_wall_ms=self._clock.wall_ms())
         async with self._disk:
             await self._write(ended)
@@ -166,14 +168,14 @@ class LocalAdds:
                 self._forget(old)
 
     async def told(self, add: LocalAdd) -> None:
-        """Its end was told."""
+        """Record that the add's outcome was published."""
         told = replace(add, was_told=True)
         async with self._disk:
             await self._write(told)
             self._held[told.number] = told
 
     async def remove(self, add: LocalAdd) -> None:
-        """The majority took it; after a crash right here it is handed in once more."""
+        """Delete an add that the cluster accepted. After a crash at this point it is sent once more."""
         async with self._disk:
             await asyncio.to_thread(self._path(add).unlink, True)
             self._forget(add)
@@ -199,7 +201,7 @@ class LocalAdds:
         self._since_s.pop(add.number, None)
 
     def _settle(self, add: LocalAdd) -> None:
-        """It waits no longer."""
+        """Remove the add from the count and size of queued adds."""
         if add.state is LocalState.QUEUED:
             self._calls.pop(add.call, None)
             self._bytes -= add.size_bytes
@@ -214,9 +216,9 @@ def _read(directory: Path) -> list[LocalAdd]:
         try:
             add = LocalAdd.decoded(path.read_bytes())
             if path.stem != f"{add.number:016d}":
-                raise ValueError(f"its name does not fit its number {add.number}")
+                raise ValueError(f"its name does not match its number {add.number}")
         except ValueError as error:
-            # Kept for a look: the rename that made the file rules out a torn write.
+            # Keep the file for inspection. It was written atomically, so this is not a torn write.
             path.rename(path.with_suffix(".damaged"))
             log.error("a local add is damaged action=local_damaged file=%s error=%s", path.name, error)
             continue

@@ -1,7 +1,7 @@
-"""The state machine with everyone who listens to it.
+"""A voter's state machine, with its listeners and waiting requests.
 
-The consensus calls ``apply`` once per entry. Nothing in there derives anything of its own, waits or
-raises: the machine decides, and the replica tells those who wait. Requests wait here, never in apply.
+The consensus calls ``apply`` once per committed entry. ``apply`` runs the state machine and notifies the waiters; it
+never blocks or raises.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from ringraft.telemetry import trace
 FINAL_STATES = frozenset({WorkState.COMPLETED.value, WorkState.FAILED.value, WorkState.CANCELLED.value})
 
 FINAL_EVENTS = frozenset({"WORK_COMPLETED", "WORK_FAILED", "WORK_CANCELLED"})
-"""After one of these the item is final."""
+"""Events that finish an item."""
 
 ENDING_EVENTS = FINAL_EVENTS | {"WORK_RETIRED"}
-"""After one of these nobody has to wait for the item any longer."""
+"""Events that end a wait for an item."""
 
 
 REASONS: dict[type[ProposalError], str] = {
@@ -42,32 +42,32 @@ REASONS: dict[type[ProposalError], str] = {
 }
 
 SWEEP_CREDITS = 64
-"""How many parked claims one sweep wakes at most."""
+"""Maximum number of waiting claims that one sweep wakes."""
 
 
 class WaitersFull(Exception):
-    """This node already holds as many waiting requests as it may: try again later (429)."""
+    """This node has reached its limit of waiting requests. The API answers 429."""
 
     def __init__(self, limit: int) -> None:
         super().__init__(
-            f"{limit} requests wait on this node already (http.waiters_max); ask again later or without waiting"
+            f"{limit} requests are already waiting on this node (http.waiters_max); retry later, or without waiting"
         )
         self.limit = limit
 
 
 class FinalItems(Protocol):
-    """Whoever keeps final items for later (``backlog.Backlog``)."""
+    """Receives finished items for archiving (``archive.backlog.Backlog``)."""
 
     def finished(self, index: int, work_id: str) -> None:
         """The item became final in entry ``index``."""
         ...
 
     def reopened(self, index: int, work_id: str) -> None:
-        """The final item was taken back in entry ``index``."""
+        """The finished item was retried in entry ``index``."""
         ...
 
     def rescan(self, index: int) -> None:
-        """The state was replaced by an image as of entry ``index``."""
+        """A snapshot at ``index`` replaced the state."""
         ...
 
     async def wait_stored(self, index: int) -> None:
@@ -76,7 +76,7 @@ class FinalItems(Protocol):
 
 
 class Replica:
-    """This node's copy of the state: proposals go in, events and answers come out."""
+    """This node's copy of the state. Requests propose commands and wait for changes through it."""
 
     def __init__(
         self,
@@ -103,12 +103,12 @@ class Replica:
         self.failures: Counter[str] = Counter()
         """Proposals that ended without an outcome, by reason."""
         self.pending = 0
-        """Proposals of requests that have not ended."""
+        """Number of proposals in flight."""
         self.applied_at_s = clock.monotonic_s()
         """When the newest entry was applied, on this node's monotonic clock."""
 
     def attach(self, consensus: Consensus) -> None:
-        """Say where proposals go; once, before the first request."""
+        """Set the consensus that takes proposals. Call this once, before the first request."""
         assert self._consensus is None
         self._consensus = consensus
 
@@ -118,10 +118,10 @@ class Replica:
 
     @property
     def waiting(self) -> int:
-        """How many requests wait here now."""
+        """The number of requests that are waiting."""
         return self._waiters
 
-    # What the consensus calls.
+    # Called by the consensus.
 
     @property
     def log_ms(self) -> int:
@@ -129,40 +129,40 @@ class Replica:
         return self.machine.log_ms
 
     def log_now_ms(self) -> int:
-        """What log time is now, for people: the leader's clock is at least so far, while somebody leads."""
+        """Estimate the current log time, for display. While there is a leader, its clock is at least this far."""
         return self.machine.log_ms + int((self._clock.monotonic_s() - self.applied_at_s) * 1000)
 
     @property
     def generation(self) -> int:
-        """Of the newest epoch begun."""
+        """The generation of the current epoch."""
         return self.machine.epoch.generation
 
     @property
     def epoch(self) -> Epoch:
-        """The newest begun."""
+        """The newest epoch that has begun."""
         return self.machine.epoch
 
     @property
     def begun_by(self) -> str:
-        """The leader whose epoch that is; empty for none."""
+        """The leader of that epoch, or an empty string."""
         return self.machine.tables.begun_by
 
     @property
     def mode(self) -> str:
-        """How it is decided who leads; empty until the log says so."""
+        """The consensus mode. Empty until the log has one."""
         return self.machine.tables.mode
 
     def is_drained(self, node_id: str) -> bool:
-        """Whether a node is to lead only where no other can."""
+        """Return True if the node is drained, and so should lead only if no other voter can."""
         return is_drained(self.machine.tables, node_id)
 
     @property
     def voter_table(self) -> VoterTable:
-        """Who keeps the log, as of the newest entry applied."""
+        """The voter configuration as of the last applied entry."""
         return self.machine.voter_table
 
     def apply(self, index: int, entry: Entry) -> Applied:
-        """Apply one entry and tell everyone who waits for what it did."""
+        """Apply one entry and notify the listeners and waiters."""
         machine = self.machine
         may_ready = self._parked.any and _timers_due(machine, entry)
         applied = machine.apply(index, entry)
@@ -178,26 +178,26 @@ class Replica:
         return applied
 
     def prepare(self) -> Iterator[None]:
-        """Hash what was changed lately, in small steps."""
+        """Bring the state's digest up to date, in small steps."""
         return self.machine.hash_slowly()
 
     def snapshot(self) -> Iterator[bytes]:
-        """A consistent image as of now, in slices."""
+        """Return a consistent snapshot of the current state, in slices."""
         return self.machine.snapshot()
 
     def rebuild(self) -> Rebuilding:
-        """Begin to build the state of an image beside the present one."""
+        """Start building a state from a snapshot, beside the current state."""
         building = Rebuilding(self)
         self._buildings.add(building)
         return building
 
     @property
     def items_held(self) -> int:
-        """How many items are in memory: the state's, and those of one that is being built beside it."""
+        """The number of items in memory, including those of a snapshot being installed."""
         return len(self.machine.tables.items) + sum(len(one.items) for one in self._buildings)
 
     def stand_on(self, machine: StateMachine) -> None:
-        """Replace the state; whoever waits looks again."""
+        """Replace the state and wake all waiters."""
         self.machine = machine
         self.applied_at_s = self._clock.monotonic_s()
         self.events.restart_after(machine.index)
@@ -209,12 +209,12 @@ class Replica:
         self._wake_index(machine.index)
         self._parked.wake_all()
 
-    # What requests call.
+    # Called by requests.
 
     async def submit(self, command: Command, *, deadline_s: float) -> Outcome:
-        """Propose and wait for the outcome. Raises NotLeader, Unavailable, Indeterminate.
+        """Propose a command and wait for its outcome. Raises NotLeader, Unavailable, Indeterminate.
 
-        What not every voter knows yet is refused here, before it is sent to a leader that may not know it either.
+        A command that not every voter supports is rejected here, because the leader may not support it either.
         """
         fitting = fitted(command, self.voter_table)
         if isinstance(fitting, Rejected):
@@ -231,10 +231,10 @@ class Replica:
             self.pending -= 1
 
     async def claim(self, command: Command, *, deadline_s: float, wait_s: float) -> Outcome:
-        """Claim; with nothing to get, wait up to ``wait_s`` seconds for something and claim again.
+        """Propose a claim. If it gets nothing, wait up to ``wait_s`` seconds for work and propose it again.
 
-        Every try has the same key: an empty claim leaves none behind. Raises what ``submit`` raises
-        and WaitersFull.
+        Every attempt uses the same idempotency key, which an empty claim does not record. Raises WaitersFull and the
+        errors of ``submit``.
         """
         outcome = await self.submit(command, deadline_s=deadline_s)
         if wait_s <= 0 or not may_wait(outcome):
@@ -242,7 +242,7 @@ class Replica:
         return await self.claim_later(command, outcome, deadline_s=deadline_s, wait_s=wait_s)
 
     async def claim_later(self, command: Command, outcome: Outcome, *, deadline_s: float, wait_s: float) -> Outcome:
-        """Go on as ``claim`` does after a first try that came back empty."""
+        """Continue ``claim`` after a first attempt that returned empty."""
         op = command.op
         assert isinstance(op, Claim)
         loop = asyncio.get_running_loop()
@@ -253,8 +253,7 @@ class Replica:
                 remaining_s = until_s - loop.time()
                 if remaining_s <= 0:
                     return outcome
-                # Something may have become ready while this claim was on its way through the log;
-                # whoever readied it saw nobody asleep.
+                # Work may have become ready while this claim was in flight, when it could not be woken.
                 if self.machine.could_claim(op):
                     await spot.woken(min(remaining_s, pause_s))
                 elif not await spot.woken(remaining_s):
@@ -262,16 +261,16 @@ class Replica:
                 spot.claiming()
                 outcome = await self.submit(command, deadline_s=deadline_s)
                 pause_s = RECLAIM_PAUSE_S
-            # What woke this claim may have readied more than it took.
+            # The entry that woke this claim may have made more items ready than the claim took.
             self._parked.pass_on(self.machine, op)
         return outcome
 
     async def read_barrier(self, *, deadline_s: float) -> int:
-        """The index a linearizable read needs; applied here when this returns."""
+        """Wait until this node can serve a linearizable read, and return the read index."""
         return await self._log().read_barrier(deadline_s=deadline_s)
 
     async def wait_final(self, work_id: str, *, wait_s: float) -> dict[str, Any] | None:
-        """The item once it is final, or as it is after ``wait_s`` seconds; None when not held (any more)."""
+        """Return the item when it finishes, or after ``wait_s`` seconds. Return None if it is not in the state."""
         item = self.machine.item(work_id)
         if item is None or item["state"] in FINAL_STATES or wait_s <= 0:
             return item
@@ -287,7 +286,7 @@ class Replica:
         return self.machine.item(work_id)
 
     async def wait_index(self, index: int, *, timeout_s: float) -> bool:
-        """Whether entry ``index`` is applied here, waiting at most ``timeout_s`` seconds."""
+        """Wait at most ``timeout_s`` seconds for entry ``index`` to be applied. Return True if it is."""
         if self.machine.index >= index:
             return True
         with _Waiting(self):
@@ -301,30 +300,30 @@ class Replica:
         return self.machine.index >= index
 
     async def wait_archived(self) -> None:
-        """Wait a bounded time until the archive has what is final now."""
+        """Wait a bounded time until the archive has all items that are finished now."""
         if self._archive is not None:
             await self._archive.wait_stored(self.machine.index)
 
     def release_parked(self) -> None:
-        """Let every parked claim ask again: this node no longer leads, or it stops."""
+        """Wake every waiting claim, because this node has lost leadership or is stopping."""
         self._parked.wake_all()
 
     def sweep_parked(self) -> None:
-        """Wake parked claims that could get something now, whatever readied it.
+        """Wake the waiting claims that could get work now.
 
-        For what no event tells, such as a node that falls below its own bound of leases.
+        This covers changes that have no event, such as a node falling below its lease limit.
         """
         if self._parked.any:
             self._parked.sweep(self.machine, SWEEP_CREDITS)
 
     def status(self) -> Status:
-        """The consensus as it is now; the only place that knows who leads."""
+        """Return the consensus status, which is the only authority on who leads."""
         return self._log().status()
 
-    # Inside.
+    # Internals.
 
     def _log(self) -> Consensus:
-        assert self._consensus is not None, "attach comes before the first request"
+        assert self._consensus is not None, "no consensus is attached"
         return self._consensus
 
     def _tell_archive(self, index: int, applied: Applied) -> None:
@@ -356,7 +355,7 @@ class Replica:
             del self._finals[key]
 
     def _forget_cancelled_indexes(self) -> None:
-        # Cancelled waiters may lie anywhere in the heap; clear it when they are the greater part.
+        # Cancelled waiters can be anywhere in the heap. Rebuild it when they are the majority.
         stale = sum(1 for _, _, reached in self._indexes if reached.cancelled())
         if stale * 2 > len(self._indexes):
             self._indexes = [wait for wait in self._indexes if not wait[2].cancelled()]
@@ -364,37 +363,37 @@ class Replica:
 
 
 class Rebuilding:
-    """A state on its way out of an image (``consensus.base.Rebuilding``)."""
+    """A state that is being built from a snapshot."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._restoring = replica.machine.restoring()
         self.items: Collection[str] = self._restoring.items
-        """Those built so far."""
+        """The items restored so far."""
         self._built: StateMachine | None = None
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        """Take the image's next bytes, in small steps. Raises CodecError."""
+        """Process the snapshot's next bytes, in small steps. Raises CodecError."""
         return self._restoring.take(chunk)
 
     def end(self) -> None:
-        """Nothing follows. Raises CodecError unless it was a whole image."""
+        """Finish the input. Raises CodecError if the snapshot is incomplete."""
         self._built = self._restoring.end()
 
     def replace(self) -> Iterator[None]:
-        """Let the replica stand on what was built; the steps let go of what it stood on."""
-        assert self._built is not None, "end comes first"
+        """Switch the replica to the new state. The returned steps free the old state."""
+        assert self._built is not None, "the snapshot is not complete"
         old = self._replica.machine
         self._replica.stand_on(self._built)
         return old.dismantle()
 
     def give_up(self) -> Iterator[None]:
-        """The replica goes on as it is; the steps let go of what was built."""
+        """Abandon the new state. The returned steps free it."""
         return self._restoring.give_up()
 
 
 class _Waiting:
-    """One of the places for waiting requests, taken while the block runs."""
+    """Context manager that counts a request against ``http.waiters_max``."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -415,12 +414,12 @@ def _resolve(waiting: Iterable[asyncio.Future[None]]) -> None:
 
 
 def may_wait(outcome: Outcome) -> bool:
-    """Whether a claim got nothing and may wait for something: a drained node is told so at once."""
+    """Return True if a claim got nothing and may wait. A drained node's claim returns at once."""
     return isinstance(outcome, Done) and not outcome.value["claimed"] and DRAINING not in outcome.value["reasons"]
 
 
 def _timers_due(machine: StateMachine, entry: Entry) -> bool:
-    """Whether ``entry`` reaches a timer: back-off and ``not_before`` end without an event."""
+    """Return True if ``entry`` fires a timer. Back-off and ``not_before`` end without an event."""
     due_log_ms, due_wall_ms = machine.next_due()
     return (due_log_ms is not None and entry.log_ms >= due_log_ms) or (
         due_wall_ms is not None and entry.wall_ms >= due_wall_ms

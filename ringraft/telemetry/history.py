@@ -1,4 +1,4 @@
-"""Figures of the last hours, kept on disk: for a page that is opened only now, and for who asks what came before."""
+"""A node's key metrics of the last hours, saved on disk, so that a newly opened dashboard can show the past."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ log = logging.getLogger(__name__)
 HISTORY_FILE: Final = "metrics.json"
 SAMPLE_S: Final = 10.0
 ROWS_MAX: Final = 2160
-"""Six hours: what somebody who is called asks about."""
+"""Six hours of samples."""
 WRITE_EVERY: Final = 6
-"""Samples between two writes of the file; a death loses the last minute."""
+"""Samples between two writes of the file. A crash loses the last minute."""
 
 FIELDS: Final = (
     "at_s", "waiting", "leased", "completed_per_minute", "failed_per_minute", "oldest_age_s", "workers_alive", "term",
     "applied_index", "is_leader", "loop_lag_s",
 )  # fmt: skip
-"""What a row has, in this order: ``at_s`` in seconds since 1970, None where this node cannot tell."""
+"""The columns of a row. ``at_s`` is Unix time. A value that this node does not know is None."""
 
 
 class History:
-    """Rows of ``FIELDS``, the oldest first."""
+    """Rows of ``FIELDS``, oldest first."""
 
     def __init__(
         self, path: Path, look: Callable[[], Snapshot], rates: Callable[[], Mapping[str, float]], clock: Clock
@@ -45,7 +45,7 @@ class History:
         self._taken = 0
 
     async def sample(self) -> None:
-        """Add a row, and write the file now and then. OSError where it cannot be written."""
+        """Add a row, and periodically write the file. Raises OSError if it cannot be written."""
         if self._taken == 0:
             self._rows.extend(await asyncio.to_thread(self._read))
         self._rows.append(row_of(self._look(), self._rates(), self._clock.wall_ms() / 1000))
@@ -59,7 +59,7 @@ class History:
         return view([row for row in self._rows if row[0] >= at_s])
 
     def _read(self) -> list[list[Any]]:
-        """What an earlier start left; nothing where that is not of this form."""
+        """Load the rows of an earlier run. A file in another format is ignored."""
         if not self._path.exists():
             return []
         try:
@@ -67,17 +67,19 @@ class History:
             rows = [list(row) for row in kept["rows"] if len(row) == len(FIELDS) and isinstance(row[0], int | float)]
             return rows if kept["fields"] == list(FIELDS) else []
         except (OSError, ValueError, KeyError, TypeError) as fault:
-            log.warning("earlier figures are left out action=history_unread file=%s fault=%r", self._path, fault)
+            log.warning(
+                "ignoring the unreadable metrics history action=history_unread file=%s fault=%r", self._path, fault
+            )
             return []
 
 
 def view(rows: list[list[Any]]) -> dict[str, Any]:
-    """As the file and the API have it."""
+    """Return the format of the file and of the API."""
     return {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": rows}
 
 
 def row_of(seen: Snapshot, rates: Mapping[str, float], at_s: float) -> list[Any]:
-    """One instant."""
+    """Build the row for one sample."""
     states = seen.work["by_status"] if seen.work is not None else None
     row: dict[str, Any] = dict.fromkeys(FIELDS)
     row |= {"at_s": round(at_s, 1), "workers_alive": seen.workers.get("alive", 0)}

@@ -1,7 +1,7 @@
-"""What ``/metrics`` shows: Prometheus text from a registry of its own.
+"""The Prometheus metrics of ``/metrics``, in a private registry.
 
-Gauges are read when they are asked for, from the one place that knows; only what happens between
-two questions is counted. Labels come from small closed sets.
+Gauges are read from their source at each scrape. Counters and histograms are updated as events happen. All labels come
+from small, bounded sets.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ringraft.state.records import Item
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
-# One extra line for each counter and label set, which nobody reads.
+# Drop the ``_created`` series, which would add a line per counter and label set.
 disable_created_metrics()  # type: ignore[no-untyped-call]
 
 JOB_BUCKETS_S = (0.01, 0.1, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 86_400.0)
@@ -33,7 +33,7 @@ SNAPSHOT_BUCKETS_S = (0.005, 0.025, 0.1, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 3
 REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
 SYNCS_KEPT = 1000
-"""Newest syncs that ``sync_p99_ms`` looks at: ten of them may be slower."""
+"""Number of recent syncs from which ``sync_p99_ms`` is computed."""
 
 TYPE = attrgetter("type")
 FINISHED = {"WORK_COMPLETED": "completed", "WORK_FAILED": "failed", "WORK_CANCELLED": "cancelled"}
@@ -41,7 +41,7 @@ FINISHED = {"WORK_COMPLETED": "completed", "WORK_FAILED": "failed", "WORK_CANCEL
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Everything the gauges show, read at one instant. None where this node has no such part."""
+    """The values of all gauges at one instant. A field is None if this node has no such part."""
 
     status: Status | None
     work: Mapping[str, Any] | None
@@ -55,23 +55,23 @@ class Snapshot:
     gpus: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """Known GPUs by (model, state of their node)."""
     waiting: Mapping[str, int] = field(default_factory=dict)
-    """Items that nobody holds, by the reason why."""
+    """Waiting items by reason."""
     wanted: Mapping[str, int] = field(default_factory=dict)
-    """Workers that the queue wants, by GPU; nothing where this node does not lead."""
+    """Workers that the queue needs, by GPU model. Empty unless this node is the leader."""
     synced_bytes: Mapping[str, int] = field(default_factory=dict)
-    """Of files, moved between this node and others, by why."""
+    """Bytes of files transferred to and from this node, by purpose."""
     gauges: Mapping[str, float] = field(default_factory=dict)
-    """Further numbers by name, without the ``ringraft_`` in front."""
+    """Further values by name, without the prefix ``ringraft_``."""
 
 
 class Source(Protocol):
-    """Who is asked at each scrape."""
+    """Provides the gauges' values at each scrape."""
 
     def metrics_snapshot(self) -> Snapshot: ...
 
 
 class Metrics:
-    """Counters, and a collector that asks ``source`` at each scrape."""
+    """Counters and histograms, and a collector that reads ``source`` at each scrape."""
 
     def __init__(self, source: Source, *, version: str, node_id: str) -> None:
         self._registry = CollectorRegistry(auto_describe=False)
@@ -81,15 +81,15 @@ class Metrics:
             for name, text in {
                 "granted": "Leases granted by claims.",
                 "renewed": "Leases renewed.",
-                "expired": "Leases that ended without an answer.",
-                "fenced": "Commands refused because their token was not the newest.",
+                "expired": "Leases that expired without a result.",
+                "fenced": "Commands refused because their fencing token was stale.",
             }.items()
         }
         finished = self._counter("ringraft_jobs_finished", "Items that became final.", "outcome")
         self._refused = self._counter(
-            "ringraft_claims_refused", "Claims that were given nothing of what waits, by each reason.", "reason"
+            "ringraft_claims_refused", "Claims that got no item although items were pending, by reason.", "reason"
         )
-        elections = self._counter("ringraft_raft_leader_changes", "Epochs begun.")
+        elections = self._counter("ringraft_raft_leader_changes", "Leader changes.")
         self._by_event = {
             "WORK_CLAIMED": self._leases["granted"],
             "WORK_EXPIRED": self._leases["expired"],
@@ -100,15 +100,15 @@ class Metrics:
             name: self._counter(f"ringraft_membership_{name}", text)
             for name, text in {
                 "suspicions": "Nodes that became suspect.",
-                "false_suspicions": "Suspects that turned out to be there.",
-                "flaps": "Nodes called dead that came back without a restart.",
+                "false_suspicions": "Suspect nodes that turned out to be alive.",
+                "flaps": "Nodes declared dead that came back without a restart.",
             }.items()
         }
         self._find: Callable[[str], Item | None] | None = None
         self._wait = self._job_times("wait", "From adding an item to its first grant.")
         self._run = self._job_times("run", "From start to completion of an attempt.")
-        self._forwarded = self._counter("ringraft_forwarded_requests", "Requests passed on to the leader.")
-        self._closed = self._counter("ringraft_http_connections_closed", "Connections that this node ended.", "reason")
+        self._forwarded = self._counter("ringraft_forwarded_requests", "Requests forwarded to the leader.")
+        self._closed = self._counter("ringraft_http_connections_closed", "Connections that this node closed.", "reason")
         self._requests = Histogram(
             "ringraft_http_request_seconds",
             "Time to answer a request, waiting included.",
@@ -118,12 +118,12 @@ class Metrics:
         )
 
         self._newest_syncs: collections.deque[float] = collections.deque(maxlen=SYNCS_KEPT)
-        self._syncs = self._log_times("fsync", "Writing and syncing the journal, one group at a time.")
-        self._commits = self._log_times("commit", "From the leader's append of an entry to the majority's.")
-        self._applies = self._log_times("apply", "Applying one entry.")
+        self._syncs = self._log_times("fsync", "Time to write and fsync one batch of the WAL.")
+        self._commits = self._log_times("commit", "Time from the leader's append of an entry to its commit.")
+        self._applies = self._log_times("apply", "Time to apply one entry.")
         self._snapshots = Histogram(
             "ringraft_raft_snapshot_seconds",
-            "Making a snapshot, beside everything else.",
+            "Time to create a snapshot in the background.",
             buckets=SNAPSHOT_BUCKETS_S,
             registry=self._registry,
         )
@@ -132,27 +132,27 @@ class Metrics:
         return Histogram(f"ringraft_raft_{name}_seconds", text, buckets=LOG_BUCKETS_S, registry=self._registry)
 
     def synced(self, seconds: float) -> None:
-        """One write and sync of the journal."""
+        """Record the duration of one WAL write and fsync."""
         self._syncs.observe(seconds)
         self._newest_syncs.append(seconds)
 
     def sync_p99_ms(self) -> float | None:
-        """What one in a hundred of the newest syncs exceeds, in milliseconds; None before the first."""
+        """Return the 99th percentile of recent syncs in milliseconds, or None before the first sync."""
         if not self._newest_syncs:
             return None
         ordered = sorted(self._newest_syncs)
         return round(1000 * ordered[(len(ordered) * 99 - 1) // 100], 3)
 
     def committed(self, seconds: float) -> None:
-        """One entry, from its append at the leader to the majority's."""
+        """Record the time from the leader's append of an entry to its commit."""
         self._commits.observe(seconds)
 
     def took_apply(self, seconds: float) -> None:
-        """Applying one entry."""
+        """Record the time to apply one entry."""
         self._applies.observe(seconds)
 
     def took_snapshot(self, seconds: float) -> None:
-        """Making one snapshot."""
+        """Record the time to create one snapshot."""
         self._snapshots.observe(seconds)
 
     def render(self) -> bytes:
@@ -164,11 +164,11 @@ class Metrics:
         self._requests.labels(route, method, str(code)).observe(seconds)
 
     def forwarded(self) -> None:
-        """One request was passed on to the leader."""
+        """Count a request that was forwarded to the leader."""
         self._forwarded.inc()
 
     def connection_closed(self, reason: str) -> None:
-        """One connection was ended here: ``full``, ``slow_head`` or ``handshake``."""
+        """Count a connection that this node closed. ``reason`` is ``full``, ``slow_head`` or ``handshake``."""
         self._closed.labels(reason).inc()
 
     def suspected(self) -> None:
@@ -176,15 +176,15 @@ class Metrics:
         self._verdicts["suspicions"].inc()
 
     def reappeared(self, *, was_dead: bool) -> None:
-        """One node that was suspect or dead is there, and is not a new start of it."""
+        """Count a suspect or dead node that returned without having restarted."""
         self._verdicts["flaps" if was_dead else "false_suspicions"].inc()
 
     def follow_items(self, find: Callable[[str], Item | None]) -> None:
-        """Say where items are found, so that waits and runs are timed."""
+        """Set the item lookup that is needed to measure wait and run times."""
         self._find = find
 
     def applied(self, applied: Applied) -> None:
-        """Count what one entry did. Called in apply: neither blocks nor raises."""
+        """Count the effects of one entry. Called during apply; does not block or raise."""
         for outcome in applied.outcomes:
             if isinstance(outcome, Rejected):
                 if outcome.code == "stale_token":
@@ -229,7 +229,7 @@ class Metrics:
 
 
 class _Gauges(Collector):
-    """Reads the source anew at each scrape."""
+    """Reads the source at each scrape."""
 
     def __init__(self, source: Source, *, version: str, node_id: str) -> None:
         self._source = source
@@ -245,7 +245,7 @@ class _Gauges(Collector):
             yield from _raft(snapshot.status)
         if snapshot.work is not None:
             yield from _work(snapshot.work)
-            pending = GaugeMetricFamily("ringraft_jobs_pending", "Items nobody holds yet, by why.", labels=["reason"])
+            pending = GaugeMetricFamily("ringraft_jobs_pending", "Waiting items, by reason.", labels=["reason"])
             for reason, count in sorted(snapshot.waiting.items()):
                 pending.add_metric([reason], count)
             yield pending
@@ -258,7 +258,7 @@ class _Gauges(Collector):
         yield failed
         synced = CounterMetricFamily(
             "ringraft_data_bytes_synced",
-            "Bytes of files moved here as an item's input or as a copy, and from here as a result.",
+            "Bytes of files downloaded as inputs or replicas, and uploaded as results.",
             labels=["kind"],
         )
         for kind, size_bytes in sorted(snapshot.synced_bytes.items()):
@@ -282,7 +282,7 @@ def _nodes(snapshot: Snapshot) -> Iterator[Metric]:
     for (model, state), count in sorted(snapshot.gpus.items()):
         gpus.add_metric([model, state], count)
     yield gpus
-    wanted = GaugeMetricFamily("ringraft_workers_wanted", "Workers that the queue wants, by GPU.", labels=["gpu"])
+    wanted = GaugeMetricFamily("ringraft_workers_wanted", "Workers that the queue needs, by GPU model.", labels=["gpu"])
     for gpu, count in sorted(snapshot.wanted.items()):
         wanted.add_metric([gpu], count)
     yield wanted
@@ -290,14 +290,17 @@ def _nodes(snapshot: Snapshot) -> Iterator[Metric]:
 
 def _raft(status: Status) -> Iterator[Metric]:
     values = {
-        "is_leader": (status.role is Role.LEADER, "1 where this node leads."),
-        "has_leader": (status.acting_leader_id is not None, "1 where a leader of a majority is heard."),
-        "has_quorum": (status.has_quorum, "1 where a majority is heard."),
-        "term": (status.epoch.number, "The term."),
-        "commit_index": (status.commit_index, "The newest committed entry."),
-        "applied_index": (status.applied_index, "The newest applied entry."),
+        "is_leader": (status.role is Role.LEADER, "1 if this node is the leader."),
+        "has_leader": (
+            status.acting_leader_id is not None,
+            "1 if this node is in contact with a leader that has a quorum.",
+        ),
+        "has_quorum": (status.has_quorum, "1 if this node is in contact with a majority of the voters."),
+        "term": (status.epoch.number, "The current Raft term."),
+        "commit_index": (status.commit_index, "Index of the last committed entry."),
+        "applied_index": (status.applied_index, "Index of the last applied entry."),
         "apply_lag_entries": (status.commit_index - status.applied_index, "Committed entries not yet applied."),
-        "snapshot_index": (status.snapshot_index, "The newest snapshot."),
+        "snapshot_index": (status.snapshot_index, "Index of the newest snapshot."),
         "log_bytes": (status.log_bytes, "Size of the log on disk."),
     }
     for name, (value, text) in values.items():
@@ -315,6 +318,6 @@ def _work(work: Mapping[str, Any]) -> Iterator[Metric]:
     yield types
     yield GaugeMetricFamily(
         "ringraft_queue_oldest_age_seconds",
-        "How long the oldest pending item waits.",
+        "Age of the oldest pending item.",
         value=float(work["oldest_pending_age_s"] or 0.0),
     )

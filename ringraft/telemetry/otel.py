@@ -1,7 +1,8 @@
-"""Tells an OpenTelemetry collector of spans, by OTLP over HTTP. Imported only where that is asked for (extra ``otel``).
+"""Exports spans to an OpenTelemetry collector over OTLP/HTTP. Needs the extra ``otel``, and is imported on demand.
 
-What is sent, where to and how much of it is the libraries' affair and that of their ``OTEL_*`` variables. Their
-processor sends from a thread of its own; when its queue is full, spans get lost and nobody waits.
+The OpenTelemetry SDK and its ``OTEL_*`` variables control sampling and batching. The SDK sends from its own thread, and
+drops spans when its queue is full. Its aiohttp instrumentation is not used, because that would trace every heartbeat
+and knows nothing of log entries or items.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ log = logging.getLogger(__name__)
 
 PATH: Final = "/v1/traces"
 FLUSH_S: Final = 2.0
-"""How long a process that ends waits for the collector to take the last spans."""
+"""Time that an exiting process waits for the last spans to be exported."""
 
 
 class ToldSpan(Span):
-    """A span that the collector is told of, when it ends."""
+    """A span that is exported when it ends."""
 
     __slots__ = ("_span",)
 
@@ -63,7 +64,7 @@ class DirectSession(requests.Session):
 
 
 class Collector(Tracer):
-    """The collector at ``endpoint``, or where ``OTEL_EXPORTER_OTLP_ENDPOINT`` says. ValueError for odd ``OTEL_*``."""
+    """Exports to ``endpoint`` or ``OTEL_EXPORTER_OTLP_ENDPOINT``. Raises ValueError for invalid ``OTEL_*`` values."""
 
     def __init__(self, endpoint: str | None, node_id: str) -> None:
         own = {"service.name": "ringraft", "service.version": ringraft.__version__, "service.instance.id": node_id}
@@ -91,9 +92,9 @@ class Collector(Tracer):
 
 
 class Exporter(logging.Handler):
-    """Sends batches, and says once that they get lost and once that they arrive again.
+    """Wraps the exporter, and logs once when exports start to fail and once when they recover.
 
-    The libraries say why at each try, in log lines; of those the first is passed on.
+    The SDK logs every failed attempt. Only its first message is passed on.
     """
 
     def __init__(self, exporter: SpanExporter) -> None:
@@ -108,7 +109,7 @@ class Exporter(logging.Handler):
         result = self._exporter.export(spans)
         if self._loses and result is SpanExportResult.SUCCESS:
             self._loses = False
-            log.info("spans arrive again action=spans_arrive")
+            log.info("span export has recovered action=spans_arrive")
         return result
 
     def shutdown(self) -> None:
@@ -117,11 +118,11 @@ class Exporter(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if not self._loses:
             self._loses = True
-            log.warning("spans may get lost from now on: %s action=spans_lost", record.getMessage())
+            log.warning("span export is failing: %s action=spans_lost", record.getMessage())
 
 
 def _context(within: str) -> Any:
-    """The parent as the libraries want it; none for a place that is none."""
+    """Return the parent context for the SDK, or None if ``within`` is not a valid span context."""
     place = place_of(f"00-{within}")
     if not place:
         return None
@@ -130,5 +131,5 @@ def _context(within: str) -> Any:
 
 
 def _outcome(done: asyncio.Future[Any]) -> str:
-    """``Done``, ``Rejected``, or why there is no outcome."""
+    """Return ``Done``, ``Rejected``, or the name of the error."""
     return "Cancelled" if done.cancelled() else type(done.exception() or done.result()).__name__

@@ -1,4 +1,4 @@
-"""Where log lines go: stderr, and a file where one is wanted. One line a record, whatever is in it."""
+"""Configures the process log: stderr and an optional file, with one line per record."""
 
 from __future__ import annotations
 
@@ -18,12 +18,11 @@ ESCAPES = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))
     0x0D: "\\r",
     0x09: " ",
 }
-"""Control characters in what clients sent must not make lines of their own, nor steer a terminal."""
+"""Control characters from clients are escaped, so that they cannot forge log lines or control a terminal."""
 
 
 class OneLine(logging.Formatter):
-    """UTC with milliseconds, and the request where it belongs to a trace; a traceback follows on lines of its own,
-    indented."""
+    """Formats a record with a UTC timestamp and its trace id, if any. A traceback follows on indented lines."""
 
     converter = staticmethod(time.gmtime)
     default_time_format = "%Y-%m-%dT%H:%M:%S"

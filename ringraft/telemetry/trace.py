@@ -1,13 +1,11 @@
-"""Which trace a request belongs to (W3C Trace Context), and how long each thing that is done for it takes.
+"""W3C Trace Context propagation, and the tracer interface.
 
-Whatever belongs to a trace has a place in it, ``TRACE-SPAN-FLAGS``: the middle of a ``traceparent`` header. A request's
-place is its id. Nodes pass that on to each other, signed, and it stands in answers, audit entries and log lines: so one
-word finds a request on every node that it came to, and in whatever traced its caller. A work item keeps the place of
-the request that added it, so the same word finds who worked on it, and the worker's program may go on with the trace.
+A span context is written ``TRACE-SPAN-FLAGS``, as in a ``traceparent`` header. A traced request uses its span context
+as its request id. Nodes forward that id signed, and it appears in responses, audit entries and log lines, so one search
+finds the request on every node. A work item stores the span context of the request that added it, so the worker and its
+program can continue the trace.
 
-How long things take is told to the process's ``tracer``. This one tells nobody;
-``telemetry/otel.py`` has one that tells an
-OpenTelemetry collector.
+Spans go to the process-wide ``tracer``. The default one discards them. ``telemetry/otel.py`` has one that exports them.
 """
 
 from __future__ import annotations
@@ -24,77 +22,77 @@ TRACE_HEADER: Final = "traceparent"
 FORM: Final = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-((?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-.*)?", re.ASCII
 )
-"""Version, trace, caller, flags. Later versions may have more after that; what is of no such form is left aside."""
+"""Version, trace id, parent id and flags. Later versions may append fields. Other values are ignored."""
 
 Kind = Literal["SERVER", "CONSUMER", "INTERNAL"]
-"""OpenTelemetry's words for what a span is: an answer, an item worked on, a part of either."""
+"""OpenTelemetry's span kinds: serving a request, running an item, and a step of either."""
 Facts = Mapping[str, str | int | float]
 
 _served: ContextVar[str] = ContextVar("served", default="")
 
 
 class Span:
-    """Something that takes time, in a trace or in none; nobody is told of this one."""
+    """A timed operation. This base class records nothing."""
 
     __slots__ = ("place",)
 
     def __init__(self, place: str) -> None:
         self.place = place
-        """What is done for it names this as its parent."""
+        """The span context that child spans name as their parent."""
 
     def end(self, facts: Facts, *, has_failed: bool = False) -> None:
-        """It took until now. Only the first end counts."""
+        """End the span. Later calls are ignored."""
 
 
 class Tracer:
-    """Is told of spans, on the event loop: neither blocks nor raises."""
+    """Receives spans on the event loop. Its methods do not block or raise."""
 
     def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
-        """Something begins that is done for whoever has the place ``within``; for nobody, it begins a trace.
+        """Start a span as a child of the span context ``within``. If that is empty, start a new trace.
 
-        ``place`` is its own where nobody is told of it.
+        ``place`` is the new span's context if the tracer records nothing.
         """
         return Span(place)
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
-        """Something begins that ends with ``future``. It is told only as a part of a trace."""
+        """Record a span that ends with ``future``, but only if ``within`` belongs to a trace."""
 
     def close(self) -> None:
-        """Tell what is not told yet, within a bound. Blocks: the event loop has ended."""
+        """Flush the remaining spans, with a timeout. This blocks, so call it after the event loop has ended."""
 
 
 UNTOLD: Final = Span("")
-"""What belongs to no trace."""
+"""The span of work that belongs to no trace."""
 
 tracer = Tracer()
-"""This process's, as log lines have one place to go to; whoever starts the process may put another one here."""
+"""The process-wide tracer. The code that starts the process may replace it."""
 
 
 def place_of(traceparent: str | None) -> str:
-    """The place that a header names; nothing when it names none."""
+    """Return the span context of a ``traceparent`` header, or an empty string if the header is invalid."""
     found = FORM.fullmatch(traceparent) if traceparent else None
     return found[1] if found else ""
 
 
 def new_request_id(traceparent: str | None) -> str:
-    """An id for a request that came: a place in the caller's trace, or a word of its own where there is none."""
+    """Return an id for an incoming request: a span context in the caller's trace, or else a random id."""
     own, caller = secrets.token_hex(8), place_of(traceparent)
     return f"{caller[:32]}-{own}{caller[-3:]}" if caller else own
 
 
 def passed_on(request_id: str) -> dict[str, str]:
-    """The header that tells the place of a request to whoever is asked on its behalf."""
+    """Return the ``traceparent`` header for calls made on behalf of a request."""
     return {TRACE_HEADER: f"00-{request_id}"} if "-" in request_id else {}
 
 
 def serve(request_id: str) -> None:
-    """From now on this task serves that request, and what it logs says so if the request belongs to a trace."""
+    """Set the current task's request, so that its log lines carry the trace id."""
     _served.set(request_id if "-" in request_id else "")
 
 
 @contextmanager
 def serving(request_id: str) -> Iterator[None]:
-    """As ``serve``, and afterwards this task serves what it served before."""
+    """Like ``serve``, but restore the previous request at the end of the block."""
     before = _served.set(request_id if "-" in request_id else "")
     try:
         yield
@@ -103,5 +101,5 @@ def serving(request_id: str) -> Iterator[None]:
 
 
 def traced_request() -> str:
-    """The id of the request that is served here, where it belongs to a trace; else nothing."""
+    """Return the current request's id if it belongs to a trace, or else an empty string."""
     return _served.get()
