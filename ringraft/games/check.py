@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from ringraft.data import bundle
+from ringraft.base import bundle
 from ringraft.data.store import StoreError
 from ringraft.games import child, manifest, stage
 from ringraft.games.child import Host, ProgramFailed

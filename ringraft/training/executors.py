@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base import approval
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import Checker
-from ringraft.games import approval
 from ringraft.games.stage import setup_of
 from ringraft.state.scheduling.games import OPEN_SPIEL
 from ringraft.training import openspiel, resolve

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from ringraft.data.bundle import ENVIRONMENT_MARKERS, unpack
+from ringraft.base.bundle import ENVIRONMENT_MARKERS, unpack
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import NotCarried
 from ringraft.worker.environment import find_program, for_installers

@@ -9,9 +9,9 @@ from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
+from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.client import ApiError, ClientError
-from ringraft.data.bundle import BundleError
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import NotCarried
 from ringraft.telemetry import trace

@@ -6,8 +6,8 @@ import tarfile
 
 import pytest
 
-from ringraft.data import bundle
-from ringraft.data.bundle import BundleError, pack, read_member, unpack
+from ringraft.base import bundle
+from ringraft.base.bundle import BundleError, pack, read_member, unpack
 
 
 def write(root, files):

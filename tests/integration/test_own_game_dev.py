@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from ringraft.data.bundle import pack
+from ringraft.base.bundle import pack
 from tests.forking import clean_environment
 from tests.integration.cluster import call, eventually
 from tests.node.processes import ROOT, STEADY, free_ports

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from ringraft.base.bundle import pack
 from ringraft.client import ApiError
-from ringraft.data.bundle import pack
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.worker import handover, workdir

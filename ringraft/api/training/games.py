@@ -26,11 +26,12 @@ from ringraft.api.server.verbs import Verb, requirements
 from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
+from ringraft.base import approval
+from ringraft.base.bundle import BundleError, read_member
 from ringraft.base.schema import ID, Checker, Field, Object
-from ringraft.data.bundle import BundleError, read_member
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import NotCarried
-from ringraft.games import approval, manifest
+from ringraft.games import manifest
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.commands import AddGame, Op, RemoveGame
 from ringraft.state.decide.schedule import page as page_of

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import click
 
+from ringraft.base import approval
+from ringraft.base.bundle import Bundle, BundleError, pack, read_member
 from ringraft.cli.demo.dev import approved_bundles_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
@@ -17,8 +19,7 @@ from ringraft.cli.support.progress import transfer_bar
 from ringraft.cli.support.request import Rows, reads, show, writes
 from ringraft.cli.support.watch import watched
 from ringraft.client import Client, Queue
-from ringraft.data.bundle import Bundle, BundleError, pack, read_member
-from ringraft.games import approval, manifest
+from ringraft.games import manifest
 
 REGISTER_S: Final = 120.0
 """How long the leader may take to fetch and copy a large bundle."""

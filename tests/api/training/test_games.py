@@ -3,7 +3,7 @@
 import pytest
 
 from ringraft.auth.principals import Credentials, Principal, Role
-from ringraft.data.bundle import pack
+from ringraft.base.bundle import pack
 from tests.api.fake_node import SECRET, Asker, one_node
 
 GAME = """
