@@ -22,7 +22,7 @@ from ringraft.worker.artifacts import Found, find_artifacts
 from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
-from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, Places, environment
+from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext, environment
 from ringraft.worker.task import ArgumentError, Task, artifact
 
 GAMES: Final = 4
@@ -138,7 +138,7 @@ class _Trial:
         if setup is None:
             return True
         unpacked = set(workdir.list_tree(self._bundle))
-        host = self._host(replace(self._places(), workdir=self._bundle), None)
+        host = self._host(replace(self._context(), workdir=self._bundle), None)
         program, *arguments = setup.command
         if find_program(program, setup.environment) is None and (self._bundle / program).is_file():
             program = str(self._bundle / program)
@@ -189,20 +189,20 @@ class _Trial:
 
     def _run(self, name: str, work_type: str, config: Mapping[str, Any]) -> Mapping[str, Any] | None:
         """Run one item and record its step; its result, or None when it has failed."""
-        name, places, stage_name = self._named(name), self._places(), STAGE_NAMES[work_type]
-        declared, work, out = self._game.stages[stage_name], places.scratch, places.output
+        name, context, stage_name = self._named(name), self._context(), STAGE_NAMES[work_type]
+        declared, work, out = self._game.stages[stage_name], context.scratch, context.output
         workdir.populate(work, self._bundle, self._shared)
         common = {
             "num_players": self._players,
             "num_games": self._options.num_games,
             "params": dict(self._options.params),
         }
-        task = Task(name, work_type, 1, {**common, **config}, places.run, out, bundle=work, inputs=self._inputs)
+        task = Task(name, work_type, 1, {**common, **config}, context.run, out, bundle=work, inputs=self._inputs)
         self._options.on_step(name)
         started = time.monotonic()
         try:
-            result = stage.run(task, self._host(places, declared)).result
-            stored = find_artifacts([], places.sources)
+            result = stage.run(task, self._host(context, declared)).result
+            stored = find_artifacts([], context.sources)
         except (ArgumentError, ProgramFailed, StoreError) as error:
             step = Step(name, "failed", self._explained(error, declared.command))
             if stage_name == "tune" and declared.weights is None and isinstance(error, ProgramFailed):
@@ -231,19 +231,19 @@ class _Trial:
                 path.parent.mkdir(parents=True)
                 workdir.copy_file(each.path, path, 0o444)
 
-    def _places(self) -> Places:
+    def _context(self) -> RunContext:
         """New directories for the next step."""
         run = self._root / str(len(self._report.steps))
-        places = Places(run, run / COLLECTED_DIRECTORY, self._root)
-        for directory in (places.scratch, places.output, places.home, run / TEMPORARY_DIRECTORY):
+        context = RunContext(run, run / COLLECTED_DIRECTORY, self._root)
+        for directory in (context.scratch, context.output, context.home, run / TEMPORARY_DIRECTORY):
             directory.mkdir(parents=True, exist_ok=True)
-        return places
+        return context
 
-    def _host(self, places: Places, declared: manifest.Stage | None) -> Host:
+    def _host(self, context: RunContext, declared: manifest.Stage | None) -> Host:
         """With the variables that a worker would give the stage, or the setup for None."""
         needs = (declared.requirements if declared else None) or {}
         gpus = given_gpus() if declared is None or "gpu" in needs else ()
-        variables = environment(Executor("check"), places, gpus, cpus=needs.get("cpus"))
+        variables = environment(Executor("check"), context, gpus, cpus=needs.get("cpus"))
         write = self._options.on_output
         return Host(variables, write, write, is_supervised=False, timeout_s=declared.timeout_s if declared else None)
 

@@ -64,7 +64,7 @@ from ringraft.tls.channel import CLEAR, Channel
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.executors import ExecutorError
 from ringraft.worker.runtime import Worker
-from ringraft.worker.staging import Cargo
+from ringraft.worker.staging import Staging
 
 log = logging.getLogger(__name__)
 
@@ -523,7 +523,7 @@ class Node:
                 config=settings.worker,
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
-                cargo=Cargo(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
+                staging=Staging(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
                 built_in=built_in_executors(None if settings.knows_callers else settings.auth.approved_bundles_dir),
                 admitted=self._admitted,
                 on_registered=self._app[SERVICE].registered,

@@ -17,20 +17,20 @@ from ringraft.data.store import NoSuchFile, StoreError, open_plain
 from ringraft.worker.task import PAYLOAD_BYTES_MAX
 
 FILES_MAX: Final = 100_000
-"""Files of one attempt."""
+"""The maximum number of files in one attempt's output."""
 OVERFLOW_ENTRY_BYTES: Final = 256
 
 
 class BadArtifacts(StoreError):
-    """The program's files cannot be stored as they are, and another attempt would leave the same."""
+    """The program's files cannot be stored, and a retry would produce the same files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """Where an attempt's files may lie."""
+    """The directories that may contain an attempt's artifacts."""
 
     run: Path
-    """All that belongs to this attempt is below it."""
+    """The attempt's directory."""
     workdir: Path
     output: Path
     collect: bool
@@ -40,7 +40,7 @@ class Sources:
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """An entry of the item's list, and the file to store for it."""
+    """An entry of the item's artifact list, and the file to store for it."""
 
     entry: Any
     path: Path | None = None
@@ -50,7 +50,7 @@ class Artifact:
 
 @dataclass(slots=True)
 class Found:
-    """The artifacts in the order of the item's list."""
+    """The artifacts of an attempt, in the order of the item's list."""
 
     artifacts: list[Artifact] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -75,7 +75,7 @@ def find_artifacts(listed: list[Any], sources: Sources) -> Found:
 
 
 def _listed(entry: Any, sources: Sources, notes: list[str]) -> list[Artifact]:
-    """An entry that names no file, such as a URL, stays as it is."""
+    """Resolve one listed entry. An entry that names no file, such as a URL, is returned unchanged."""
     if isinstance(entry, str) and entry and os.path.exists(sources.workdir / entry):
         entry = {"path": entry}
     given = entry.get("path") if isinstance(entry, dict) else None
@@ -120,13 +120,13 @@ def _walk(top: Path, top_name: str, sources: Sources, notes: list[str]) -> Itera
             elif not path.is_symlink():
                 pending.append((path, f"{name}/"))
             elif target.is_relative_to(os.path.realpath(top)):
-                notes.append(f"{name} is not stored: it is a symbolic link to a directory that is")
+                notes.append(f"{name} is not stored: it is a symbolic link to a directory that is already stored")
             else:
                 raise BadArtifacts(f"{name} is a symbolic link to a directory; copy the directory instead")
 
 
 def _target(path: Path, name: str, sources: Sources) -> Path:
-    """The file itself. A symbolic link counts as its target, which has to be one of the attempt's own files."""
+    """Resolve a symbolic link. Its target must be one of the attempt's own files."""
     if not path.is_symlink():
         return path
     target = Path(os.path.realpath(path))
@@ -137,7 +137,7 @@ def _target(path: Path, name: str, sources: Sources) -> Path:
 
 
 def _entry_bytes(artifact: Artifact) -> int:
-    """The room that it takes in the list: JSON is never shorter than MessagePack here."""
+    """An upper bound on the entry's size in the list: its JSON is never shorter than its MessagePack."""
     entry = artifact.entry
     if artifact.path is not None:
         entry = entry | {"sha256": "0" * 64, "bytes": artifact.size_bytes}

@@ -1,7 +1,7 @@
-"""The worker's cache of bundles: each is fetched, unpacked and set up once.
+"""The worker's bundle cache: each bundle is fetched, unpacked and set up once.
 
-``bundles/<sha256>/code`` is the bundle's directory. It is never moved, because a virtual environment holds its own
-path. ``ready.json`` beside it is written last, so a directory without it is a setup that was cut off.
+``bundles/<sha256>/code`` is the bundle's directory. It is never moved, because a virtual environment contains its own
+path. ``ready.json`` is written last, so a directory without that file is an interrupted setup.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from ringraft.data.transfer import NotCarried
 from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.logs import ItemLog, printable
-from ringraft.worker.process import ItemProcess, Places, boot_id, read_json
+from ringraft.worker.process import ItemProcess, RunContext, boot_id, read_json
 from ringraft.worker.scratch import remove_tree
-from ringraft.worker.staging import Cargo
+from ringraft.worker.staging import Staging
 from ringraft.worker.workdir import Prepared, list_tree, survey
 
 logger = logging.getLogger(__name__)
@@ -37,15 +37,15 @@ CODE: Final = "code"
 READY_FILE: Final = "ready.json"
 SETUP_LOG: Final = "setup.log"
 BUNDLES_MAX: Final = 32
-"""Bundles in the cache, however small they are. As many failures are remembered."""
-FAILURE_KEPT_S: Final = 60.0
-"""How long further items get the result of a failed setup before it runs again."""
+"""The maximum number of cached bundles, and of remembered failures."""
+FAILURE_TTL_S: Final = 60.0
+"""How long a failed setup's result is reused for other items before the setup runs again."""
 OUTPUT_KEPT_BYTES: Final = 64 << 10
-"""The end of a setup's output, for the logs of items that come later."""
+"""How much of the end of a setup's output is kept for the logs of later items."""
 OUTPUT_SHOWN_CHARS: Final = 1500
-"""The end of a setup's output in an item's error."""
+"""How much of the end of a setup's output appears in an item's error."""
 SETUP_FAILED: Final = "the bundle's setup failed"
-"""How the error of an item begins. Other workers look for it in the item's history."""
+"""The prefix of the item's error. Other workers search the item's history for it, so it must not change."""
 
 ReadSetup = Callable[[Path], Setup | None]
 T = TypeVar("T")
@@ -72,13 +72,13 @@ class _Output(ItemLog):
 
 @dataclass(slots=True)
 class _Build:
-    """One try at preparing a bundle."""
+    """One attempt to prepare a bundle."""
 
     task: asyncio.Task[Prepared] = field(init=False)
     followers: list[ItemLog] = field(default_factory=list)
     output: bytearray = field(default_factory=bytearray)
     seen_by: set[str] = field(default_factory=set)
-    """The items that have had its result."""
+    """The ids of the items that have received this build's result."""
     failed_s: float = 0.0
 
 
@@ -86,22 +86,28 @@ class Bundles:
     """The prepared bundles of one worker."""
 
     def __init__(
-        self, root: Path, cargo: Cargo, places: Callable[[str], Places], *, bytes_max: int, setup_timeout_s: float
+        self,
+        root: Path,
+        staging: Staging,
+        context: Callable[[str], RunContext],
+        *,
+        bytes_max: int,
+        setup_timeout_s: float,
     ) -> None:
-        """``places`` gives a process its directory, user and control group, by the name of its run."""
+        """``context`` returns the directory, user and control groups for a run with the given name."""
         self._root = root
-        self._cargo = cargo
-        self._places = places
+        self._staging = staging
+        self._context = context
         self._bytes_max = bytes_max
         self._setup_timeout_s = setup_timeout_s
         self._ready: dict[str, Prepared] = {}
-        """The least recently used first."""
+        """Ordered from least to most recently used."""
         self._users: Counter[str] = Counter()
         self._building: dict[str, _Build] = {}
         self._failed: dict[str, _Build] = {}
 
     def load(self) -> None:
-        """Take over the bundles of an earlier start and remove all else. Blocks on the disk."""
+        """Adopt the bundles prepared before a restart, and remove everything else. Blocks on the disk."""
         for entry in sorted(self._root.glob("*"), key=lambda path: path.lstat().st_mtime):
             record = read_json(entry / READY_FILE) if (entry / READY_FILE).is_file() else None
             if isinstance(record, dict) and record.get("valid_for") == self._valid_for(entry):
@@ -110,8 +116,8 @@ class Bundles:
                 remove_tree(entry)
 
     def _valid_for(self, entry: Path) -> list[str]:
-        """A setup is redone for another path or user, and after a reboot, since its files were never fsynced."""
-        user = self._places("").user
+        """A setup is valid only for the same path, user and boot, because its files are not fsynced."""
+        user = self._context("").user
         return [str(entry), "" if user is None else user.name, boot_id()]
 
     @contextlib.contextmanager
@@ -124,15 +130,15 @@ class Bundles:
             self._users -= Counter([sha256])
 
     def has_failed(self, sha256: str) -> bool:
-        """Whether the bundle's setup failed here a short time ago."""
+        """Whether the bundle's setup failed on this worker recently."""
         failed = self._failed.get(sha256)
-        return failed is not None and time.monotonic() - failed.failed_s < FAILURE_KEPT_S
+        return failed is not None and time.monotonic() - failed.failed_s < FAILURE_TTL_S
 
     async def prepare(self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog) -> Prepared:
-        """The bundle, ready to run. Raises SetupFailed, NotCarried, BundleError, ArgumentError.
+        """Return the bundle, ready to run. Raises SetupFailed, NotCarried, BundleError, ArgumentError.
 
-        Items share one setup, which is stopped when none waits for it any more. They share its failure too, but an
-        item that comes back with another attempt has the setup run again.
+        Concurrent items share one setup, which is cancelled when no item waits for it. They also share its failure, but
+        a new attempt of the same item runs the setup again.
         """
         while (build := self._building.get(sha256)) is not None and build.task.cancelling():
             await asyncio.wait({build.task})
@@ -160,11 +166,11 @@ class Bundles:
         return build.task.result()
 
     async def _build(self, sha256: str, read_setup: ReadSetup, build: _Build) -> Prepared:
-        def tell(text: str) -> None:
+        def note(text: str) -> None:
             for log in build.followers:
-                log.tell(text)
+                log.note(text)
 
-        if missing := await self._cargo.bring([sha256], tell):
+        if missing := await self._staging.fetch([sha256], note):
             raise NotCarried(f"the bundle is missing: {missing[sha256]}")
         entry = self._root / sha256
         try:
@@ -173,46 +179,46 @@ class Bundles:
             except (OSError, StoreError) as error:
                 raise SetupFailed(f"{SETUP_FAILED}: {error}") from error
         except BaseException as error:
-            await _to_the_end(remove_tree, entry)
+            await _uninterrupted(remove_tree, entry)
             if isinstance(error, SetupFailed):
-                logger.warning("a setup failed action=setup_failed bundle=%s error=%r", sha256, str(error))
+                logger.warning("bundle setup failed action=setup_failed bundle=%s error=%r", sha256, str(error))
                 build.failed_s = time.monotonic()
                 self._failed = dict([*self._failed.items(), (sha256, build)][-BUNDLES_MAX:])
             raise
-        logger.info("a bundle is ready action=bundle_ready bundle=%s", sha256)
+        logger.info("bundle is ready action=bundle_ready bundle=%s", sha256)
         return self._ready[sha256]
 
     async def _set_up(self, entry: Path, read_setup: ReadSetup, build: _Build) -> Prepared:
-        setup, unpacked = await _to_the_end(self._unpack, entry, read_setup)
+        setup, unpacked = await _uninterrupted(self._unpack, entry, read_setup)
         if setup is not None:
             with _Output(entry / SETUP_LOG, build.followers, build.output) as output:
-                output.tell(f"setup: {shlex.join(setup.command)}")
+                output.note(f"setup: {shlex.join(setup.command)}")
                 begun = len(build.output)
                 fault = await self._run(setup, entry / CODE, output)
                 printed = build.output[begun if len(build.output) < OUTPUT_KEPT_BYTES else 0 :]
-                output.tell(f"setup: {fault or 'done'}")
+                output.note(f"setup: {fault or 'done'}")
             if fault is not None:
                 command = printable(shlex.join(setup.command), 200)
                 raise SetupFailed(f"{SETUP_FAILED} ({command}): {fault}{_shown(printed)}")
-        return await _to_the_end(self._finish, entry, unpacked)
+        return await _uninterrupted(self._finish, entry, unpacked)
 
     def _unpack(self, entry: Path, read_setup: ReadSetup) -> tuple[Setup | None, set[str]]:
-        """The setup command and the bundle's own paths."""
+        """Unpack the bundle. Returns its setup command and the paths that it contains."""
         remove_tree(entry)
         entry.mkdir(parents=True)
         entry.chmod(0o711)
-        code, store = entry / CODE, self._cargo.files.store
+        code, store = entry / CODE, self._staging.files.store
         store.check_room(store.size(entry.name), "the bundle")
         unpack(store.path(entry.name), code)
         setup = read_setup(code)
         unpacked = set(list_tree(code))
-        if (user := self._places("").user) is not None:
+        if (user := self._context("").user) is not None:
             for name in (*unpacked, ""):
                 os.chown(code / name, user.uid, user.gid, follow_symlinks=False)
         return setup, unpacked
 
     async def _run(self, setup: Setup, code: Path, output: ItemLog) -> str | None:
-        """Run the setup like an item's program; what went wrong, if anything."""
+        """Run the setup like an item's program. Returns the error, or None on success."""
         name, *arguments = setup.command
         program = await asyncio.to_thread(_setup_program, name, setup, code)
         if program is None:
@@ -222,10 +228,10 @@ class Bundles:
         executor = Executor(
             "setup", command=(program, *arguments), environment={**for_installers(), **setup.environment}
         )
-        places = replace(self._places(f"setup-{secrets.token_hex(8)}.0"), workdir=code)
+        context = replace(self._context(f"setup-{secrets.token_hex(8)}.0"), workdir=code)
         item = {"work_id": "setup", "work_type": "setup", "lease": {"token": 0}}
         try:
-            process = await ItemProcess.spawn(executor, item, places, output)
+            process = await ItemProcess.spawn(executor, item, context, output)
             ended = asyncio.create_task(process.wait())
             try:
                 await asyncio.wait({ended}, timeout=self._setup_timeout_s)
@@ -234,7 +240,7 @@ class Bundles:
                     process.kill()
                     await asyncio.wait({ended})
         finally:
-            await _to_the_end(remove_tree, places.run)
+            await _uninterrupted(remove_tree, context.run)
         if is_cut_off:
             return f"stopped after {self._setup_timeout_s:g} s (worker.setup_timeout_s)"
         exit_code = ended.result()
@@ -255,8 +261,8 @@ class Bundles:
             if sha256 is None:
                 return
             del self._ready[sha256]
-            logger.info("a bundle leaves the cache action=bundle_evicted bundle=%s", sha256)
-            # Moved away at once: an item may need this bundle again while its files are being removed.
+            logger.info("evicted a bundle from the cache action=bundle_evicted bundle=%s", sha256)
+            # Rename first: an item may need this bundle again while its files are being removed.
             evicted = self._root / f"evicted-{secrets.token_hex(8)}"
             with contextlib.suppress(OSError):
                 (self._root / sha256).rename(evicted)
@@ -273,8 +279,8 @@ def _shown(output: bytearray) -> str:
     return "".join(f"\n{printable(line, OUTPUT_SHOWN_CHARS)}" for line in text.splitlines())
 
 
-async def _to_the_end(function: Callable[..., T], *arguments: object) -> T:
-    """Run ``function`` in a thread. A cancelled caller still waits for it, so its files are not removed under it."""
+async def _uninterrupted(function: Callable[..., T], *arguments: object) -> T:
+    """Run ``function`` in a thread, and wait for it even when cancelled, so that cleanup does not race with it."""
     running = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
     try:
         return await asyncio.shield(running)

@@ -1,8 +1,8 @@
-"""Control groups of Linux: an item's programs in one of their own, with limits, which is ended as a whole.
+"""Linux control groups: each item's processes get their own group, which limits them and is killed as a whole.
 
-The group that the worker was started in is divided, if the worker is alone there and may write: systemd gives such a
-one with ``Delegate=yes``. Version 2 has one tree of groups, version 1 one for each controller. In version 2 a group
-that is divided holds no process itself, so there the worker goes into a group beside those of the items.
+The worker creates these groups below its own, which it must be alone in and able to write to. systemd provides such a
+group with ``Delegate=yes``. cgroup v2 has one hierarchy, and v1 has one for each controller. In v2 a group with
+children cannot hold processes, so the worker moves into a sibling of the items' groups.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ CONTROLLERS: Final = ("cpu", "memory", "pids")
 WORKER: Final = "worker"
 ITEM: Final = "item-"
 MEMORY_SHARE: Final = 0.9
-"""Of what there is, for one item: the worker renews its lease with the rest."""
+"""The default share of the memory that one item may use. The rest lets the worker renew leases."""
 PERIOD_US: Final = 100_000
 END_S: Final = 5.0
 POLL_S: Final = 0.005
 
 
 class GroupConfig(Protocol):
-    """Whether items have groups, and what one item may use. None: nine tenths of the memory, all processors."""
+    """Whether items get control groups, and the limits of one item. None means 90% of the memory, or all CPUs."""
 
     @property
     def groups(self) -> GroupUse: ...
@@ -47,27 +47,27 @@ class GroupConfig(Protocol):
 
 
 class NoGroups(Exception):
-    """Programs share the worker's control group; the message says why."""
+    """Programs share the worker's control group. The message gives the reason."""
 
 
 class Group:
-    """The control group of one item: a folder, in version 1 one for each controller."""
+    """The control group of one item: one directory, or in cgroup v1 one for each controller."""
 
     def __init__(self, folders: Mapping[str, Path]) -> None:
-        """``folders`` by controller."""
+        """``folders`` maps each controller to its directory."""
         self._folders = folders
         self.paths = tuple(dict.fromkeys(folders.values()))
-        """What its first process enters."""
+        """The directories that the item's first process joins."""
 
     def make(self, limits: Mapping[str, str]) -> None:
-        """``limits``: what is written to which file. Raises OSError."""
+        """Create the group. ``limits`` maps control files to their values. Raises OSError."""
         for path in self.paths:
             path.mkdir()
         for name, value in limits.items():
             (self._folders[name.partition(".")[0]] / name).write_text(value)
 
-    def lack_of_memory(self) -> str | None:
-        """What to say when the kernel has ended a process of it for that."""
+    def oom_message(self) -> str | None:
+        """An error message if the OOM killer has killed a process in this group, else None."""
         folder = self._folders["memory"]
         limit, events = folder / "memory.max", folder / "memory.events"
         if not limit.exists():
@@ -76,49 +76,49 @@ class Group:
             return None
         most_gb = int(limit.read_text()) / GIB
         return (
-            "the kernel ended it, or a part of it, for lack of memory; "
-            f"one item may have {most_gb:.3g} GiB here (worker.item_memory_gb)"
+            "the kernel killed the program or one of its children for lack of memory; "
+            f"one item may use {most_gb:.3g} GiB here (worker.item_memory_gb)"
         )
 
     def kill(self) -> None:
-        """End what is in it. Nothing new begins there, so whoever forks does not get away."""
+        """Kill every process in the group. Forking is disabled first, so that no new child escapes."""
         with contextlib.suppress(FileNotFoundError):
             (self._folders["pids"] / "pids.max").write_text("0")
-            for folder in _with_those_below(self._folders["pids"]):
+            for folder in _subtree(self._folders["pids"]):
                 for pid in (folder / PROCESSES_FILE).read_text().split():
                     with contextlib.suppress(ProcessLookupError):
                         os.kill(int(pid), signal.SIGKILL)
 
     async def end(self) -> None:
-        """Remove it, once all that was in it is gone."""
+        """Kill the group's processes, wait for them to exit, and remove the group."""
         ends_s = asyncio.get_running_loop().time() + END_S
         while True:
             self.kill()
             try:
                 for path in self.paths:
-                    for folder in _with_those_below(path):
+                    for folder in _subtree(path):
                         folder.rmdir()
                 return
             except OSError as error:
                 if asyncio.get_running_loop().time() > ends_s:
-                    # Such as one that waits for a disk that does not answer.
-                    logger.error("what an item began does not end action=group_stays error=%s", error)
+                    # For example, a process in uninterruptible disk sleep.
+                    logger.error("cannot remove an item's control group action=group_stays error=%s", error)
                     return
             await asyncio.sleep(POLL_S)
 
 
 class Groups:
-    """The worker's own group, divided among what runs."""
+    """Creates the items' control groups below the worker's own."""
 
     def __init__(self, own: Mapping[str, Path], config: GroupConfig) -> None:
-        """``own``: the folder of the worker's group by controller, all the same in version 2."""
+        """``own`` maps each controller to the directory of the worker's group. In cgroup v2 they are all the same."""
         self._own = own
         total_bytes, item_gb = memory(own["memory"]).total, config.item_memory_gb
         memory_bytes = int(MEMORY_SHARE * total_bytes if item_gb is None else min(item_gb * GIB, total_bytes))
         cpus, above = config.item_cpus, cpu_quota(own["cpu"])
-        # Version 1 refuses a quota that is larger than that of a group above.
+        # cgroup v1 rejects a quota that is larger than an ancestor's.
         quota_us = None if cpus is None else int(min(cpus, above[0] if above else cpus) * PERIOD_US)
-        # The weights are those of ``launch.NICE``, which counts only among the processes of one group.
+        # The CPU weights correspond to ``launch.NICE``, which has no effect across groups.
         self._limits = {"pids.max": str(config.item_processes_max)} | (
             {
                 "memory.max": str(memory_bytes),
@@ -136,14 +136,14 @@ class Groups:
         )
 
     def make(self, name: str) -> Group:
-        """A group for a run. Raises OSError."""
+        """Create the group for a run. Raises OSError."""
         group = Group({controller: folder / (ITEM + name) for controller, folder in self._own.items()})
         group.make(self._limits)
         return group
 
 
-def divide(config: GroupConfig) -> Groups | NoGroups:
-    """Groups for items, or why there are none. Raises NoGroups where the settings require them."""
+def set_up_groups(config: GroupConfig) -> Groups | NoGroups:
+    """Set up control groups for items, or return the reason why not. Raises NoGroups if the settings require them."""
     if config.groups is GroupUse.NEVER:
         return NoGroups("worker.groups is never")
     try:
@@ -151,15 +151,15 @@ def divide(config: GroupConfig) -> Groups | NoGroups:
     except (NoGroups, OSError) as error:
         if config.groups is GroupUse.REQUIRED:
             raise NoGroups(
-                f"worker.groups is required, and items can have no control groups here: {error}; "
-                "start the worker by systemd with Delegate=yes (ringraft fleet unit --worker)"
+                f"worker.groups is required, but control groups cannot be created for items: {error}; "
+                "run the worker under systemd with Delegate=yes (ringraft fleet unit --worker)"
             ) from None
-        logger.info("items have no control groups of their own: %s action=no_groups", error)
+        logger.info("items run without their own control groups: %s action=no_groups", error)
         return NoGroups(str(error))
 
 
 def take(found: Mapping[str, Path]) -> dict[str, Path]:
-    """The folder to make groups in, by controller. Raises NoGroups, OSError."""
+    """Take over the worker's group. Returns its directory for each controller. Raises NoGroups, OSError."""
     own = {name: found[name] for name in CONTROLLERS if name in found}
     has_one_tree = not own and "" in found
     if has_one_tree:
@@ -171,9 +171,9 @@ def take(found: Mapping[str, Path]) -> dict[str, Path]:
     for folder in set(own.values()):
         others = set((folder / PROCESSES_FILE).read_text().split()) - {str(os.getpid())}
         if others:
-            raise NoGroups(f"{folder} is not the worker's alone (process {min(others, key=int)} is there too)")
+            raise NoGroups(f"{folder} is shared with process {min(others, key=int)}")
         if not os.access(folder, os.W_OK):
-            raise NoGroups(f"{folder} is not the worker's to divide")
+            raise NoGroups(f"{folder} is not writable by the worker")
     if has_one_tree:
         (found[""] / WORKER).mkdir()
         (found[""] / WORKER / PROCESSES_FILE).write_text("0")
@@ -181,6 +181,6 @@ def take(found: Mapping[str, Path]) -> dict[str, Path]:
     return own
 
 
-def _with_those_below(folder: Path) -> Iterator[Path]:
-    """The groups that a program made within its own, then that one."""
+def _subtree(folder: Path) -> Iterator[Path]:
+    """The groups that a program created below ``folder``, deepest first, and then ``folder`` itself."""
     return (Path(path) for path, _, _ in os.walk(folder, topdown=False))

@@ -1,4 +1,4 @@
-"""The CPUs and memory that this process may use: the least of the host's and of every control group above it.
+"""The CPUs and memory available to this process: the minimum over the host and all enclosing control groups.
 
 In a container ``/proc`` describes the host, so psutil alone reports too much.
 """
@@ -21,26 +21,28 @@ PROC: Final = Path("/proc/self")
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """In bytes."""
+    """Memory sizes in bytes."""
 
     total: int
     available: int
-    """File cache counts as available: the kernel drops it before it ends a process."""
+    """The page cache counts as available, because the kernel drops it before it kills a process."""
 
     @property
     def percent(self) -> float:
-        """How much is in use."""
+        """The percentage in use."""
         return round(100 * (1 - self.available / self.total), 1)
 
 
 def own_folders() -> dict[str, Path]:
-    """Where this process's groups are: by controller in version 1, under an empty name in version 2. Raises OSError."""
+    """This process's control group directories, by controller. The key is empty for cgroup v2. Raises OSError."""
     return {name: folder for name, folder, is_own in _mounted_groups() if is_own}
 
 
 def _mounted_groups() -> Iterator[tuple[str, Path, bool]]:
-    """(controller, folder, whether it is the process's own group). Where a mount does not show that group, as in some
-    containers, the folder is the top of the mount."""
+    """Yield (controller, directory, whether the directory is this process's own group).
+
+    In some containers the mount does not expose that group. The directory is then the mount point.
+    """
     mounts: list[tuple[list[str], str, str]] = []
     for line in (PROC / "mountinfo").read_text(errors="replace").splitlines():
         place, _, kind = line.partition(" - ")
@@ -62,17 +64,17 @@ def _mounted_groups() -> Iterator[tuple[str, Path, bool]]:
 
 
 def _folder(controller: str) -> Path | None:
-    """The group whose limits of this controller hold for the process; None without control groups."""
+    """The group whose limits for ``controller`` apply to this process, or None without control groups."""
     try:
         found = [group for group in _mounted_groups() if group[0] in (controller, "")]
     except OSError:
         return None
-    # Where both versions are mounted, a controller belongs to version 1.
+    # When both versions are mounted, the controller belongs to cgroup v1.
     return max(found, key=lambda group: (group[0], group[2]))[1] if found else None
 
 
 def _levels(folder: Path | None) -> tuple[Path, ...]:
-    """A group and those above it. The directories above the mount have no limit files, so they do no harm."""
+    """A group and its ancestors. Directories above the mount point have no limit files, so they are harmless."""
     return () if folder is None else (folder, *folder.parents)
 
 
@@ -84,7 +86,7 @@ def _words(file: Path) -> list[str]:
 
 
 def _number(*files: Path) -> int | None:
-    """The first number that one of the files begins with; ``max`` and -1, which mean no limit, are none."""
+    """The number at the start of the first file that has one. ``max`` and -1 mean no limit and are skipped."""
     return next((int(words[0]) for words in map(_words, files) if words and words[0].isdigit()), None)
 
 
@@ -102,7 +104,7 @@ def memory(folder: Path | None = None) -> Memory:
         if limit is None:
             continue
         stat = _statistics(level / "memory.stat")
-        # Version 1 also tells the limit of the groups that are above the mount.
+        # cgroup v1 also reports the limit of ancestors above the mount point.
         limit = min(limit, stat.get("hierarchical_memory_limit", limit))
         if not 0 < limit < host.total:
             continue
@@ -114,7 +116,7 @@ def memory(folder: Path | None = None) -> Memory:
 
 
 def cpu_quota(folder: Path | None) -> tuple[float, Path] | None:
-    """The smallest quota of a group and those above it, in CPUs, and the group that has it."""
+    """The smallest quota, in CPUs, among a group and its ancestors, and the group that sets it."""
     quotas = []
     for level in _levels(folder):
         words = _words(level / "cpu.max") or _words(level / "cpu.cfs_quota_us") + _words(level / "cpu.cfs_period_us")
@@ -124,8 +126,7 @@ def cpu_quota(folder: Path | None) -> tuple[float, Path] | None:
 
 
 def _allowed_cpus() -> set[int]:
-    """The numbers of the CPUs that the process may run on. The kernel applies a cpuset to the affinity; sandboxes that
-    emulate it may not."""
+    """The CPUs that this process may run on. Linux applies the cpuset to the affinity, but sandboxes may not."""
     allowed = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(psutil.cpu_count() or 1))
     for level in _levels(_folder("cpuset")):
         for name in ("cpuset.cpus.effective", "cpuset.effective_cpus", "cpuset.cpus"):
@@ -151,7 +152,7 @@ class CpuMeter:
         """The time of the last reading, and the CPU seconds that the group had used by then."""
 
     def percent(self) -> float:
-        """The load since the last call; 0 at the first."""
+        """The load since the previous call. The first call returns 0."""
         allowed, loads = _allowed_cpus(), psutil.cpu_percent(percpu=True)
         folder = _folder("cpu")
         quota = cpu_quota(folder)
@@ -168,11 +169,11 @@ class CpuMeter:
 
 
 def _used_s(level: Path, own: Path) -> float | None:
-    """The CPU time that a group has used, which is the process's ``own`` or one above it."""
+    """The CPU time used by the group ``level``, which is this process's group ``own`` or one of its ancestors."""
     used_us = _statistics(level / "cpu.stat").get("usage_usec")
     if used_us is not None:
         return used_us / 1e6
-    # Version 1 counts in a controller of its own, which may be mounted apart and need not have the same groups.
+    # cgroup v1 accounts in a separate controller, which may have its own mount and a different hierarchy.
     levels = _levels(_folder("cpuacct"))
     apart = levels[len(own.parts) - len(level.parts) :][:1] if len(levels) == len(own.parts) else ()
     used_ns = _number(*(folder / "cpuacct.usage" for folder in (level, *apart)))

@@ -1,6 +1,7 @@
-"""Calls an item's entry point: ``python -m ringraft.worker.entry`` with the arguments of ``launch.py``.
+"""Calls an item's entry point. Run as ``python -m ringraft.worker.entry`` with the arguments of ``launch.py``.
 
-The result or the error is left as a file. The process ends when the function does, whatever the function has started.
+The result or error is written to a file. The process exits when the function returns, even if threads or children are
+still running.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ CANCEL_S: Final = 2
 
 
 def main(arguments: list[str]) -> int:
-    """Run the item described in the directory; the exit code."""
+    """Run the item described in the run directory, and return the exit code."""
     directory, item = Path(arguments[0]), enter(arguments)
     # Training code often calls ``parse_args()``, which must not see the launcher's arguments.
     sys.argv = [item["entry_point"]]
-    # The packages beside ringraft may be in a directory that only the worker's own environment named.
+    # ringraft's dependencies may be in a directory that only the worker's own environment put on the path.
     beside = str(Path(ringraft.__file__).parent.parent)
     if beside not in sys.path:
         sys.path.append(beside)
@@ -46,7 +47,7 @@ def main(arguments: list[str]) -> int:
 
 
 def run(item: dict[str, Any], directory: Path) -> int:
-    """Call the function and write what came of it; the exit code."""
+    """Call the function, write its result or error, and return the exit code."""
     pid = os.getpid()
     try:
         if "bundle" in item:
@@ -56,7 +57,7 @@ def run(item: dict[str, Any], directory: Path) -> int:
             check_size(fields[name], name, PAYLOAD_BYTES_MAX)
     except BaseException as error:
         if os.getpid() != pid:
-            raise  # in a child that the function has forked: only the item's own process reports
+            raise  # this is a child forked by the function; only the item's own process reports
         code = report_error(error, directory)
     else:
         if os.getpid() != pid:
@@ -87,7 +88,7 @@ def task_of(item: dict[str, Any], directory: Path) -> Task:
 
 
 def call(entry_point: str, task: Task) -> Any:
-    """What the function ``module:name`` returns, which may be ``async``. None stands for an empty result."""
+    """Call the function ``module:name``, which may be ``async``. A return value of None becomes an empty result."""
     module_name, _, name = entry_point.partition(":")
     value = getattr(importlib.import_module(module_name), name)(task)
     if isinstance(value, Coroutine):
@@ -96,7 +97,7 @@ def call(entry_point: str, task: Task) -> Any:
 
 
 def run_async(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """As ``asyncio.run``, which would wait for ever for a thread of ``to_thread`` or a task that resists its cancel."""
+    """Like ``asyncio.run``, but does not wait forever for a ``to_thread`` call or a task that ignores cancellation."""
     import asyncio  # slow to import, and few entry points need it
 
     runner = asyncio.Runner()
@@ -114,9 +115,9 @@ def run_async(coroutine: Coroutine[Any, Any, Any]) -> Any:
 
 
 def report_error(error: BaseException, directory: Path) -> int:
-    """Leave the reason why there is no result; the exit code."""
+    """Write the error file, and return the exit code."""
     if isinstance(error, SystemExit):
-        # The function acts as a command does: the worker reads its result file, error file and last line.
+        # ``sys.exit`` is treated like a command's exit: the worker reads the result file, error file and last line.
         if not isinstance(error.code, int | None):
             print(error.code, file=sys.stderr)
         return exit_code(error)

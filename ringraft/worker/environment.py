@@ -16,32 +16,32 @@ from ringraft.worker.user import User
 
 INHERITED: Final = frozenset({
     "LD_LIBRARY_PATH", "TZ",
-    # Which Python ``python3`` is.
+    # These select the interpreter behind ``python3``.
     "VIRTUAL_ENV", "CONDA_PREFIX", "PYENV_ROOT", "PYENV_VERSION",
-    # NVIDIA_ is no prefix below, because NVIDIA_API_KEY is a credential.
+    # NVIDIA_ is not an inherited prefix, because NVIDIA_API_KEY is a credential.
     "NVIDIA_VISIBLE_DEVICES", "NVIDIA_DRIVER_CAPABILITIES", "NVIDIA_TF32_OVERRIDE",
     "PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF", "TORCH_CUDA_ARCH_LIST", "GLOO_SOCKET_IFNAME",
 })  # fmt: skip
-"""The worker's variables that programs get too. It is an allow-list, since any other one may hold a credential."""
+"""The worker's variables that programs inherit. This is an allow-list, because any other may hold a credential."""
 INHERITED_PREFIXES: Final = ("CUDA_", "CUDNN_", "CUBLAS_", "NCCL_")
 REPLACEABLE: Final = frozenset(
     {"LANG", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED", "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"}
 )
-"""Defaults that give way to the worker's own value when ``worker.pass_environment`` names them."""
+"""Defaults that the worker's own value replaces when ``worker.pass_environment`` names them."""
 INSTALLER: Final = frozenset({
     "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY",
     "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO",
 })  # fmt: skip
-"""What a bundle's setup gets too, in either letter case: without these it could not download where the worker can."""
+"""Variables, in either letter case, that a bundle's setup also inherits so that it can download packages."""
 INSTALLER_PREFIXES: Final = ("PIP_", "UV_")
 RINGRAFT_ONLY: Final = Path(__file__).absolute().parent / "pythonpath"
 """A directory for ``PYTHONPATH`` that offers ``ringraft`` and none of the packages installed beside it."""
 
 
 def inherited(passed: Collection[str] = ()) -> dict[str, str]:
-    """The variables that a program takes over from the worker: the usual ones, and those named in ``passed``.
+    """The variables that a program inherits from the worker: the allow-list, and those named in ``passed``.
 
-    The caller decides ``CUDA_VISIBLE_DEVICES``. ringraft's own variables, such as its token, are never included.
+    The caller sets ``CUDA_VISIBLE_DEVICES``. ringraft's own variables, such as its token, are never included.
     """
     return {
         name: value
@@ -53,7 +53,7 @@ def inherited(passed: Collection[str] = ()) -> dict[str, str]:
 
 
 def launcher_environment() -> dict[str, str]:
-    """What the worker's interpreter may need to start. A relative entry would load libraries from a bundle."""
+    """The variables that the worker's interpreter needs to start. Relative library paths could point into a bundle."""
     directories = inherited_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
     absolute = os.pathsep.join(filter(os.path.isabs, directories))
     return {"LANG": "C.UTF-8"} | ({"LD_LIBRARY_PATH": absolute} if absolute else {})
@@ -69,7 +69,7 @@ def search_path() -> str:
     """A program's ``PATH``: the worker's own, then the directory of its interpreter and the system's defaults."""
     own = inherited_environment().get("PATH", "").split(os.pathsep)
     directories = (*own, str(Path(sys.executable).parent), *os.defpath.split(os.pathsep))
-    # A program starts in another directory than the worker, where a relative entry would mean something else.
+    # Make entries absolute, because a program starts in a different directory than the worker.
     return os.pathsep.join(dict.fromkeys(os.path.abspath(directory) for directory in directories if directory))
 
 

@@ -1,7 +1,7 @@
-"""Which program runs which type of work, and what its arguments must look like.
+"""Executors: the program that runs each type of work, and the schema of its arguments.
 
-An item chooses only the type; the program is fixed by the worker's own configuration. Nothing an
-item says becomes part of a command line: it arrives as data. Bundles are the exception, on a worker that allows code.
+An item selects only the type, and the worker's settings select the program. The item's config reaches the program as
+data and never becomes part of a command line. Bundles are the exception, on a worker that allows code.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ringraft.worker.reports import Cluster
 
 ENTRY_POINT: Final = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*\Z")
 ALIASES: Final = {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}
-"""Other names of types; an item always comes with the one on the right."""
+"""Alternative names of work types. A granted item always has the canonical name on the right."""
 NAMES_FILE: Final = re.compile(r"[0-9a-f]{64}(@\d+)?\Z")
 TEXT_CHARS_MAX: Final = 4096
 ARRAY_ITEMS_MAX: Final = 4096
@@ -51,11 +51,11 @@ DECLARATION: Final = schema.Checker(
         one_of=("command", "entry_point"),
     )
 )
-"""One value of ``worker.executors``."""
+"""The schema of one entry of ``worker.executors``."""
 
 
 class ExecutorError(Exception):
-    """A declaration in ``worker.executors`` is wrong; the message names it."""
+    """A declaration in ``worker.executors`` is invalid. The message names it."""
 
 
 class ProgramMissing(ExecutorError):
@@ -64,12 +64,12 @@ class ProgramMissing(ExecutorError):
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """What an executor has read from the cluster before its program starts."""
+    """The data that an executor reads from the cluster before its program starts."""
 
     config: Mapping[str, Any]
     """The item's config with defaults filled in. Its files are fetched, and the program receives it."""
     surroundings: Mapping[str, Any] | None = None
-    """What ``Task.dependencies`` and ``Task.best`` return."""
+    """The values that ``Task.dependencies`` and ``Task.best`` return."""
     completion: dict[str, Any] | None = None
     """The body of the item's completion, when no program has to run."""
 
@@ -90,33 +90,35 @@ class Executor:
     command: tuple[str, ...] | None = None
     entry_point: str | None = None
     arguments: schema.Checker | None = None
-    """What ``config`` must look like; None takes any object."""
+    """The schema of ``config``. None accepts any object."""
     environment: Mapping[str, str] = field(default_factory=dict)
     inputs: tuple[str, ...] = ()
-    """Fields of the config that name files by content, or agents that may be models: fetched before it runs."""
+    """Config fields that hold file hashes, or agents that may be models. The files are fetched before the start."""
     collect: bool = False
     """The output directory is new for each attempt, and every file in it becomes an artifact."""
     is_declared: bool = False
-    """The worker's own settings name it."""
+    """The executor is declared in the worker's settings."""
     partial_input: str | None = None
-    """An input field, a list, of which the program needs only one file at least."""
+    """The name of a list-valued input field. The program can run if at least one of its files is available."""
     resolve: Callable[[Cluster, Mapping[str, Any]], Coroutine[Any, Any, Resolved]] | None = None
-    """Reads from the cluster what the item leaves open. Raises ArgumentError, ClientError."""
+    """Fills in the values that the item leaves open by reading from the cluster. Raises ArgumentError, ClientError."""
     games: tuple[str, ...] | None = None
-    """The games that it plays; None: it takes any item of its type."""
+    """The games that this executor plays. None accepts any item of its type."""
     isolates_gpus: bool = False
     """An item that asks for no GPU sees none."""
     borrows_gpu: bool = False
-    """An item of a built-in game that asks for no GPU is lent one that no other item has, if there is one."""
+    """An item of a built-in game that requests no GPU borrows an unused one, if there is one."""
     refusal: Callable[[Mapping[str, Any]], str | None] | None = None
-    """Says why an item must not run here. Asked before anything of the item is fetched."""
+    """Returns the reason why an item must not run here, or None. Called before any of the item's files are fetched."""
     setup: Callable[[Path], Setup | None] | None = None
-    """Of an executor of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
-    within: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None
-    """Instead of a process: what only asks the cluster, with its config, to a result. Raises ClientError."""
+    """For executors of bundles: reads the setup command from an unpacked bundle. Raises ArgumentError."""
+    inline: Callable[[sync.Cluster, Mapping[str, Any]], Coroutine[Any, Any, dict[str, Any]]] | None = None
+    """A coroutine that runs inside the worker instead of a process, for work that only calls the API. Raises
+    ClientError.
+    """
 
     def files(self, config: Mapping[str, Any]) -> list[str]:
-        """The files that ``config`` names, each once."""
+        """The hashes of the input files that ``config`` names, without duplicates."""
         named: list[str] = []
         for field_name in self.inputs:
             value = config.get(field_name)
@@ -126,12 +128,12 @@ class Executor:
         return list(dict.fromkeys(named))
 
     def can_do_without(self, config: Mapping[str, Any], missing: Collection[str]) -> bool:
-        """Whether it can run without these of its files."""
+        """Whether the program can run without the ``missing`` files."""
         spared = config.get(self.partial_input) if self.partial_input is not None else None
         return isinstance(spared, list) and set(missing) < set(spared)
 
     def fault(self, config: Any) -> str | None:
-        """Why ``config`` cannot be run, or None."""
+        """The reason why ``config`` is invalid, or None."""
         if self.arguments is None:
             return None if isinstance(config, dict) else "config must be an object"
         faults = self.arguments.faults(config, "/config")
@@ -143,7 +145,7 @@ class Executor:
 
 @dataclass(frozen=True, slots=True)
 class Executors:
-    """What a worker can run (``offered``) and what it would need for the rest (``missing``)."""
+    """The executors that a worker offers, and for each ``missing`` work type the reason why it is unavailable."""
 
     offered: Mapping[str, Executor] = field(default_factory=dict)
     missing: Mapping[str, str] = field(default_factory=dict)
@@ -164,7 +166,7 @@ class Executors:
         offered, missing = dict(built_in.offered), dict(built_in.missing)
         bundled = dict(built_in.bundled) if allow_code else {}
         offered[sync.WORK_TYPE] = Executor(
-            sync.WORK_TYPE, within=sync.run, arguments=schema.Checker(sync.ARGUMENTS), inputs=("files",)
+            sync.WORK_TYPE, inline=sync.run, arguments=schema.Checker(sync.ARGUMENTS), inputs=("files",)
         )
         for name, declaration in declared.items():
             work_type = ALIASES.get(name, name)
@@ -203,7 +205,7 @@ class Executors:
 
 
 def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
-    """The executor that a value of ``worker.executors`` describes. Raises ExecutorError."""
+    """Build the executor for one entry of ``worker.executors``. Raises ExecutorError."""
     where = f"worker.executors.{work_type}"
     faults = DECLARATION.faults(_plain(declaration))
     if faults:
@@ -272,7 +274,7 @@ def _type(argument: Mapping[str, Any]) -> schema.Schema:
 
 
 def _plain(value: Any) -> Any:
-    """Settings are read-only mappings and tuples; the checker knows JSON's types."""
+    """Convert the settings' read-only mappings and tuples to the JSON types that the schema checker expects."""
     if isinstance(value, Mapping):
         return {k: _plain(v) for k, v in value.items()}
     if isinstance(value, list | tuple):

@@ -15,7 +15,7 @@ from ringraft.worker import nvml
 from ringraft.worker.nvml import Device, Gpu
 
 GPUS_MAX: Final = 64
-"""As many as the API takes of one node."""
+"""The API's limit for one node."""
 OTHER_VENDOR: Final = re.compile(r"amd|radeon|instinct|intel|apple|^mi\d", re.IGNORECASE)
 """Names of GPUs that NVML does not list."""
 SAME_MEMORY_GB: Final = 1.0
@@ -23,31 +23,31 @@ SAME_MEMORY_GB: Final = 1.0
 
 @dataclass(slots=True)
 class Detection:
-    """The GPUs to offer, and what the operator should know about them."""
+    """The GPUs to offer, and the messages for the operator."""
 
     gpus: dict[str, Gpu] = field(default_factory=dict)
-    """By the id that ``CUDA_VISIBLE_DEVICES`` gets."""
+    """Keyed by the id used in ``CUDA_VISIBLE_DEVICES``."""
     failures: list[str] = field(default_factory=list)
-    """A driver or a card does not answer."""
+    """Errors from a driver or card that does not respond."""
     differences: list[str] = field(default_factory=list)
-    """The machine does not have what the settings or ``CUDA_VISIBLE_DEVICES`` say."""
+    """Mismatches between the machine and the settings or ``CUDA_VISIBLE_DEVICES``."""
     notes: list[str] = field(default_factory=list)
-    """What may well be meant so."""
+    """Observations that may be intended."""
     lacks_declared: bool = False
     """There are fewer GPUs than declared."""
 
     @property
     def offered(self) -> list[dict[str, Any]]:
-        """In the form of the capabilities, with the memory that each is sold with."""
+        """The GPUs in the format of the capabilities, each with its advertised memory size."""
         sizes = ((gpu.name, _offered_gb(gpu)) for gpu in self.gpus.values())
         return [{"name": name} if size is None else {"name": name, "vram_gb": size} for name, size in sizes]
 
 
 def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detection:
-    """Ask the driver: call it in a thread. ``capabilities`` are those of the settings, which may declare GPUs.
+    """Query the driver. Blocks, so call it in a thread. ``capabilities`` come from the settings and may declare GPUs.
 
-    No more GPUs are offered than are declared, unless ``all_gpus``. Declared ones are believed only where NVML cannot
-    be asked.
+    No more GPUs are offered than are declared, unless ``all_gpus`` is set. Declared GPUs are trusted only when NVML is
+    unavailable.
     """
     named = [Gpu(gpu["name"], vram_gb=gpu.get("vram_gb")) for gpu in capabilities.get("gpus") or ()]
     if "gpus" in capabilities and all(OTHER_VENDOR.search(gpu.name) for gpu in named):
@@ -61,7 +61,7 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
         return found
     except nvml.DriverFailure as error:
         found = Detection(lacks_declared=bool(named))
-        # Images for GPU machines run on machines without one too.
+        # Machine images with NVIDIA's library are also used on machines without a GPU.
         (found.failures if named or error.is_loaded else found.notes).append(str(error))
         return found
     if named:
@@ -73,11 +73,11 @@ def detect(capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> Detect
 
 
 def given_gpus() -> tuple[str, ...] | None:
-    """The entries of this process's ``CUDA_VISIBLE_DEVICES`` up to an empty or negative one. None: it is not set."""
-    said = inherited_environment().get("CUDA_VISIBLE_DEVICES")
-    if said is None:
+    """The entries of ``CUDA_VISIBLE_DEVICES`` before the first empty or negative one, or None if it is not set."""
+    value = inherited_environment().get("CUDA_VISIBLE_DEVICES")
+    if value is None:
         return None
-    return tuple(takewhile(lambda name: name and not name.startswith("-"), map(str.strip, said.split(","))))
+    return tuple(takewhile(lambda name: name and not name.startswith("-"), map(str.strip, value.split(","))))
 
 
 def _unchecked(named: Sequence[Gpu]) -> Detection:
@@ -91,7 +91,7 @@ def _unchecked(named: Sequence[Gpu]) -> Detection:
 
 
 def _visible(devices: Sequence[Device]) -> Detection:
-    """The GPUs that CUDA shows this process. Programs are given UUIDs, which mean the same in any order."""
+    """The GPUs that CUDA shows this process. Programs receive UUIDs, which do not depend on the device order."""
     found, given = Detection(), given_gpus()
     if given is None:
         for device in devices:
@@ -102,42 +102,44 @@ def _visible(devices: Sequence[Device]) -> Detection:
     lost = [device for device in devices if device.card is None]
     chosen: list[Device | Gpu] = []
     for entry in given:
-        match _meant(entry, devices):
+        match _matching(entry, devices):
             case [one] if one not in chosen:
                 chosen.append(one)
             case [_]:
                 found.differences.append(f"CUDA_VISIBLE_DEVICES names {entry} twice, so CUDA shows no GPU")
                 return found
             case [] if lost and entry.startswith(("GPU-", "MIG-")):
-                # A lost card does not tell its UUID.
+                # A failed card does not report its UUID.
                 chosen += [device for device in lost if device not in chosen]
             case _:
-                told = f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: CUDA ignores it and the rest"
-                (found.differences if re.match(r"\d|GPU-|MIG-", entry) else found.notes).append(told)
+                message = (
+                    f"{entry!r} in CUDA_VISIBLE_DEVICES is not one GPU of this machine: CUDA ignores it and the rest"
+                )
+                (found.differences if re.match(r"\d|GPU-|MIG-", entry) else found.notes).append(message)
                 break
     for one in chosen:
         _add(found, one)
     return found
 
 
-def _meant(entry: str, devices: Sequence[Device]) -> Sequence[Device | Gpu]:
-    """What an entry of ``CUDA_VISIBLE_DEVICES`` may mean: a position, or the beginning of a UUID."""
+def _matching(entry: str, devices: Sequence[Device]) -> Sequence[Device | Gpu]:
+    """The devices that match an entry of ``CUDA_VISIBLE_DEVICES``, which is an index or a UUID prefix."""
     if number := re.match(r"[0-9]{1,9}", entry):
         return devices[int(number[0]) :][:1]
     if entry.startswith("GPU-"):
-        return [device for device in devices if device.card is not None and _begins(device.card, entry)]
+        return [device for device in devices if device.card is not None and _has_prefix(device.card, entry)]
     if not entry.startswith("MIG-"):
         return []
     old = [device.old_slice_ids[entry] for device in devices if entry in device.old_slice_ids]
-    return old or [gpu for device in devices for gpu in device.slices or () if _begins(gpu, entry)]
+    return old or [gpu for device in devices for gpu in device.slices or () if _has_prefix(gpu, entry)]
 
 
-def _begins(gpu: Gpu, entry: str) -> bool:
+def _has_prefix(gpu: Gpu, entry: str) -> bool:
     return (gpu.uuid or "").lower().startswith(entry.lower())
 
 
 def _in_cuda_order(devices: Sequence[Device], found: Detection) -> Sequence[Device]:
-    """By PCI address; fastest first unless ``CUDA_DEVICE_ORDER`` is ``PCI_BUS_ID``."""
+    """Sort as CUDA does: fastest first and then by PCI address, or by address only if ``CUDA_DEVICE_ORDER`` says so."""
     if all(device.bus is not None for device in devices):
         devices = sorted(devices, key=lambda device: device.bus or ())
     names = {device.card.name for device in devices if device.card is not None}
@@ -172,7 +174,7 @@ def _add(found: Detection, one: Device | Gpu) -> None:
 
 
 def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> None:
-    """Keep the detected GPUs that the declared ones stand for, and note what differs."""
+    """Keep the detected GPUs that match the declared ones, and record the mismatches."""
     detected, left, kept, unmatched = found.gpus, dict(found.gpus), {}, []
     for declared in named:
         meant = [
@@ -183,12 +185,16 @@ def _reconcile(found: Detection, named: Sequence[Gpu], *, all_gpus: bool) -> Non
         for name in meant if all_gpus else meant[:1]:
             gpu = left.pop(name)
             kept[name] = gpu if gpu.vram_gb is not None else replace(gpu, vram_gb=declared.vram_gb)
-            said_gb, sizes_gb = declared.vram_gb, (gpu.vram_gb, _offered_gb(gpu))
-            if said_gb and gpu.vram_gb and all(abs(said_gb - (size or 0)) > SAME_MEMORY_GB for size in sizes_gb):
-                told = f"{gpu.name} is declared with {said_gb:g} GB and has {sizes_gb[1]:g}"
-                found.differences += [] if told in found.differences else [told]
+            declared_gb, sizes_gb = declared.vram_gb, (gpu.vram_gb, _offered_gb(gpu))
+            if (
+                declared_gb
+                and gpu.vram_gb
+                and all(abs(declared_gb - (size or 0)) > SAME_MEMORY_GB for size in sizes_gb)
+            ):
+                message = f"{gpu.name} is declared with {declared_gb:g} GB and has {sizes_gb[1]:g}"
+                found.differences += [] if message in found.differences else [message]
     if unmatched and (not all_gpus or not kept):
-        # The machine is not the one that the settings describe: its cards are offered under their real names.
+        # The machine does not match the settings, so its cards are offered under their real names.
         kept |= list(left.items())[: None if all_gpus else len(unmatched)]
         where = "" if given_gpus() is None else " within CUDA_VISIBLE_DEVICES"
         found.differences.append(f"{_listed(named)} declared, but the driver lists {_listed(detected.values())}{where}")

@@ -11,52 +11,53 @@ from ringraft.state.matching import WHOLE_GPU, fits_gpu, gpu_count, gpu_fraction
 from ringraft.worker.executors import Executor
 
 Wanted = str | Mapping[str, Any] | None
-"""The ``gpu`` of an item's requirements."""
+"""The ``gpu`` field of an item's requirements."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """The cards of one lease."""
+    """The cards assigned to one lease."""
 
     ids: tuple[str, ...]
     part: int
-    """Of each card, out of ``WHOLE_GPU``."""
+    """The share of each card, in units of which ``WHOLE_GPU`` make one card."""
     shared_gpu: int | None
 
 
 class Gpus:
-    """The GPUs of this worker, and the leases that hold them.
+    """This worker's GPUs, and the leases that hold them.
 
-    The cluster grants no more than fits, so each item finds its cards at once. It waits only while the process of a
-    lost or cancelled lease, or of an item that has borrowed them, still runs on them.
+    The cluster grants only what fits, so an item normally gets its cards at once. It waits only while they are still
+    used by the process of a lost or cancelled lease, or by an item that borrowed them.
     """
 
     def __init__(
         self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str], *, isolate: bool = False,
         recall: Callable[[int], None] = lambda token: None,
     ) -> None:  # fmt: skip
-        """``offered`` as the capabilities have them, ``ids`` as ``CUDA_VISIBLE_DEVICES`` names them, in one order.
+        """``offered`` lists the GPUs as in the capabilities, and ``ids`` their ``CUDA_VISIBLE_DEVICES`` ids in that
+        order.
 
-        ``isolate``: no item sees a GPU unless it asks for one. ``recall`` stops the item with this token, whose
-        borrowed card a lease needs.
+        With ``isolate``, an item sees no GPU unless it requests one. ``recall`` stops the item with the given token
+        when a lease needs the card that the item borrowed.
         """
         self._recall = recall
         self._gangs: set[int] = set()
         self._isolate = isolate
         self._lent: dict[int, str] = {}
-        """The cards of items that asked for none, by token. The cluster does not count them."""
+        """Cards borrowed by items that requested none, by token. The cluster does not know about them."""
         self._waiting: set[int] = set()
         self._holds: dict[int, Hold] = {}
         self._freed = asyncio.Event()
         self.offer(offered, ids)
 
     def offer(self, offered: Sequence[Mapping[str, Any]], ids: Sequence[str]) -> None:
-        """Replace the GPUs that there are. Running items keep theirs."""
+        """Replace the list of available GPUs. Running items keep theirs."""
         self._offered = dict(zip(ids, offered, strict=False))
         self._freed.set()
 
     def admit(self, items: Sequence[tuple[Mapping[str, Any], Executor | None]]) -> None:
-        """Assign cards to the items of one claim: first the leased ones, then what is left to those that borrow."""
+        """Assign cards to the items of one claim: leased cards first, then the rest to items that may borrow."""
         self._gangs |= {item["lease"]["token"] for item, _ in items if item.get("gang")}
         for item, _ in sorted(items, key=lambda pair: bool(pair[0].get("gang"))):
             self.reserve(*_request(item))
@@ -67,18 +68,18 @@ class Gpus:
                 self._lent[item["lease"]["token"]] = max(free, key=self._size)
 
     def not_lent(self) -> list[Mapping[str, Any]] | None:
-        """The GPUs that a claim may offer while some are lent; None while none is."""
+        """The GPUs that a claim may offer while some are lent, or None if none is lent."""
         return [gpu for name, gpu in self._offered.items() if name not in self._lent.values()] if self._lent else None
 
     async def visible(self, item: Mapping[str, Any], executor: Executor) -> tuple[str, ...] | None:
-        """The ids of the GPUs that an admitted item's program may see; None: those that the worker sees."""
+        """The ids of the GPUs that an admitted item's program may see. None means all that the worker sees."""
         token, wanted, shared_gpu = _request(item)
         if wanted is not None:
             return await self.take(token, wanted, shared_gpu)
         if token in self._lent:
             return (self._lent[token],)
         if self._borrows(item, executor) and not self._offered:
-            return None  # Without pynvml the machine may have cards that nobody can lease.
+            return None  # Without pynvml the machine may have cards that cannot be leased.
         return () if self._isolate or executor.isolates_gpus or item.get("game") else None
 
     def _borrows(self, item: Mapping[str, Any], executor: Executor | None) -> bool:
@@ -86,7 +87,7 @@ class Gpus:
         return may_borrow and not item.get("game") and _request(item)[1] is None
 
     def reserve(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> bool:
-        """Assign a lease its cards unless it has them; False when they are not free yet.
+        """Assign cards to a lease unless it has them. Returns False if they are not free yet.
 
         Leases with the same ``shared_gpu`` get the same card. Otherwise the smallest cards that fit are chosen.
         """
@@ -105,19 +106,19 @@ class Gpus:
         return [borrower for borrower, name in self._lent.items() if name in self._holds[token].ids]
 
     async def take(self, token: int, wanted: Wanted, shared_gpu: int | None = None) -> tuple[str, ...]:
-        """The ids of a lease's cards; waits until they can be reserved."""
+        """Wait until a lease's cards can be reserved, and return their ids."""
         while not self.reserve(token, wanted, shared_gpu):
             self._freed.clear()
             await self._freed.wait()
         return self._holds[token].ids
 
     def end_loan(self, token: int) -> None:
-        """The item's process has ended, so it needs no borrowed card while its files are stored."""
+        """Return a borrowed card when the item's process has exited. Storing its files needs no GPU."""
         if self._lent.pop(token, None):
             self._freed.set()
 
-    def give_back(self, token: int) -> None:
-        """The lease's run has ended."""
+    def release(self, token: int) -> None:
+        """Free the cards of a lease whose run has ended."""
         self.end_loan(token)
         self._gangs.discard(token)
         self._waiting.discard(token)
@@ -127,7 +128,7 @@ class Gpus:
     def _choose(self, wanted: Wanted, shared_gpu: int | None, *, is_gang: bool) -> tuple[str, ...] | None:
         fitting = [name for name, gpu in self._offered.items() if wanted is not None and fits_gpu(wanted, gpu)]
         count = min(max(1, int(gpu_count(wanted))), len(fitting))
-        # Claims leave lent cards out, so another card is about to be free. A gang is placed on all registered cards.
+        # Claims exclude lent cards, so another card is about to be free. Gangs are placed on all registered cards.
         not_lent = [name for name in fitting if name not in self._lent.values()]
         if not is_gang and len(not_lent) >= count:
             fitting = not_lent
@@ -141,7 +142,7 @@ class Gpus:
         ]:
             usable = [name for name in joined if used[name] + part <= WHOLE_GPU]
         else:
-            # Room on a card that others share is not enough: the cluster may fill both shared GPUs.
+            # Spare room on a card of another shared GPU is not enough, because the cluster may fill both.
             usable = [name for name in fitting if not used[name]]
         return tuple(usable[:count]) if len(usable) >= count else None
 

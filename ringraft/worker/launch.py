@@ -1,10 +1,10 @@
 """The first code in an item's process: ``python launch.py [--variables FD] DIRECTORY PARENT_PID USER [GROUP]…``.
 
-It enters the control groups, ties the process to the worker's life, undoes what the process has inherited from the
-worker and from Python, and executes the declared command. ``entry.py`` starts the same way.
+It joins the control groups, sets the parent-death signal, resets the state inherited from the worker and from Python,
+and executes the declared command. ``entry.py`` starts the same way.
 
-It may start as root, so nothing of an executor or a bundle may affect it: it imports only the standard library, runs in
-Python's isolated mode, and reads the command's variables, such as ``LD_PRELOAD``, as JSON from the descriptor FD.
+It may start as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
+isolated mode, and reads the command's variables, such as ``LD_PRELOAD``, as JSON from the descriptor FD.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
 ERROR_FILE: Final = "error.json"
 EXIT_FILE: Final = "exit-code"
-"""Written when an entry point has ended. It replaces the interpreter's exit code: its shutdown may hang or crash."""
+"""Holds an entry point's exit code. It overrides the interpreter's, whose shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"
-"""Of a control group; who writes 0 there is in it."""
+"""A process joins a control group by writing 0 to this file."""
 VARIABLES_OPTION: Final = "--variables"
 CANNOT_EXECUTE: Final = 126
 """The exit code of a shell for a program that it cannot start."""
 PR_SET_PDEATHSIG: Final = 1
 PR_SET_NO_NEW_PRIVS: Final = 38
 NICE: Final = 5
-"""Work yields to the node that renews its leases: a pegged machine must not lose them."""
+"""Programs run at a lower priority than the worker, so that a busy machine still renews its leases."""
 
 
 def main(arguments: list[str]) -> int:
-    """Become the command of the item in the directory. Returns an exit code only when that fails."""
+    """Execute the item's command. Returns an exit code only if that fails."""
     variables: dict[str, str] | None = None
     if arguments[0] == VARIABLES_OPTION:
         with open(int(arguments[1]), "rb") as file:
@@ -57,13 +57,13 @@ def main(arguments: list[str]) -> int:
 
 
 def enter(arguments: list[str]) -> dict[str, Any]:
-    """Set this process up for an item, as USER unless that is empty; the contents of the item file."""
+    """Set up this process for an item, as USER unless that is empty. Returns the contents of the item file."""
     directory, parent_pid, name, groups = Path(arguments[0]), int(arguments[1]), arguments[2], arguments[3:]
     for group in groups:
         (Path(group) / PROCESSES_FILE).write_text("0")
     if name:
-        # Before anything is read: programs of the same user can change what lies in the directory, and another user's
-        # death signal would be forgotten.
+        # Switch before reading anything, because the user's other programs can modify the directory. Switching also
+        # clears the parent-death signal, so it must come first.
         become(name)
     bind_to_worker(parent_pid)
     reset_signals()
@@ -75,7 +75,7 @@ def enter(arguments: list[str]) -> dict[str, Any]:
 
 
 def become(name: str) -> None:
-    """Go on as this user, for good, with the groups that it has for devices."""
+    """Switch permanently to this user, with its supplementary groups, which give access to devices."""
     user = pwd.getpwnam(name)
     os.fchown(sys.stdout.fileno(), user.pw_uid, user.pw_gid)  # or the program cannot open /dev/stdout
     os.initgroups(name, user.pw_gid)
@@ -84,10 +84,10 @@ def become(name: str) -> None:
 
 
 def bind_to_worker(parent_pid: int) -> None:
-    """Have the kernel kill this process when the worker dies, and never give it more rights than the worker has.
+    """Have the kernel kill this process when the worker dies, and forbid it to gain privileges.
 
-    Both marks survive execve; with the second sudo and other programs that change the user stay powerless.
-    Elsewhere than on Linux the next start of the worker ends what is left.
+    Both settings survive execve. The second one disables sudo and other setuid programs. On systems other than Linux,
+    the worker kills leftover processes at its next start.
     """
     if not sys.platform.startswith("linux"):
         return
@@ -96,7 +96,7 @@ def bind_to_worker(parent_pid: int) -> None:
         if libc.prctl(option, value, 0, 0, 0) != 0:
             raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
     if os.getppid() != parent_pid:
-        raise SystemExit("the worker ended before this process began")
+        raise SystemExit("the worker exited before this process started")
 
 
 def reset_signals() -> None:

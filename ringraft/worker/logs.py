@@ -1,4 +1,4 @@
-"""What executors print, kept for people: one file an attempt, bounded in size and in number."""
+"""Stores the output of executors: one file for each attempt, bounded in size and number."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from types import TracebackType
 from typing import Final
 
 LOG_BYTES_MAX: Final = 1 << 20
-"""One file holds at most this. When it is full its older half goes: errors stand at the end."""
+"""The size limit of one file. When it is reached the older half is dropped, because errors come last."""
 LOGS_MAX: Final = 1000
 CUT: Final = b"[... earlier output was dropped ...]\n"
 HALF_BYTES: Final = len(CUT) + LOG_BYTES_MAX // 2
-"""Where writing goes on in the file that takes the place of a full one."""
+"""The offset at which new output continues in the file that replaces a full one."""
 LOG_NAME: Final = re.compile(r"(?P<work_id>.+)\.(?P<token>\d+)\.log\Z")
 TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 """A colour or a cursor movement, as loggers and progress bars write them."""
 
 
 class ItemLog:
-    """The log file of one attempt while it runs."""
+    """The log file of a running attempt."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -35,18 +35,18 @@ class ItemLog:
         self.close()
 
     def write(self, data: bytes) -> None:
-        """Append; ``data`` is far smaller than the limit."""
+        """Append ``data``, which must be far smaller than the size limit."""
         if self._size + len(data) > LOG_BYTES_MAX:
             self._drop_older_half()
         self._file.write(data)
         self._size += len(data)
 
-    def tell(self, text: str) -> None:
-        """Append a line of the worker's own."""
+    def note(self, text: str) -> None:
+        """Append a message from the worker."""
         self.write(f"{text}\n".encode(errors="replace"))
 
     def last_line(self, chars_max: int) -> str:
-        """The last line that is not empty, printable characters only."""
+        """The last non-empty line, with printable characters only."""
         self._file.seek(max(0, self._size - 4096))
         text = TERMINAL_CODE.sub("", self._file.read().decode("utf-8", "replace"))
         lines = [line.strip() for line in text.splitlines()]
@@ -54,11 +54,10 @@ class ItemLog:
         return printable(next((line for line in reversed(lines) if line), ""), chars_max)
 
     def close(self) -> None:
-        """Nothing is written any more."""
         self._file.close()
 
     def _drop_older_half(self) -> None:
-        """Go on in a file of its own, so that who reads the full one reads it to its end."""
+        """Continue in a new file, so that a reader of the full one can still read it to its end."""
         self._file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
         tail = self._file.read()
         place = self.path.with_suffix(".next")
@@ -78,14 +77,14 @@ class Logs:
         self._directory = directory
 
     def open(self, work_id: str, token: int) -> ItemLog:
-        """A new log; the oldest file goes when there are too many."""
+        """Create an attempt's log, and delete the oldest ones beyond ``LOGS_MAX``."""
         logs = sorted(self._directory.glob("*.log"), key=lambda path: path.stat().st_mtime_ns)
         for path in logs[: max(0, len(logs) - LOGS_MAX + 1)]:
             path.unlink(missing_ok=True)
         return ItemLog(self._directory / f"{work_id}.{token}.log")
 
     def path(self, work_id: str) -> Path | None:
-        """The log of the latest attempt that ran here; ids are equal ignoring case."""
+        """The log of the item's latest attempt on this worker. Work ids are case-insensitive."""
         found: dict[int, Path] = {}
         for path in self._directory.glob("*.log"):
             name = LOG_NAME.match(path.name)

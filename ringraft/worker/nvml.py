@@ -12,23 +12,23 @@ from typing import Any, Final
 from ringraft.base.extras import install_hint
 
 DRIVER_FILE: Final = Path("/proc/driver/nvidia/version")
-"""There when the kernel has NVIDIA's driver, except under WSL and in some sandboxes."""
+"""Exists when NVIDIA's kernel driver is loaded, except under WSL and in some sandboxes."""
 GIB: Final = 1 << 30
 
 
 @dataclass(frozen=True, slots=True)
 class Gpu:
-    """A card or a MIG slice. None: the driver does not say."""
+    """A card or a MIG slice. A field is None if the driver does not report it."""
 
     name: str
     uuid: str | None = None
     vram_gb: float | None = None
     vram_used_gb: float | None = None
     percent: int | None = None
-    """Its load."""
+    """Utilization."""
     celsius: int | None = None
     errors: int | None = None
-    """Memory errors since the driver was loaded that it could not correct."""
+    """Uncorrectable memory errors since the driver was loaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,12 +36,12 @@ class Device:
     """A physical card."""
 
     index: int
-    """As ``nvidia-smi`` shows it."""
+    """The index that ``nvidia-smi`` shows."""
     card: Gpu | None = None
-    """None when it does not answer."""
+    """None if the card does not respond."""
     error: str | None = None
     bus: tuple[int, ...] | None = None
-    """Its PCI address."""
+    """The PCI address."""
     slices: tuple[Gpu, ...] | None = None
     """None unless MIG is on."""
     old_slice_ids: dict[str, Gpu] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class Device:
 
 
 class NoLibrary(Exception):
-    """NVML cannot be asked here; the message says why."""
+    """NVML is not available. The message gives the reason."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -57,7 +57,7 @@ class NoLibrary(Exception):
 
 
 class DriverFailure(Exception):
-    """NVML is installed and its driver does not answer."""
+    """NVML is installed, but the driver does not respond."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__(f"the NVIDIA driver does not answer ({error}): see nvidia-smi")
@@ -84,7 +84,7 @@ def devices() -> list[Device]:
 
 
 def _device(nvml: Any, index: int) -> Device | None:
-    """None for a card that a device cgroup denies: CUDA does not count it either."""
+    """Query one card. Returns None if a device cgroup denies access, because CUDA does not count such a card either."""
     handle = None
     try:
         handle = nvml.nvmlDeviceGetHandleByIndex(index)
@@ -103,7 +103,7 @@ def _device(nvml: Any, index: int) -> Device | None:
 
 
 def _slices(nvml: Any, parent: Any, card: Gpu) -> Iterator[tuple[str, Gpu]]:
-    """Each MIG slice with its id in the old form. Heat and memory errors are the card's."""
+    """Yield each MIG slice with its old-style id. Temperature and memory errors are those of the card."""
     for index in range(_optional(nvml, "nvmlDeviceGetMaxMigDeviceCount", parent) or 0):
         handle = _optional(nvml, "nvmlDeviceGetMigDeviceHandleByIndex", parent, index)
         if handle is None:
@@ -131,7 +131,7 @@ def _gpu(nvml: Any, handle: Any) -> Gpu:
 
 
 def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
-    """Total and used. A GB10 has no memory of its own, and a MIG container may not ask for its card's."""
+    """Total and used memory. A GB10 has no memory of its own, and a MIG container may not query its card's."""
     try:
         memory = nvml.nvmlDeviceGetMemoryInfo(handle)
     except nvml.NVMLError as error:
@@ -142,7 +142,10 @@ def _memory_gb(nvml: Any, handle: Any) -> tuple[float | None, float | None]:
 
 
 def _optional(nvml: Any, function: str, *args: Any) -> Any:
-    """The answer to a query that not every card, driver or pynvml has, or None. Raises NVMLError for a lost card."""
+    """Call a function that some cards, drivers or pynvml versions lack, or return None.
+
+    Raises NVMLError for a lost card.
+    """
     try:
         return getattr(nvml, function)(*args) if hasattr(nvml, function) else None
     except nvml.NVMLError as error:

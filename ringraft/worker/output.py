@@ -1,6 +1,6 @@
-"""What items wrote below ``output/``: an artifact lies in the store as well, and its first copy goes after a day.
+"""Cleans up the shared ``output/`` directory: a file that was stored as an artifact is deleted there after a day.
 
-Which files these are is noted on the files themselves, so nothing else that a program keeps there is ever touched.
+Such files are marked with an extended attribute, so other files that a program keeps there are never touched.
 """
 
 from __future__ import annotations
@@ -12,24 +12,27 @@ from pathlib import Path
 from typing import Final
 
 MARK: Final = "user.ringraft.kept"
-"""An extended attribute: size and time of change when the file was taken into the store."""
-KEPT_S: Final = 86_400.0
-"""Long enough to look at what an item has made where it was made."""
+"""The extended attribute. Its value is the file's size and modification time when it was stored."""
+RETENTION_S: Final = 86_400.0
+"""How long a stored file stays, so that users can inspect it where it was written."""
 
 
 def mark(path: Path) -> None:
-    """Note that the store has this file. Where the file system has no such notes the file stays."""
+    """Mark a file as stored. On a file system without extended attributes the file is never cleaned up."""
     with contextlib.suppress(OSError):
         os.setxattr(path, MARK, _state(path))
 
 
 def tidy(output: Path, now_s: float) -> int:
-    """Remove marked files that nobody changed for ``KEPT_S``; how many. ``now_s`` by the wall clock."""
+    """Remove marked files that have not changed for ``RETENTION_S``, and return their number.
+
+    ``now_s`` is wall-clock time.
+    """
     removed = 0
     for path in _files(output):
         with contextlib.suppress(OSError):  # not marked, or gone
             is_same = os.getxattr(path, MARK, follow_symlinks=False) == _state(path)
-            if is_same and now_s - path.lstat().st_mtime > KEPT_S:
+            if is_same and now_s - path.lstat().st_mtime > RETENTION_S:
                 path.unlink()
                 removed += 1
     return removed

@@ -1,7 +1,7 @@
-"""One attempt at one item: a process of its own, its directory, and what it leaves behind.
+"""The process of one attempt, its run directory, and the files that it leaves.
 
-``runs/{work_id}.{token}/`` holds ``item.json`` (what to do), ``process.json`` (who does it, so that
-a later worker can end it), ``progress.json``, and at the end ``result.json`` or ``error.json``.
+``runs/{work_id}.{token}/`` holds ``item.json`` (the input), ``process.json`` (the pid, so that a restarted worker can
+kill the process), ``progress.json``, and finally ``result.json`` or ``error.json``.
 """
 
 from __future__ import annotations
@@ -60,55 +60,55 @@ SCRATCH_DIRECTORY: Final = "work"
 COLLECTED_DIRECTORY: Final = "out"
 INPUTS_DIRECTORY: Final = "inputs"
 FINISHED_FILE: Final = "finished.json"
-"""The worker's record of a success whose artifacts are being stored, for its next start."""
+"""Records a success whose artifacts are still being stored, so that a restarted worker can finish the job."""
 TEMPORARY_DIRECTORY: Final = "tmp"
 FILE_BYTES_MAX: Final = 1_000_000
-"""A result file with what it spawns is not even read beyond this: the cluster takes no larger body."""
+"""The size limit of a result file, including spawned items. The cluster accepts no larger request body."""
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
 UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
 SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
 OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-"""The limit that programs get: the worker's own at its start, before the node raises it for its connections."""
+"""The open-file limit for programs: the worker's own at startup, before the node raises it."""
 OUTPUT_END_S: Final = 1.0
-"""How long output may still come after the process ended: a stray child may hold the pipe."""
+"""How long to wait for more output after the process exits, because a stray child may hold the pipe open."""
 SAME_START_S: Final = 0.05
-"""Start times of one process, read twice, differ by rounding only."""
+"""Two readings of one process's start time differ only by rounding."""
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
-    """Where an item's process reads and writes."""
+class RunContext:
+    """The directories, user and control groups of an attempt's process."""
 
     run: Path
-    """Its own directory; gone when its ending is reported."""
+    """The attempt's directory. It is removed once the attempt's report is spooled."""
     output: Path
     """The output directory: shared by all items of its type, or inside ``run`` for an executor that collects."""
     files: Path
     """This node's content store."""
     user: User | None = None
-    """Whom its program runs as; None: as this process."""
+    """The user that the program runs as. None means the worker's user."""
     groups: Groups | None = None
-    """What makes control groups; None: its program shares this process's."""
+    """Creates the program's control group. With None the program shares the worker's."""
     passed_variables: tuple[str, ...] = ()
-    """The worker's variables that its program gets besides the usual ones."""
+    """The names in ``worker.pass_environment``."""
     spare_home: Path | None = None
-    """``HOME`` for a user who cannot write to their own, shared by all items; None: one inside ``run``."""
+    """``HOME`` for a user who cannot write to their own, shared by all items. None means a directory inside ``run``."""
     inputs: Mapping[str, Path] = field(default_factory=dict)
     """The attempt's own copies of its input files, by SHA-256."""
     bundle: Prepared | None = None
-    """What the working directory is filled from."""
+    """The bundle that the working directory is filled from."""
     workdir: Path | None = None
-    """Where the program starts instead of a new directory."""
+    """An existing directory to start the program in, instead of a new one."""
 
     @property
     def sources(self) -> Sources:
-        """Where the program's artifacts may lie."""
+        """The directories that may contain the program's artifacts."""
         collect = self.output == self.run / COLLECTED_DIRECTORY
         return Sources(self.run, self.scratch, self.output, collect, None if self.user is None else self.user.uid)
 
     @property
     def scratch(self) -> Path:
-        """The directory that the program starts in. It is empty, so no file of the program collides with ours."""
+        """The program's working directory. It is separate from ``run``, so that file names cannot collide."""
         return self.workdir or self.run / SCRATCH_DIRECTORY
 
     @property
@@ -119,7 +119,7 @@ class Places:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """It did what was asked."""
+    """The outcome of a successful attempt."""
 
     result: Any = None
     artifacts: Any = None
@@ -127,36 +127,36 @@ class Finished:
     then: Any = None
 
     def body(self) -> dict[str, Any]:
-        """As ``/work/complete`` takes it."""
+        """The fields for ``/work/complete``."""
         parts = {"result": self.result, "artifacts": self.artifacts, "spawn": self.spawn, "then": self.then}
         return {name: part for name, part in parts.items() if part is not None}
 
 
-class Told(asyncio.SubprocessProtocol):
-    """What the loop tells of a process. Its end and that of its output are two things: a child may hold the pipe."""
+class ProcessEvents(asyncio.SubprocessProtocol):
+    """Receives a process's output and exit. The two end separately, because a child may hold the pipe open."""
 
     def __init__(self, log: ItemLog) -> None:
-        self.has_ended = asyncio.Event()
-        self.is_silent = asyncio.Event()
+        self.exited = asyncio.Event()
+        self.output_closed = asyncio.Event()
         self._log = log
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         self._log.write(data)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        self.is_silent.set()
+        self.output_closed.set()
 
     def process_exited(self) -> None:
-        self.has_ended.set()
+        self.exited.set()
 
 
 class ItemProcess:
-    """A running executor. Every stop goes to its whole process group."""
+    """A running executor process. Signals go to its whole process group."""
 
     def __init__(
         self,
         process: asyncio.SubprocessTransport,
-        told: Told,
+        events: ProcessEvents,
         directory: Path,
         log: ItemLog,
         group: Group | None,
@@ -164,10 +164,10 @@ class ItemProcess:
     ) -> None:
         self._link = link
         self._process = process
-        self._told = told
+        self._events = events
         self._directory = directory
         self._group = group
-        self._lack: str | None = None
+        self._oom_message: str | None = None
         self._log = log
 
     @classmethod
@@ -175,40 +175,40 @@ class ItemProcess:
         cls,
         executor: Executor,
         item: Mapping[str, Any],
-        places: Places,
+        context: RunContext,
         log: ItemLog,
         surroundings: Mapping[str, Any] | None = None,
         gpus: Sequence[str] | None = None,
     ) -> ItemProcess:
-        """Start the executor on an item of the API's form. Raises OSError.
+        """Start the executor for an item, given in the API's format. Raises OSError.
 
-        ``surroundings`` are the items it waited for and the best model, for an executor that asks for them; ``gpus``
-        are the ids of those that it may see; None: those that the worker sees.
+        ``surroundings`` holds the item's dependencies and the best model, if the executor requested them. ``gpus`` are
+        the ids of the GPUs that the program may see. None means all that the worker sees.
         """
-        # The results of hundreds of items take long to write, and this may be the loop that keeps a log alive.
-        await asyncio.to_thread(prepare, executor, item, places, surroundings)
-        directory = places.run
-        group = places.groups.make(directory.name) if places.groups is not None else None
+        # Use a thread: writing the results of hundreds of dependencies is slow, and this loop may also run Raft.
+        await asyncio.to_thread(prepare, executor, item, context, surroundings)
+        directory = context.run
+        group = context.groups.make(directory.name) if context.groups is not None else None
         arguments = [
             str(directory),
             str(os.getpid()),
-            places.user.name if places.user is not None else "",
+            context.user.name if context.user is not None else "",
             *(map(str, group.paths) if group is not None else ()),
         ]
         link = make_short_link(directory)
         cpus = (item.get("requirements") or {}).get("cpus")
         try:
-            variables = environment(executor, places, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
-            variables |= input_variables(executor, item.get("config") or {}, places) | traced()
-            with (directory / CONFIG_FILE).open("rb") as config, launcher(executor, places, variables) as first:
-                process, told = await asyncio.get_running_loop().subprocess_exec(
-                    lambda: Told(log),
+            variables = environment(executor, context, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
+            variables |= input_variables(executor, item.get("config") or {}, context) | traced()
+            with (directory / CONFIG_FILE).open("rb") as config, launcher(executor, context, variables) as first:
+                process, events = await asyncio.get_running_loop().subprocess_exec(
+                    lambda: ProcessEvents(log),
                     *first.command,
                     *arguments,
                     stdin=config,
                     stdout=asyncio.subprocess.PIPE,
                     stderr=asyncio.subprocess.STDOUT,
-                    cwd=places.scratch,
+                    cwd=context.scratch,
                     env=first.variables,
                     pass_fds=first.descriptors,
                     start_new_session=True,
@@ -219,29 +219,29 @@ class ItemProcess:
             if group is not None:
                 await group.end()
             raise
-        started = cls(process, told, directory, log, group, link)
-        with contextlib.suppress(psutil.NoSuchProcess):  # it has ended already
+        started = cls(process, events, directory, log, group, link)
+        with contextlib.suppress(psutil.NoSuchProcess):  # already exited
             born_s = psutil.Process(started.pid).create_time()
             record = {"pid": started.pid, "born_s": born_s, "boot_s": psutil.boot_time()}
-            note(directory / PROCESS_FILE, json.dumps(record))
+            write_new(directory / PROCESS_FILE, json.dumps(record))
         return started
 
     @property
     def pid(self) -> int:
-        """Its process id, which is also its group's."""
+        """The process id, which is also the id of its process group and session."""
         return self._process.get_pid()
 
     async def wait(self) -> int:
-        """The exit code, once the process and its output have ended; nothing of its groups is left."""
+        """Wait for the process and its output to end, kill its remaining children, and return the exit code."""
         try:
-            await self._told.has_ended.wait()
+            await self._events.exited.wait()
             kill_session(self.pid)
             if self._group is not None:
-                self._lack = self._group.lack_of_memory()
+                self._oom_message = self._group.oom_message()
                 await self._group.end()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(OUTPUT_END_S):
-                    await self._told.is_silent.wait()
+                    await self._events.output_closed.wait()
         finally:
             self._process.close()
             if self._link is not None:
@@ -253,26 +253,26 @@ class ItemProcess:
         return code
 
     def terminate(self) -> None:
-        """Ask the group to end."""
+        """Send SIGTERM to the process group."""
         kill_group(self.pid, signal.SIGTERM)
 
     def kill(self) -> None:
-        """End it now, with all that it has started."""
+        """Kill the process and all its descendants."""
         kill_session(self.pid)
         if self._group is not None:
             self._group.kill()
 
     def ending(self, code: int) -> Finished | Broken:
-        """What an exit with ``code`` means, from the files it left."""
+        """The attempt's outcome, from the exit code and the files that the process left."""
         found = ending(self._directory, code, self._log)
-        if self._lack is not None and isinstance(found, Broken):
-            return replace(found, error=f"{self._lack}: {found.error}"[:ERROR_CHARS_MAX])
+        if self._oom_message is not None and isinstance(found, Broken):
+            return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
         return found
 
 
 @dataclass(frozen=True, slots=True)
 class Launcher:
-    """How an item's process is started, up to the arguments that ``launch.enter`` takes."""
+    """The command that starts an item's process, without the arguments for ``launch.enter``."""
 
     command: tuple[str, ...]
     variables: Mapping[str, str]
@@ -280,14 +280,14 @@ class Launcher:
 
 
 @contextlib.contextmanager
-def launcher(executor: Executor, places: Places, variables: Mapping[str, str]) -> Iterator[Launcher]:
-    """The launcher of a program that is to get ``variables``; start it inside the block. Raises OSError."""
+def launcher(executor: Executor, context: RunContext, variables: Mapping[str, str]) -> Iterator[Launcher]:
+    """The launcher for a program with these environment variables. Start it inside the block. Raises OSError."""
     if executor.command is None:
-        # -P: the working directory is no place to import ringraft from. -s: nor is another user's HOME, for root.
-        flags = ("-P", "-s") if places.user is not None else ("-P",)
+        # -P: do not import ringraft from the working directory. -s: root must not import from another user's HOME.
+        flags = ("-P", "-s") if context.user is not None else ("-P",)
         yield Launcher((sys.executable, *flags, "-m", "ringraft.worker.entry"), variables)
         return
-    with tempfile.TemporaryFile(dir=places.run) as file:
+    with tempfile.TemporaryFile(dir=context.run) as file:
         file.write(json.dumps(variables).encode())
         file.seek(0)
         command = (sys.executable, "-I", "-S", launch.__file__, launch.VARIABLES_OPTION, str(file.fileno()))
@@ -295,25 +295,25 @@ def launcher(executor: Executor, places: Places, variables: Mapping[str, str]) -
 
 
 def attempt_of(item: Mapping[str, Any]) -> int:
-    """Which attempt at it this one is, from 1."""
+    """The number of the current attempt, starting at 1."""
     return int(item.get("attempt") or 0) + 1
 
 
 def prepare(
-    executor: Executor, item: Mapping[str, Any], places: Places, surroundings: Mapping[str, Any] | None
+    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
 ) -> None:
-    """Write what the process reads at its start."""
-    places.run.mkdir(parents=True, mode=0o700, exist_ok=True)
-    places.scratch.mkdir(exist_ok=True)
-    (places.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
-    places.output.mkdir(parents=True, exist_ok=True)
-    restore_access(places.output)
-    if writable_home(places.user) is None:
-        places.home.mkdir(mode=0o700, exist_ok=True)
-        restore_access(places.home)
-        if places.user is not None:
-            os.chown(places.home, places.user.uid, places.user.gid)
-            places.home.chmod(0o700)
+    """Create the attempt's directories and input files."""
+    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
+    context.scratch.mkdir(exist_ok=True)
+    (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
+    context.output.mkdir(parents=True, exist_ok=True)
+    restore_access(context.output)
+    if writable_home(context.user) is None:
+        context.home.mkdir(mode=0o700, exist_ok=True)
+        restore_access(context.home)
+        if context.user is not None:
+            os.chown(context.home, context.user.uid, context.user.gid)
+            context.home.chmod(0o700)
     config = item.get("config") or {}
     description: dict[str, Any] = {
         "work_id": item["work_id"],
@@ -323,98 +323,98 @@ def prepare(
         "config": config,
         "command": executor.command,
         "entry_point": executor.entry_point,
-        "scratch": str(places.scratch),
+        "scratch": str(context.scratch),
         "open_files": OPEN_FILES,
-        "output_dir": str(places.output),
-        "files": str(places.files),
-        "inputs": {sha256: str(path) for sha256, path in places.inputs.items()},
+        "output_dir": str(context.output),
+        "files": str(context.files),
+        "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
         "reported": item.get("progress"),
         "campaign": item.get("campaign"),
     }
-    if places.bundle is not None:
-        description["bundle"] = {"directory": str(places.bundle.directory), "shared": places.bundle.shared}
+    if context.bundle is not None:
+        description["bundle"] = {"directory": str(context.bundle.directory), "shared": context.bundle.shared}
     gang = item.get("gang")
     if gang is not None:
         description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
-    (places.run / ITEM_FILE).write_text(json.dumps(description))
-    (places.run / CONFIG_FILE).write_text(json.dumps(config))
+    (context.run / ITEM_FILE).write_text(json.dumps(description))
+    (context.run / CONFIG_FILE).write_text(json.dumps(config))
     if surroundings is not None:
-        (places.run / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
-    if places.user is not None:
+        (context.run / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
+    if context.user is not None:
         for name in (*executor.files(config), *named_files(item.get("progress"))):
-            places.user.let_read(places.files / name[:2] / name)
-        places.user.give(places.run)
-        os.chown(places.output, places.user.uid, places.user.gid)
+            context.user.grant_read(context.files / name[:2] / name)
+        context.user.give(context.run)
+        os.chown(context.output, context.user.uid, context.user.gid)
 
 
 def restore_access(directory: Path) -> None:
-    """Make a directory that items share writable again: an earlier one may have copied a read-only one onto it."""
+    """Make a shared directory writable again. An earlier item may have copied a read-only directory onto it."""
     if (mode := directory.stat().st_mode) & stat.S_IRWXU != stat.S_IRWXU:
         directory.chmod(mode | stat.S_IRWXU)
 
 
 def environment(
     executor: Executor,
-    places: Places,
+    context: RunContext,
     gpus: Sequence[str] | None,
     *,
     cpus: float | None = None,
     link: Path | None = None,
 ) -> dict[str, str]:
-    """All variables that the process sees. None of them is a credential of the worker.
+    """The process's complete environment. It contains none of the worker's credentials.
 
-    ``gpus`` are the ids of those that it may see; None: all there are. ``cpus`` is what the item asked for, and
-    ``link`` is a short path to ``places.run``.
+    ``gpus`` are the ids of the visible GPUs, or None for all. ``cpus`` is the item's requirement, and ``link`` is a
+    short path to ``context.run``.
     """
-    from_worker = inherited(places.passed_variables)
+    from_worker = inherited(context.passed_variables)
     return {
         **from_worker,
         **({} if gpus is None else {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}),
         "PATH": search_path(),
-        "HOME": str(places.home),
-        **dict.fromkeys(("USER", "LOGNAME"), user_name(places.user)),
-        "PWD": str(places.scratch),
+        "HOME": str(context.home),
+        **dict.fromkeys(("USER", "LOGNAME"), user_name(context.user)),
+        "PWD": str(context.scratch),
         "LANG": "C.UTF-8",
-        "TMPDIR": str((link or places.run) / TEMPORARY_DIRECTORY),
+        "TMPDIR": str((link or context.run) / TEMPORARY_DIRECTORY),
         "PYTHONUNBUFFERED": "1",
         "PYTHONHASHSEED": "0",
         **thread_counts(cpus),
         **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
         **executor.environment,
         "PYTHONPATH": python_path(executor.environment, from_worker),
-        "RINGRAFT_ITEM_FILE": str(places.run / ITEM_FILE),
-        "RINGRAFT_RESULT_FILE": str(places.run / RESULT_FILE),
-        "RINGRAFT_ERROR_FILE": str(places.run / ERROR_FILE),
-        "RINGRAFT_PROGRESS_FILE": str(places.run / PROGRESS_FILE),
-        "RINGRAFT_OUTPUT_DIR": str(places.output),
+        "RINGRAFT_ITEM_FILE": str(context.run / ITEM_FILE),
+        "RINGRAFT_RESULT_FILE": str(context.run / RESULT_FILE),
+        "RINGRAFT_ERROR_FILE": str(context.run / ERROR_FILE),
+        "RINGRAFT_PROGRESS_FILE": str(context.run / PROGRESS_FILE),
+        "RINGRAFT_OUTPUT_DIR": str(context.output),
     }
 
 
-def input_variables(executor: Executor, config: Mapping[str, Any], places: Places) -> dict[str, str]:
+def input_variables(executor: Executor, config: Mapping[str, Any], context: RunContext) -> dict[str, str]:
     """``RINGRAFT_INPUT_<FIELD>`` for each input field that names one file. A list may be too long for a variable."""
     return {
-        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(places.inputs[value[:64]])
+        f"RINGRAFT_INPUT_{re.sub('[^A-Z0-9]', '_', name.upper())}": str(context.inputs[value[:64]])
         for name in executor.inputs
-        if isinstance(value := config.get(name), str) and value[:64] in places.inputs
+        if isinstance(value := config.get(name), str) and value[:64] in context.inputs
     }
 
 
 def traced() -> dict[str, str]:
-    """The place of this attempt in its item's trace, where OpenTelemetry's libraries look for it."""
+    """The attempt's trace context, in the variables that OpenTelemetry libraries read."""
     return {name.upper(): value for name, value in passed_on(traced_request()).items()}
 
 
 def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken:
-    """Read the files a process left; whatever it wrote is data, checked before it is believed."""
+    """Determine the outcome from the files that a process left. Their content is untrusted and is validated."""
     if code == 0 and os.path.lexists(directory / RESULT_FILE):
         return read_result(directory / RESULT_FILE)
     if code == 0:
-        # Programs written for 0.1.0 may rely on the result file being ``./result.json``. Any other is their own.
+        # Programs written for 0.1.0 may write their result to ``./result.json``. Other content there is ignored.
         found = read_result(directory / SCRATCH_DIRECTORY / RESULT_FILE)
         return found if isinstance(found, Finished) else Finished()
-    said = read_json(directory / ERROR_FILE)
-    if isinstance(said, dict) and isinstance(said.get("error"), str):
-        return Broken(printable(said["error"], ERROR_CHARS_MAX), said.get("retryable") is not False)
+    recorded = read_json(directory / ERROR_FILE)
+    if isinstance(recorded, dict) and isinstance(recorded.get("error"), str):
+        return Broken(printable(recorded["error"], ERROR_CHARS_MAX), recorded.get("retryable") is not False)
     last = log.last_line(ERROR_CHARS_MAX - 100) if log is not None else ""
     if code > 0:
         return exited(code, last)
@@ -423,7 +423,7 @@ def ending(directory: Path, code: int, log: ItemLog | None) -> Finished | Broken
 
 
 def read_result(path: Path) -> Finished | Broken:
-    """The result file of a process that says it succeeded; a program need not write one."""
+    """Read the result file of a process that exited successfully. The file is optional."""
     if not os.path.lexists(path):
         return Finished()
     expected = f"JSON of at most {FILE_BYTES_MAX} bytes: an object with {', '.join(ENDING_FIELDS)}"
@@ -443,26 +443,28 @@ def read_result(path: Path) -> Finished | Broken:
 
 
 def read_progress(directory: Path) -> Any:
-    """What the process last said of its progress; None when nothing fit to send."""
+    """The process's latest progress, or None if there is none that can be sent."""
     value, _ = storable_progress(read_json(directory / PROGRESS_FILE), PAYLOAD_BYTES_MAX)
     return value if len(msgpack.packb(value)) <= PAYLOAD_BYTES_MAX else None
 
 
 def entry_point_code(directory: Path) -> int | None:
-    """The exit code that stands for the ending of an entry point; None when none has ended here."""
+    """The exit code that an entry point recorded, or None if it recorded none."""
     code = read_json(directory / EXIT_FILE)
     return code if isinstance(code, int) else None
 
 
-def note(path: Path, text: str) -> None:
-    """Write a new file of this process's own where a program may write as well; what it put there stays as it is."""
+def write_new(path: Path, text: str) -> None:
+    """Create a file in a directory that the program can also write to. An existing file or link is left untouched."""
     with contextlib.suppress(FileExistsError, FileNotFoundError, PermissionError), path.open("x") as file:
         file.write(text)
 
 
 def read_json(path: Path, uid: int | None = None) -> Any:
-    """The JSON in a file, None when it is absent, too large or something else; or not ``uid``'s, by default the
-    program's own."""
+    """Parse a JSON file. Returns None if it is missing, too large, invalid or not owned by ``uid``.
+
+    ``uid`` defaults to the program's user.
+    """
     try:
         return load_json(path, uid)
     except UNREADABLE:
@@ -470,16 +472,16 @@ def read_json(path: Path, uid: int | None = None) -> Any:
 
 
 def load_json(path: Path, uid: int | None = None) -> Any:
-    """As ``read_json``, but raises one of ``UNREADABLE`` with the reason."""
+    """Like ``read_json``, but raises one of ``UNREADABLE`` with the reason."""
     with open_plain(path, owner(path.parent) if uid is None else uid) as file:
         data = file.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError("it is larger")
+        raise ValueError("the file is too large")
     return json.loads(data)
 
 
 def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
-    """Signal a process group that may be gone."""
+    """Signal a process group, if it still exists."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(pid, number)
 
@@ -502,7 +504,7 @@ def kill_session(pid: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Leftover:
-    """A finished result that an older self had no time to report."""
+    """A finished result that the worker had not spooled before it was restarted."""
 
     work_id: str
     token: int
@@ -511,7 +513,7 @@ class Leftover:
 
 
 def boot_id() -> str:
-    """Changes with each start of the machine. Files that were never fsynced are whole only while it stays the same."""
+    """An id that changes at each reboot. Files that were never fsynced can be trusted only within the same boot."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
@@ -519,13 +521,13 @@ def boot_id() -> str:
 
 
 def note_finished(directory: Path, finished: Finished) -> None:
-    """Let the next start of the worker store the artifacts if this one is killed. Without the note it runs again."""
+    """Record a success, so that a restarted worker stores the artifacts instead of running the item again."""
     with contextlib.suppress(OSError):
-        note(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
+        write_new(directory / FINISHED_FILE, json.dumps({"boot_id": boot_id(), "body": finished.body()}))
 
 
 def noted_finish(directory: Path) -> Finished | None:
-    """What ``note_finished`` has recorded since the machine started."""
+    """The outcome that ``note_finished`` recorded during the current boot, if any."""
     match read_json(directory / FINISHED_FILE, os.geteuid()):
         case {"boot_id": boot, "body": dict(body)} if boot == boot_id() and body.keys() <= set(ENDING_FIELDS):
             return Finished(**body)
@@ -533,9 +535,9 @@ def noted_finish(directory: Path) -> Finished | None:
 
 
 def clear_leftovers(runs: Path) -> list[Leftover]:
-    """End what an older self left running, remove its directories, return whole results.
+    """Kill the processes left by the previous worker, remove their directories, and return the complete results.
 
-    A returned one's directory stays for the caller to remove once the result is spooled.
+    The caller removes the directory of each returned result after spooling it.
     """
     found: list[Leftover] = []
     remove_short_links(runs)
@@ -543,11 +545,11 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
         end_leftover(directory)
         item = read_json(directory / ITEM_FILE)
         work_id, _, token = directory.name.rpartition(".")
-        # Only entry.py writes the result last and durably; a program's may be half done, also that of a child of an
-        # entry point. Items without "scratch" are of a release that wrote no exit file.
+        # Only entry.py writes its result atomically and durably. A file written by a command or by an entry point's
+        # child may be incomplete. An item file without "scratch" comes from a release that wrote no exit file.
         whole = isinstance(item, dict) and item.get("entry_point") and os.path.lexists(directory / RESULT_FILE)
         whole = whole and token.isdecimal() and ("scratch" not in item or entry_point_code(directory) == 0)
-        whole = whole and not os.path.lexists(directory / COLLECTED_DIRECTORY)  # A power cut may have cut its files.
+        whole = whole and not os.path.lexists(directory / COLLECTED_DIRECTORY)  # A power cut may have truncated files.
         noted = noted_finish(directory) if token.isdecimal() else None
         result = noted or (read_result(directory / RESULT_FILE) if whole else None)
         if isinstance(result, Finished):
@@ -558,7 +560,7 @@ def clear_leftovers(runs: Path) -> list[Leftover]:
 
 
 def end_leftover(directory: Path) -> None:
-    """Kill the process group recorded in a run's directory, if it still is the one recorded."""
+    """Kill the session recorded in a run's directory, unless its id now belongs to another process."""
     record = read_json(directory / PROCESS_FILE, os.geteuid())
     match record:
         case {"pid": int(pid), "born_s": float(born_s), "boot_s": float(boot_s)} if 1 < pid < 2**31:
@@ -569,11 +571,11 @@ def end_leftover(directory: Path) -> None:
     try:
         same = abs(psutil.Process(pid).create_time() - born_s) < SAME_START_S
     except psutil.NoSuchProcess:
-        # Its number cannot be another's while its session lives, so members started later are its children.
+        # A pid is not reused while its session exists, so members that started later are its descendants.
         same = any(_is_member(process, pid, born_s) for process in psutil.process_iter())
     if same:
         logger.warning(
-            "ended what an older self left running action=leftover_killed run=%s pid=%d", directory.name, pid
+            "killed a process left by the previous worker action=leftover_killed run=%s pid=%d", directory.name, pid
         )
         kill_session(pid)
 

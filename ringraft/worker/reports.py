@@ -1,4 +1,4 @@
-"""Handing in: every report in the spool goes to the cluster, oldest first, until it is answered."""
+"""Delivers spooled reports to the cluster, oldest first, and retries until each one is answered."""
 
 from __future__ import annotations
 
@@ -22,22 +22,24 @@ logger = logging.getLogger(__name__)
 RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 5.0
 DISK_RETRY_S: Final = 5.0
-"""How soon a report that the disk did not take is tried again."""
+"""The retry interval for a report that could not be written to disk."""
 FORBIDDEN_RETRY_S: Final = 60.0
-ANSWERED_RETRY_CAP_S: Final = 60.0
-"""How rarely a report that gets nothing but faults is tried: it may be the one that nobody can take."""
+SERVER_ERROR_RETRY_CAP_S: Final = 60.0
+"""The longest retry interval for a report that keeps causing server errors."""
 ASIDE_AFTER: Final = 5
-"""So many answers that are faults, and nobody waits for this report any longer."""
+"""After this many server errors a report is set aside: it is still retried, but startup and shutdown do not wait for
+it.
+"""
 SHOWN_MAX: Final = 20
-"""Held reports that the status shows."""
-NOBODY: Final = frozenset({"no_leader", "no_quorum", "starting", "shutting_down", "disk_full"})
-"""Refusals that say nothing about the report: the cluster takes none now."""
+"""The maximum number of held reports shown in the status."""
+UNAVAILABLE_CODES: Final = frozenset({"no_leader", "no_quorum", "starting", "shutting_down", "disk_full"})
+"""Error codes which mean that the cluster accepts no reports at the moment."""
 CREDENTIAL: Final = frozenset({401, 403})
 T = TypeVar("T")
 
 
 class Cluster(Protocol):
-    """What reporting and claiming need of ``ringraft.client.Client``."""
+    """The part of ``ringraft.client.Client`` that the worker uses."""
 
     async def post(self, path: str, body: Any = None, **options: Any) -> Any: ...
 
@@ -46,26 +48,26 @@ class Cluster(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """Why a report was not taken, and when it is tried again."""
+    """A report's last error, and the time of its next retry."""
 
     not_before_s: float
     error: str
     tries: int = 0
-    """Answers that were faults."""
+    """The number of server errors so far."""
     is_forbidden: bool = False
 
     @property
     def is_aside(self) -> bool:
-        """Nobody waits for it: its credential or the cluster's own fault has to be repaired first."""
+        """Whether an operator must fix a credential or the cluster before the report can succeed."""
         return self.is_forbidden or self.tries >= ASIDE_AFTER
 
 
 class Reports:
-    """The spool with its way to the cluster.
+    """The spool and its delivery loop.
 
-    A report that the cluster answers with a fault waits by itself, longer each time, and the others
-    pass it. When nobody can be asked, all wait; the next one to ask with is another one each time, so
-    that one on which every node's answer fails holds nothing up either.
+    A report that causes a server error backs off on its own while later reports proceed. When the cluster is
+    unreachable all reports wait. Each retry then starts with a different report, so that a report which breaks every
+    connection cannot block the others.
     """
 
     def __init__(self, spool: Spool, cluster: Cluster, clock: Clock, disk: Executor) -> None:
@@ -73,13 +75,13 @@ class Reports:
         self._cluster = cluster
         self._clock = clock
         self._disk = disk
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._idle = asyncio.Event()
         self._failures = 0
         self._held: dict[str, Held] = {}
-        """Reports that were answered and not taken, by file name."""
-        self._unheard: Counter[str] = Counter()
-        """How often nobody was there for a report, by file name."""
+        """Reports that were rejected and will be retried, by file name."""
+        self._unreachable: Counter[str] = Counter()
+        """How often the cluster was unavailable for each report, by file name."""
         self.acknowledged = 0
         self.refused = 0
 
@@ -87,28 +89,28 @@ class Reports:
         return len(self._spool)
 
     def __contains__(self, grant: tuple[str, int]) -> bool:
-        """Whether the end of the grant (work_id, token) waits to be handed in."""
+        """Whether a report for the lease (work_id, token) is waiting for delivery."""
         return grant in self._spool
 
     async def on_disk(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Run what touches the disk in the one thread kept for it."""
+        """Run ``function`` in the worker's disk thread."""
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *arguments)
 
     async def put(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> None:
-        """Keep a report; returns once it is durable, however long the disk is full."""
+        """Spool a report and return once it is durable. Retries for as long as the disk is full."""
         report = Report(verb, work_id, token, body, self._clock.wall_ms(), traced_request())
         while True:
             try:
                 await self.on_disk(self._spool.put, report)
                 break
             except OSError as error:
-                logger.error("cannot keep a report action=spool_failed work_id=%s error=%s", work_id, error)
+                logger.error("cannot spool a report action=spool_failed work_id=%s error=%s", work_id, error)
                 await asyncio.sleep(DISK_RETRY_S)
         self._idle.clear()
-        self._news.set()
+        self._changed.set()
 
     def held(self) -> list[dict[str, Any]]:
-        """The reports that were tried and not taken, the oldest first, at most ``SHOWN_MAX``."""
+        """The reports that were rejected and will be retried, oldest first, at most ``SHOWN_MAX``."""
         now_s = self._clock.monotonic_s()
         return [
             {
@@ -124,84 +126,84 @@ class Reports:
         ][:SHOWN_MAX]
 
     async def run(self) -> None:
-        """Hand in for ever."""
+        """Deliver reports until cancelled."""
         while True:
-            self._news.clear()
-            await self.hand_in()
-            if self._news.is_set():
+            self._changed.clear()
+            await self.deliver()
+            if self._changed.is_set():
                 continue
             self._idle.set()
-            await self._wait_for_news()
+            await self._wait_for_change()
 
     async def idle(self) -> None:
-        """Return when there is nothing to hand in; ``run`` must be running."""
+        """Wait until there is nothing to deliver. ``run`` must be running."""
         await self._idle.wait()
 
-    async def hand_in(self) -> None:
-        """Hand in what is there; returns when each report is answered, or set aside for a repair."""
-        while self._awaited():
+    async def deliver(self) -> None:
+        """Deliver the spooled reports. Returns when each one is answered or set aside."""
+        while self._has_pending():
             for spooled in self._due():
                 with serving(spooled.report.trace):
-                    is_done = await self._hand_in(spooled)
+                    is_done = await self._deliver(spooled)
                 if not is_done:
                     self._failures += 1
                     await asyncio.sleep(min(RETRY_CAP_S, RETRY_BASE_S * 2 ** min(self._failures, 10)))
                     break
                 self._failures = 0
             else:
-                self._news.clear()
-                if self._awaited() and not self._due():
-                    await self._wait_for_news()
+                self._changed.clear()
+                if self._has_pending() and not self._due():
+                    await self._wait_for_change()
 
-    def _awaited(self) -> bool:
-        """Whether a report is there that may yet be answered soon; those set aside are tried as they fall due."""
+    def _has_pending(self) -> bool:
+        """Whether any report is due now or has not been set aside."""
         return bool(self._due()) or len(self._spool) > sum(1 for held in self._held.values() if held.is_aside)
 
     def _due(self) -> list[Spooled]:
-        """What to try now: the oldest first, behind those that nobody was there for less often."""
+        """The reports to try now, ordered by the number of failed connections and then by age."""
         now_s = self._clock.monotonic_s()
         due = []
         for spooled in self._spool.oldest_first():
             held = self._held.get(spooled.path.name)
             if held is None or held.not_before_s <= now_s:
                 due.append(spooled)
-        return sorted(due, key=lambda spooled: self._unheard[spooled.path.name])
+        return sorted(due, key=lambda spooled: self._unreachable[spooled.path.name])
 
-    async def _wait_for_news(self) -> None:
-        """Until a report comes, or a held one is due."""
+    async def _wait_for_change(self) -> None:
+        """Wait until a new report arrives or a held one is due."""
         wait_s = None
         if self._held:
             wait_s = max(0.0, min(held.not_before_s for held in self._held.values()) - self._clock.monotonic_s())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
-                await self._news.wait()
+                await self._changed.wait()
 
-    async def _hand_in(self, spooled: Spooled) -> bool:
-        """Whether the report is dealt with for now; False when the cluster cannot be asked."""
+    async def _deliver(self, spooled: Spooled) -> bool:
+        """Send one report. Returns False if the cluster is unavailable."""
         report = spooled.report
         try:
             await self._cluster.post(f"/work/{report.verb}", report.request())
         except ApiError as error:
             return await self._refused(spooled, error)
         except ClientError as error:
-            return self._nobody_there(spooled, error)
+            return self._unavailable(spooled, error)
         self.acknowledged += 1
         logger.info(
             "reported action=%s work_id=%s token=%d spooled=%d",
             report.verb, report.work_id, report.token, len(self._spool) - 1,
         )  # fmt: skip
-        await self._forget(spooled)
+        await self._remove(spooled)
         return True
 
     async def _refused(self, spooled: Spooled, error: ApiError) -> bool:
         report = spooled.report
-        if error.code in NOBODY:
-            return self._nobody_there(spooled, error)
+        if error.code in UNAVAILABLE_CODES:
+            return self._unavailable(spooled, error)
         if error.retryable or error.status >= 500 or error.status == 429:
-            self._faulted(spooled, error)
+            self._back_off(spooled, error)
             return True
         if error.status in CREDENTIAL:
-            # The result is good and only the credential is not: it waits for whoever repairs that.
+            # Only the credential is at fault, so keep the result until an operator fixes that.
             until_s = self._clock.monotonic_s() + FORBIDDEN_RETRY_S
             self._held[spooled.path.name] = Held(until_s, str(error), is_forbidden=True)
             logger.error("not allowed to report action=report_forbidden work_id=%s error=%s", report.work_id, error)
@@ -217,26 +219,26 @@ class Reports:
             return True
         self.refused += 1
         logger.warning(
-            "dropped a report that came too late action=report_refused verb=%s work_id=%s token=%d code=%s",
+            "dropped a stale report action=report_refused verb=%s work_id=%s token=%d code=%s",
             report.verb, report.work_id, report.token, error.code,
         )  # fmt: skip
-        await self._forget(spooled)
+        await self._remove(spooled)
         return True
 
-    def _nobody_there(self, spooled: Spooled, error: ClientError) -> bool:
+    def _unavailable(self, spooled: Spooled, error: ClientError) -> bool:
         logger.info("cannot report yet action=report_waits work_id=%s error=%s", spooled.report.work_id, error)
-        self._unheard[spooled.path.name] += 1
+        self._unreachable[spooled.path.name] += 1
         return False
 
-    def _faulted(self, spooled: Spooled, error: ApiError) -> None:
-        """The cluster answered, and not with a verdict: this report waits, the others pass it."""
+    def _back_off(self, spooled: Spooled, error: ApiError) -> None:
+        """Back off from a report that caused a server error. Other reports proceed."""
         held = self._held.get(spooled.path.name)
         tries = held.tries + 1 if held is not None else 1
-        wait_s = min(ANSWERED_RETRY_CAP_S, RETRY_BASE_S * 2 ** min(tries, 10))
+        wait_s = min(SERVER_ERROR_RETRY_CAP_S, RETRY_BASE_S * 2 ** min(tries, 10))
         held = self._held[spooled.path.name] = Held(self._clock.monotonic_s() + wait_s, str(error), tries)
         logger.log(
             logging.WARNING if held.is_aside else logging.INFO,
-            "a report was not taken action=report_held work_id=%s tries=%d next_try_in_s=%.1f error=%s",
+            "a report failed and will be retried action=report_held work_id=%s tries=%d next_try_in_s=%.1f error=%s",
             spooled.report.work_id, tries, wait_s, error,
         )  # fmt: skip
 
@@ -244,7 +246,7 @@ class Reports:
         self._held.pop(spooled.path.name, None)
         await self.on_disk(self._spool.replace, spooled, report)
 
-    async def _forget(self, spooled: Spooled) -> None:
+    async def _remove(self, spooled: Spooled) -> None:
         self._held.pop(spooled.path.name, None)
-        self._unheard.pop(spooled.path.name, None)
+        self._unreachable.pop(spooled.path.name, None)
         await self.on_disk(self._spool.remove, spooled)

@@ -1,4 +1,4 @@
-"""What a worker offers to the cluster: GPUs, CPUs, memory and slots."""
+"""The resources that a worker offers to the cluster: GPUs, CPUs, memory and slots."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ GIB: Final = 1 << 30
 
 
 def capabilities(override: Mapping[str, Any], gpus: Detection) -> dict[str, Any]:
-    """In the API's form. The CPUs, memory and labels of ``override`` replace what was detected."""
+    """The capabilities in the API's format. The CPUs, memory and labels in ``override`` replace the detected ones."""
     found = {"cpus": container.cpus(), "memory_gb": round(container.memory().total / GIB, 1), "labels": {}}
     return {**found, **override, "gpus": gpus.offered}
 
 
 def default_slots() -> int:
-    """How many items to run at once when nothing is set: one CPU stays free on a larger machine."""
+    """The default number of concurrent items. One CPU stays free on a machine with more than two."""
     count = max(1, int(container.cpus()))
     return count - 1 if count > 2 else count

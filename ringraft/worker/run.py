@@ -1,4 +1,4 @@
-"""One grant from claim to report."""
+"""One attempt at an item, from claim to report."""
 
 from __future__ import annotations
 
@@ -18,78 +18,78 @@ from ringraft.telemetry import trace
 from ringraft.worker.bundles import Bundles, SetupFailed
 from ringraft.worker.executors import Executor, Resolved
 from ringraft.worker.gpus import Gpus
-from ringraft.worker.handover import Handover
 from ringraft.worker.logs import ItemLog, Logs
-from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, Places, attempt_of, note_finished
+from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, RunContext, attempt_of, note_finished
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
 from ringraft.worker.scratch import remove_tree
-from ringraft.worker.staging import LEARNED_FROM, Cargo, failure_of, named_files
+from ringraft.worker.setup_failover import SetupFailover
+from ringraft.worker.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
 from ringraft.worker.task import ArgumentError
 
 logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
-CARRY_RETRY_S: Final = 1.0
+REPLICATE_RETRY_S: Final = 1.0
 FAULTS_SHOWN: Final = 5
 T = TypeVar("T")
 
 
 class _Stopped(Exception):
-    """The run was stopped while something was waited for."""
+    """The run was stopped during a wait."""
 
 
 class Run:
-    """An item that this node holds: its process and why it was stopped, if it was."""
+    """An item that this worker holds a lease on."""
 
     def __init__(
         self,
         item: dict[str, Any],
         executor: Executor | None,
-        places: Places,
-        cargo: Cargo,
+        context: RunContext,
+        staging: Staging,
         gpus: Gpus,
         since_s: float,
         bundles: Bundles,
-        handover: Handover,
+        failover: SetupFailover,
     ) -> None:
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
         self.completed_in_s: float | None = None
-        """How long it ran until it was done; None while it runs, and when it ended otherwise."""
+        """The run time of a completed item. None while it runs, and after any other outcome."""
         self.token: int = item["lease"]["token"]
-        self.directory = places.run
+        self.directory = context.run
         self.progress: Any = None
         self.task: asyncio.Task[None] | None = None
         self.is_passed_on = False
-        """It was released because this worker cannot run it."""
+        """The item was released because this worker cannot run it."""
         self._bundles = bundles
-        self._handover = handover
+        self._failover = failover
         self._bundle: str | None = None
-        """The SHA-256 of the bundle that it runs. A declared executor ignores an item's bundle."""
+        """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
         if item.get("game") and not (executor is not None and executor.is_declared):
             self._bundle = item["game"]["bundle"]
         self._item = item
         self._executor = executor
-        self._places = places
-        self._cargo = cargo
+        self._context = context
+        self._staging = staging
         self._gpus = gpus
-        self._halt = asyncio.Event()
-        """Set when it is stopped: whatever is waited for is given up."""
+        self._stop_event = asyncio.Event()
+        """Set when the run is stopped. It aborts any wait in progress."""
         self._sending: asyncio.Task[None] | None = None
         self._sent: Any = None
-        """The newest progress whose files are where they outlive this node."""
+        """The latest progress whose files have been replicated."""
         self._since_s = since_s
         self._process: ItemProcess | None = None
         self._stopped: str | None = None
         self._release = False
         self._ending = False
         self._has_finished = False
-        """The program is done, and only what it made is on its way."""
+        """The program has succeeded, and only its artifacts remain to be stored."""
         self._reported = ""
-        """The verb that its end was reported with; nothing while there is none."""
+        """The verb of the spooled report. Empty until there is one."""
 
     def status(self, now_s: float) -> dict[str, Any]:
-        """As the worker's status shows it."""
+        """The run's entry in the worker's status."""
         return {
             "work_id": self.work_id,
             "work_type": self._item["work_type"],
@@ -100,35 +100,35 @@ class Run:
         }
 
     def stop(self, reason: str, *, release: bool = False) -> None:
-        """End the process now. With ``release`` the item is handed back, else there is nothing to report."""
+        """Kill the process. With ``release`` the item is returned to the queue. Otherwise nothing is reported."""
         if self._stopped is not None:
             return
         self._stopped = reason
-        self._halt.set()
+        self._stop_event.set()
         self._release = release
         logger.warning("stopped a run action=run_stopped work_id=%s token=%d why=%s", self.work_id, self.token, reason)
         if self._process is not None:
             self._process.kill()
 
     def lose(self, code: str) -> None:
-        """The lease is gone, as ``code`` of a renewal says."""
-        # One that ran out or was taken back leaves what is finished its chance, until somebody else has the item.
+        """Handle a lost lease. ``code`` is the error from the renewal."""
+        # After expiry or preemption a finished result still counts, unless another worker has claimed the item.
         if not (self._has_finished and code in ("wrong_state", "preempted")):
             self.stop(f"lease_gone:{code}")
 
     def orphan(self) -> None:
-        """Nobody could be asked for long: what is not finished may be worked on elsewhere by now."""
+        """Stop an unfinished run after a long loss of contact, because the item may be running elsewhere by now."""
         if not self._has_finished:
             self.stop("orphaned", release=True)
 
-    def ask_to_end(self) -> None:
-        """Let the process end by itself, at a point it chooses; what it has not finished is released."""
+    def terminate(self) -> None:
+        """Ask the process to exit. If it does not complete the item, the item is released."""
         self._ending = True
         if self._process is not None:
             self._process.terminate()
 
     async def run(self, cluster: Cluster, reports: Reports, logs: Logs) -> None:
-        """Start, run and spool the ending, as a part of the item's trace. Cancelling it ends the process."""
+        """Start the item, run it and spool its report, within the item's trace. Cancellation kills the process."""
         within = trace.place_of(self._item.get("traceparent"))
         facts: trace.Facts = {
             "ringraft.work_id": self.work_id,
@@ -156,7 +156,7 @@ class Run:
             return
         try:
             with await reports.on_disk(logs.open, self.work_id, self.token) as log:
-                # Before the start: a setup does not count against the item's time limit.
+                # Prepare before the start, so that the setup does not count against the item's time limit.
                 ending = await self._prepare_bundle(log)
                 if ending is None and not await self._start(cluster):
                     ending = ("release" if self._release else None), {}
@@ -169,7 +169,7 @@ class Run:
             self.completed_in_s = asyncio.get_running_loop().time() - begun_s
         if verb is not None:
             await self._report(reports, verb, body)
-        # Only now: until the report is durable, the result lies in this directory.
+        # Remove the directory last: it holds the only copy of the result until the report is durable.
         await reports.on_disk(remove_tree, self.directory)
 
     async def _report(self, reports: Reports, verb: str, body: dict[str, Any]) -> None:
@@ -177,35 +177,35 @@ class Run:
         self._reported = verb
 
     async def _is_for_another_worker(self) -> bool:
-        """Whether this worker allows no code, or has failed at the item's setup while another has not tried."""
+        """Whether this worker allows no code, or has failed the item's setup while another worker has not tried it."""
         if self._bundle is None:
             return False
         if self._executor is None or self._executor.setup is None:
             return True
-        has_failed = self._bundles.has_failed(self._bundle) and self._handover.has_tried(self._item)
-        return has_failed and await self._handover.should_release(self._item)
+        has_failed = self._bundles.has_failed(self._bundle) and self._failover.has_tried(self._item)
+        return has_failed and await self._failover.should_release(self._item)
 
     def _pass_on(self) -> tuple[str, dict[str, Any]]:
-        logger.info("leaves an item to another worker action=passed_on work_id=%s", self.work_id)
+        logger.info("released an item to another worker action=passed_on work_id=%s", self.work_id)
         self.is_passed_on = True
         return "release", {}
 
     async def _prepare_bundle(self, log: ItemLog) -> tuple[str | None, dict[str, Any]] | None:
-        """Wait for the item's bundle. None when the item can run, else how the attempt ends."""
+        """Wait for the item's bundle. Returns None if the item can run, or else the verb and body to report."""
         if self._bundle is None:
             return None
         assert self._executor is not None and self._executor.setup is not None
         try:
             preparing = self._bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
-            self._places = replace(self._places, bundle=await self._unless_stopped(preparing))
+            self._context = replace(self._context, bundle=await self._unless_stopped(preparing))
         except _Stopped:
             return self._stopped_ending()
         except SetupFailed as error:
-            if await self._handover.should_release(self._item):
+            if await self._failover.should_release(self._item):
                 return self._pass_on()
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": True}
         except (NotCarried, BundleError, ArgumentError) as error:
-            log.tell(str(error))
+            log.note(str(error))
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, NotCarried)}
         await self._bundles.evict()
         return None
@@ -217,17 +217,17 @@ class Run:
         return refusal or self._executor.fault(self._item.get("config") or {})
 
     async def _start(self, cluster: Cluster) -> bool:
-        """Tell the cluster that the item runs; False when it is not ours any more, or nobody answers."""
+        """Tell the cluster that the item is running. Returns False if the lease is lost or the run is stopped."""
         while self._stopped is None and not self._ending:
             try:
                 await cluster.post("/work/start", {"work_id": self.work_id, "token": self.token})
             except ApiError as error:
-                # A credential that is refused may be about to be replaced: the lease stands all the same.
+                # A rejected credential may be about to be replaced, and the lease is still valid.
                 if not error.retryable and error.status < 500 and error.status not in CREDENTIAL:
-                    logger.warning("the grant is gone action=start_refused work_id=%s error=%s", self.work_id, error)
+                    logger.warning("the lease is lost action=start_refused work_id=%s error=%s", self.work_id, error)
                     return False
             except ClientError as error:
-                # The renewals tell whether the lease still stands; they stop this run if not.
+                # Keep trying. The renewal loop stops this run if the lease is lost.
                 logger.info("cannot start yet action=start_waits work_id=%s error=%s", self.work_id, error)
             else:
                 return True
@@ -235,51 +235,53 @@ class Run:
         self._release = self._release or self._ending
         return False
 
-    async def _bring(self, log: ItemLog) -> None:
-        """Have the files here that the item names; its log says what is waited for. Raises NotCarried."""
+    async def _stage_inputs(self, log: ItemLog) -> None:
+        """Fetch and stage the item's input files. Waits are noted in its log. Raises NotCarried."""
         assert self._executor is not None
-        tell = log.tell
+        note = log.note
         config = self._item.get("config") or {}
-        missing = await self._cargo.bring(self._executor.files(config), tell)
+        missing = await self._staging.fetch(self._executor.files(config), note)
         if missing and not self._executor.can_do_without(config, missing):
             raise NotCarried("; ".join(list(missing.values())[:FAULTS_SHOWN]))
         for name in missing:
-            tell(f"goes on without file {name}")
-            logger.warning("goes on without a file action=file_lacks work_id=%s sha256=%s", self.work_id, name)
-        for error in (await self._cargo.bring(named_files(self._item.get("progress")), tell)).values():
-            # Without its checkpoint a run begins anew.
+            note(f"continuing without file {name}")
+            logger.warning(
+                "continuing without an input file action=file_lacks work_id=%s sha256=%s", self.work_id, name
+            )
+        for error in (await self._staging.fetch(named_files(self._item.get("progress")), note)).values():
+            # Without its checkpoint the item starts from the beginning.
             logger.warning("a checkpoint is lost action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
-        if self._executor.within is None:
-            inputs = await self._cargo.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
-            self._places = replace(self._places, inputs=inputs)
+        if self._executor.inline is None:
+            inputs = await self._staging.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
+            self._context = replace(self._context, inputs=inputs)
 
-    async def _settle(self, ending: Finished, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
-        """Have everything it made where it outlives this node, however long that takes; then it is completed."""
+    async def _store_artifacts(self, ending: Finished, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
+        """Store and replicate the artifacts, however long that takes, and return the report."""
         self._has_finished = True
-        sources = self._places.sources
+        sources = self._context.sources
         if ending.artifacts or sources.collect:
             await asyncio.to_thread(note_finished, self.directory, ending)
         try:
-            kept = await self._unless_stopped(self._cargo.keep(ending.artifacts, sources, log.tell))
+            kept = await self._unless_stopped(self._staging.keep(ending.artifacts, sources, log.note))
             await self._unless_stopped(self._replicate(kept.files))
         except _Stopped:
             return self._stopped_ending()
         except StoreError as error:
-            return "fail", failure_of(error)
+            return "fail", storage_failure(error)
         return "complete", replace(ending, artifacts=kept.artifacts).body()
 
     async def _replicate(self, files: Sequence[str]) -> None:
         while True:
             try:
-                return await self._cargo.send(files, is_learned_from=self.work_type in LEARNED_FROM)
+                return await self._staging.send(files, is_learned_from=self.work_type in TRAINING_DATA_TYPES)
             except NotCarried as error:
-                told = "what it made lies here only action=not_carried work_id=%s error=%s"
-                logger.warning(told, self.work_id, error)
-            await asyncio.sleep(CARRY_RETRY_S)
+                message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                logger.warning(message, self.work_id, error)
+            await asyncio.sleep(REPLICATE_RETRY_S)
 
     async def _unless_stopped(self, work: Coroutine[Any, Any, T]) -> T:
-        """What ``work`` gives, or it is cancelled. Raises _Stopped."""
-        working, halted = asyncio.create_task(work), asyncio.create_task(self._halt.wait())
+        """Await ``work``. If the run is stopped first, cancel it and raise _Stopped."""
+        working, halted = asyncio.create_task(work), asyncio.create_task(self._stop_event.wait())
         try:
             await asyncio.wait({working, halted}, return_when=asyncio.FIRST_COMPLETED)
             if not working.done():
@@ -293,10 +295,10 @@ class Run:
     def _stopped_ending(self) -> tuple[str | None, dict[str, Any]]:
         return ("release", {}) if self._release or self._ending else (None, {})
 
-    def word(self, progress: Any) -> Any:
-        """What the cluster is to hear next of the progress; None when there is nothing new.
+    def next_progress(self, progress: Any) -> Any:
+        """The progress to send with the next renewal, or None if there is nothing new.
 
-        Progress that names files is held back until they are where others can fetch them.
+        Progress that names files is held back until they are replicated.
         """
         if named_files(progress):
             if progress != self._sent and (self._sending is None or self._sending.done()):
@@ -309,9 +311,11 @@ class Run:
 
     async def _send(self, progress: Any) -> None:
         try:
-            await self._cargo.send(named_files(progress))
+            await self._staging.send(named_files(progress))
         except (NotCarried, StoreError) as error:
-            logger.warning("a checkpoint lies here only action=not_carried work_id=%s error=%s", self.work_id, error)
+            logger.warning(
+                "a checkpoint is not replicated yet action=not_carried work_id=%s error=%s", self.work_id, error
+            )
         else:
             self._sent = progress
 
@@ -325,21 +329,21 @@ class Run:
         return resolved
 
     async def _execute(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
-        """Run the process to its end; the verb to report with, or None, and its body."""
+        """Run the program to its end. Returns the verb to report, or None, and the report's body."""
         assert self._executor is not None
         try:
             resolved = await self._unless_stopped(self._resolve(cluster))
             if resolved.completion is not None:
                 return "complete", resolved.completion
             gpus = await self._unless_stopped(self._gpus.visible(self._item, self._executor))
-            await self._unless_stopped(self._bring(log))
+            await self._unless_stopped(self._stage_inputs(log))
             if self._stopped is not None or self._ending:
                 return self._stopped_ending()
-            if self._executor.within is not None:
-                done = await self._unless_stopped(self._executor.within(cluster, self._item.get("config") or {}))
+            if self._executor.inline is not None:
+                done = await self._unless_stopped(self._executor.inline(cluster, self._item.get("config") or {}))
                 return "complete", {"result": done}
             process = await ItemProcess.spawn(
-                self._executor, self._item, self._places, log, resolved.surroundings, gpus
+                self._executor, self._item, self._context, log, resolved.surroundings, gpus
             )
         except _Stopped:
             return self._stopped_ending()
@@ -349,13 +353,13 @@ class Run:
             logger.warning("a file is missing action=file_missing work_id=%s error=%s", self.work_id, error)
             return "fail", {"error": str(error), "retryable": True}
         except ApiError as error:
-            logger.warning("what it waited for is not there action=unread work_id=%s error=%s", self.work_id, error)
+            logger.warning("cannot read an item's dependencies action=unread work_id=%s error=%s", self.work_id, error)
             if error.retryable or error.status >= 500:
                 return "release", {}
-            # Handed back it would only be claimed again, at once and for ever.
-            return "fail", {"error": f"an item that it waited for cannot be read: {error}", "retryable": True}
+            # A released item would be claimed again at once, forever.
+            return "fail", {"error": f"a dependency cannot be read: {error}", "retryable": True}
         except ClientError as error:
-            logger.warning("what it waited for cannot be read action=unread work_id=%s error=%s", self.work_id, error)
+            logger.warning("cannot read an item's dependencies action=unread work_id=%s error=%s", self.work_id, error)
             return "release", {}
         except OSError as error:
             logger.error("cannot start a process action=spawn_failed work_id=%s error=%s", self.work_id, error)
@@ -368,12 +372,12 @@ class Run:
         except asyncio.CancelledError:
             process.kill()
             raise
-        self._process = None  # its number may soon be another's
+        self._process = None  # the pid may be reused
         self._gpus.end_loan(self.token)
         ending = process.ending(code)
-        logger.info("ended action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
+        logger.info("process exited action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
         if isinstance(ending, Finished) and code == 0 and (self._stopped is None or self._release):
-            return await self._settle(ending, log)
+            return await self._store_artifacts(ending, log)
         if self._stopped is not None or self._ending:
             return self._stopped_ending()
         assert not isinstance(ending, Finished)

@@ -1,8 +1,8 @@
-"""The worker: claims what it has slots for, runs it, keeps the leases, reports the endings.
+"""The worker's main loops: claim items for free slots, run them, renew their leases, and report the results.
 
-Order at start: end what an older self left running; hand in the spool, because the cluster takes
-those results only while the older self's leases still stand; then register this incarnation, which
-frees them; then claim.
+Startup has a fixed order. The worker first kills the processes left by its previous incarnation. It then delivers the
+spool, because the cluster accepts those results only while the previous incarnation's leases are valid. Then it
+registers the new incarnation, which frees those leases, and starts to claim.
 """
 
 from __future__ import annotations
@@ -26,44 +26,44 @@ from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import NotCarried
 from ringraft.worker import resources
 from ringraft.worker.bundles import Bundles
-from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, divide
+from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.gpus import Gpus
-from ringraft.worker.handover import PAUSE_S, Handover
 from ringraft.worker.health import Health, HealthConfig
 from ringraft.worker.logs import Logs
 from ringraft.worker.output import tidy
-from ringraft.worker.process import COLLECTED_DIRECTORY, Leftover, Places, clear_leftovers, read_progress
+from ringraft.worker.process import COLLECTED_DIRECTORY, Leftover, RunContext, clear_leftovers, read_progress
 from ringraft.worker.reports import Cluster, Reports
 from ringraft.worker.run import Run
 from ringraft.worker.scratch import remove_tree
+from ringraft.worker.setup_failover import PAUSE_S, SetupFailover
 from ringraft.worker.speeds import Speeds
 from ringraft.worker.spool import REPORTS_MAX, Spool
-from ringraft.worker.staging import Cargo, failure_of
+from ringraft.worker.staging import Staging, storage_failure
 from ringraft.worker.user import NoSuchUser, User
 
 logger = logging.getLogger(__name__)
 
 CLAIM_WAIT_S: Final = 20.0
-"""How long the cluster may hold an empty claim back."""
+"""The long-poll time of a claim."""
 LENT_CLAIM_WAIT_S: Final = 2.0
-"""The same while a GPU is lent: it is offered again only by the next claim."""
+"""The long-poll time while a GPU is lent, because only the next claim can offer that GPU again."""
 CLAIM_ITEMS_MAX: Final = 100
-FORGOTTEN_S: Final = 2 * CLAIM_WAIT_S
-"""After so long without a word between them the cluster may have forgotten this node: it registers again."""
+REREGISTER_AFTER_S: Final = 2 * CLAIM_WAIT_S
+"""After this long without contact the cluster may have removed this node, so the worker registers again."""
 RENEWALS_PER_LEASE: Final = 3
 """Two renewals in a row may fail before a lease is in danger."""
 RENEW_TIMEOUT_MIN_S: Final = 1.0
 KILL_AFTER_S: Final = 2.0
-"""The part of ``drain_s`` between asking executors to end and ending them, if it is long enough."""
+"""The time between SIGTERM and SIGKILL at the end of a drain, if ``drain_s`` is long enough."""
 ANNOUNCE_S: Final = 10.0
 TIDY_S: Final = 3600.0
-LAST_WORDS_S: Final = 3.0
-"""How long a stopping worker still tries to reach the cluster; the spool keeps the rest."""
+FINAL_REPORT_S: Final = 3.0
+"""How long a stopping worker tries to reach the cluster. Undelivered reports stay in the spool."""
 
 
 class WorkerConfig(HealthConfig, GroupConfig, Protocol):
-    """The section ``worker`` of the settings."""
+    """The ``worker`` section of the settings."""
 
     @property
     def slots(self) -> int | None: ...
@@ -92,10 +92,10 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
 
 
 class Worker:
-    """One node's worker. ``start`` returns at once; ``stop`` drains. Raises ExecutorError when made.
+    """One node's worker. ``start`` returns at once, and ``stop`` drains. The constructor raises ExecutorError.
 
-    ``incarnation`` may be a function: a node whose directory was lost learns only from the cluster
-    that a higher number is in use, and registering is tried until the number is high enough.
+    ``incarnation`` may be a function. A node that lost its data directory learns from the cluster that a higher
+    incarnation is in use, and registration is retried until the number is high enough.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class Worker:
         addresses: tuple[str, ...] = (),
         poll_s: float = 5.0,
         clock: Clock | None = None,
-        cargo: Cargo | None = None,
+        staging: Staging | None = None,
         built_in: Executors | None = None,
         admitted: Callable[[], Awaitable[None]] | None = None,
         on_registered: Callable[[Mapping[str, Any]], None] = lambda answer: None,
@@ -117,7 +117,7 @@ class Worker:
         self._node_id = node_id
         self._incarnation = incarnation if callable(incarnation) else lambda: incarnation
         self._registered: int | None = None
-        """The incarnation that the cluster knows. Another one would take away what runs here."""
+        """The registered incarnation. Registering a different one would revoke the leases of the running items."""
         self._client = client
         self._config = config
         self._addresses = addresses
@@ -129,13 +129,13 @@ class Worker:
         self._output_dir = data_dir / "output"
         self._bundles_dir = data_dir / "bundles"
         self._home_dir = data_dir / "home"
-        self._cargo = cargo or Cargo(Files(Store(data_dir / "files")))
+        self._staging = staging or Staging(Files(Store(data_dir / "files")))
         self._runs_dir = data_dir / "runs"
         self._runs_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._logs = Logs(data_dir / "work-logs")
-        self._user = self._let_in(data_dir)
+        self._user = self._set_up_user(data_dir)
         try:
-            self._groups = divide(config)
+            self._groups = set_up_groups(config)
         except NoGroups as error:
             raise ExecutorError(str(error)) from None
         self._disk = ThreadPoolExecutor(1, thread_name_prefix="worker-disk")
@@ -143,17 +143,17 @@ class Worker:
         self._capabilities: dict[str, Any] = {}
         self._gpus = Gpus((), (), isolate=config.isolate_gpus, recall=self._recall_gpu)
         self._health = Health(config, data_dir, self._clock)
-        self._looking = asyncio.Lock()
+        self._health_lock = asyncio.Lock()
         self._runs: dict[int, Run] = {}
-        """What runs here, by token."""
+        """The active runs, by fencing token."""
         self._slot_free = asyncio.Event()
         self._slot_free.set()
         self._task: asyncio.Task[None] | None = None
         self._claiming: asyncio.Task[None] | None = None
-        """Set once this incarnation is registered."""
+        """The claim loop. None until this incarnation is registered."""
         self._phase = "new"
-        self._heard_s = self._clock.monotonic_s()
-        self._may_be_forgotten = self._are_games_unknown = False
+        self._last_contact_s = self._clock.monotonic_s()
+        self._must_reregister = self._are_games_unknown = False
         self._claimed = 0
         self._is_drained = False
         self._admitted = admitted
@@ -161,16 +161,16 @@ class Worker:
         self._speeds = Speeds()
         self._bundles = Bundles(
             self._bundles_dir,
-            self._cargo,
-            self._places,
+            self._staging,
+            self._context,
             bytes_max=int(config.bundle_cache_gb * 2**30),
             setup_timeout_s=config.setup_timeout_s,
         )
-        self._handover = Handover(node_id, client)
+        self._failover = SetupFailover(node_id, client)
         self._has_passed_on = False
 
-    def _let_in(self, data_dir: Path) -> User | None:
-        """Whom programs run as, able to reach what they work with. Raises ExecutorError."""
+    def _set_up_user(self, data_dir: Path) -> User | None:
+        """Look up ``worker.user`` and give it access to the directories that programs use. Raises ExecutorError."""
         if self._config.user is None:
             return None
         try:
@@ -179,27 +179,27 @@ class Worker:
             raise ExecutorError(str(error)) from None
         self._output_dir.mkdir(exist_ok=True)
         self._bundles_dir.mkdir(exist_ok=True)
-        ways = (self._runs_dir, self._output_dir, self._bundles_dir, self._cargo.root)
-        user.let_in(data_dir, [way.name for way in ways])
+        ways = (self._runs_dir, self._output_dir, self._bundles_dir, self._staging.root)
+        user.grant_data_dir(data_dir, [way.name for way in ways])
         return user
 
     async def start(self) -> None:
-        """Begin to work, in a task of its own. ``wait`` says when it broke."""
+        """Start the worker in a background task. ``wait`` raises the error if that task fails."""
         for work_type, why in self._executors.missing.items():
             logger.warning("%s is not offered: %s action=not_offered work_type=%s", work_type, why, work_type)
         self._task = asyncio.create_task(self._work(), name="worker")
 
     async def wait(self) -> None:
-        """Return when the worker was stopped; raise what ended it otherwise."""
-        assert self._task is not None, "start comes first"
+        """Wait until the worker is stopped, or raise the error that ended it."""
+        assert self._task is not None, "call start() first"
         await asyncio.wait({self._task})
         if not self._task.cancelled():
             self._task.result()
 
     async def stop(self, *, drain_s: float | None = None, owns_id: bool = True) -> None:
-        """Stop claiming, let executors end within ``drain_s``, release the rest, say so to the cluster.
+        """Stop claiming, give running items ``drain_s`` to finish, release the rest, and report to the cluster.
 
-        Without ``owns_id``, other leases under this node id are another machine's and are left alone.
+        Without ``owns_id``, other leases under this node id belong to another machine and are left alone.
         """
         self._phase = "draining"
         drain_s = self._config.drain_s if drain_s is None else drain_s
@@ -209,7 +209,7 @@ class Worker:
             await asyncio.gather(self._claiming, return_exceptions=True)
             await self._end_runs(drain_s)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LAST_WORDS_S):
+                async with asyncio.timeout(FINAL_REPORT_S):
                     if owns_id:
                         await self._release_unknown()
                     await self._reports.idle()
@@ -226,11 +226,11 @@ class Worker:
 
     @property
     def faults(self) -> list[str]:
-        """Why nothing is claimed here, in words; empty while the machine is well."""
+        """The failing health checks that block claims. Empty while the machine is healthy."""
         return self._health.faults
 
     def status(self) -> dict[str, Any]:
-        """What ``/status`` of this node says about its work."""
+        """The ``worker`` section of this node's ``/status``."""
         now_s = self._clock.monotonic_s()
         return {
             "phase": self._phase,
@@ -249,73 +249,73 @@ class Worker:
             "missing": dict(self._executors.missing),
             "capabilities": self._capabilities,
             "no_groups": str(self._groups) if isinstance(self._groups, NoGroups) else None,
-            "last_contact_s": round(now_s - self._heard_s, 3),
+            "last_contact_s": round(now_s - self._last_contact_s, 3),
         }
 
     def speeds(self) -> Mapping[str, float]:
-        """Items an hour of one slot, measured, by work type."""
+        """The measured items per hour of one slot, by work type."""
         return self._speeds.per_hour()
 
     async def _work(self) -> None:
         if self._admitted is not None:
-            # A copied data directory names the processes and results of the worker that it was copied from.
+            # Wait for admission first: a copied data directory names the processes and results of another worker.
             self._phase = "registering"
             await self._admitted()
         await self._clear_leftovers()
         await self._reports.on_disk(self._bundles.load)
         self._phase = "handing_in"
-        await self._reports.hand_in()
+        await self._reports.deliver()
         self._phase = "registering"
         await asyncio.to_thread(self._health.detect_gpus)
         await self._register()
         self._phase = "working"
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reports.run(), name="reports")
-            group.create_task(self._renew_for_ever(), name="renew")
+            group.create_task(self._renew_loop(), name="renew")
             group.create_task(self._watch_gpus(), name="gpus")
-            group.create_task(self._tidy_for_ever(), name="tidy")
+            group.create_task(self._tidy_loop(), name="tidy")
             group.create_task(self._announce_games(), name="games")
-            self._claiming = group.create_task(self._claim_for_ever(), name="claim")
+            self._claiming = group.create_task(self._claim_loop(), name="claim")
 
-    async def _tidy_for_ever(self) -> None:
+    async def _tidy_loop(self) -> None:
         while True:
-            # Not on the worker's own thread: leases are not renewed while that looks through a million files.
+            # Not in the disk thread, where a scan of a million files would block lease renewals.
             removed = await asyncio.to_thread(tidy, self._output_dir, time.time())
             if removed:
-                logger.info("removed what the store has too action=output_tidied files=%d", removed)
+                logger.info("removed output files that are also in the store action=output_tidied files=%d", removed)
             await asyncio.sleep(TIDY_S)
 
     async def _clear_leftovers(self) -> None:
         for leftover in await self._reports.on_disk(clear_leftovers, self._runs_dir):
             finished = leftover.finished
             try:
-                artifacts = await self._settle(leftover)
+                artifacts = await self._store_artifacts(leftover)
             except (StoreError, NotCarried) as error:
-                await self._reports.put("fail", leftover.work_id, leftover.token, failure_of(error))
+                await self._reports.put("fail", leftover.work_id, leftover.token, storage_failure(error))
             else:
                 body = replace(finished, artifacts=artifacts).body()
                 await self._reports.put("complete", leftover.work_id, leftover.token, body)
             await self._reports.on_disk(remove_tree, leftover.directory)
 
-    async def _settle(self, leftover: Leftover) -> Any:
-        """The artifacts, brought to where they outlive this node. Raises StoreError; NotCarried when it is too late."""
-        places = self._places(leftover.directory.name)
-        if not places.output.is_dir():
-            places = replace(places, output=self._output_dir)
-        kept = await self._cargo.keep(leftover.finished.artifacts, places.sources, logger.info)
+    async def _store_artifacts(self, leftover: Leftover) -> Any:
+        """Store and replicate a leftover's artifacts. Raises StoreError, or NotCarried once the lease is lost."""
+        context = self._context(leftover.directory.name)
+        if not context.output.is_dir():
+            context = replace(context, output=self._output_dir)
+        kept = await self._staging.keep(leftover.finished.artifacts, context.sources, logger.info)
         while True:
             try:
-                await self._cargo.send(kept.files)
+                await self._staging.send(kept.files)
                 return kept.artifacts
             except NotCarried as error:
                 if await self._is_lost(leftover):
                     raise
-                told = "what it made lies here only action=not_carried work_id=%s error=%s"
-                logger.warning(told, leftover.work_id, error)
+                message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
+                logger.warning(message, leftover.work_id, error)
             await asyncio.sleep(self._poll_s)
 
     async def _is_lost(self, leftover: Leftover) -> bool:
-        """Whether the cluster says that the older self's lease is over; nobody who can be asked says nothing."""
+        """Whether the cluster confirms that the leftover's lease has ended. False if the cluster is unreachable."""
         try:
             item = await self._client.get(f"/work/item/{leftover.work_id}")
         except ApiError as error:
@@ -325,7 +325,7 @@ class Worker:
         return (item.get("lease") or {}).get("token") != leftover.token
 
     async def _register(self) -> None:
-        """Present this incarnation, however long that takes."""
+        """Register this incarnation, retrying until it succeeds."""
         gpus = self._health.detection
         self._capabilities = await self._reports.on_disk(resources.capabilities, self._config.capabilities, gpus)
         self._gpus.offer(gpus.offered, tuple(gpus.gpus))
@@ -347,14 +347,14 @@ class Worker:
                 logger.warning("cannot register yet action=register_waits error=%s", error)
                 await asyncio.sleep(self._poll_s)
         self._registered = incarnation
-        self._heard_s = self._clock.monotonic_s()
-        self._may_be_forgotten = False
+        self._last_contact_s = self._clock.monotonic_s()
+        self._must_reregister = False
         self._on_registered(answer)
         freed = answer.get("freed") if isinstance(answer, dict) else None
         logger.info("registered action=registered incarnation=%d freed=%s", incarnation, freed)
 
     async def _send_registration(self, body: dict[str, Any]) -> Any:
-        """Register with the games that this worker plays, where the cluster knows of games. Raises ClientError."""
+        """Register, including the games that this worker plays if the cluster supports games. Raises ClientError."""
         offer = {"games": self._executors.games(), "allow_code": bool(self._executors.bundled)}
         try:
             answer = await self._client.post("/nodes/register", body | offer)
@@ -372,9 +372,9 @@ class Worker:
             if self._phase == "working":
                 await self._register()
 
-    async def _claim_for_ever(self) -> None:
+    async def _claim_loop(self) -> None:
         if not self._executors.work_types:
-            logger.error("nothing to run here: no executor is available action=nothing_offered")
+            logger.error("no executor is available; the worker claims nothing action=nothing_offered")
             return
         while self._phase == "working":
             await self._slot_free.wait()
@@ -384,14 +384,14 @@ class Worker:
             self._slot_free.clear()
             free = min(self._slots - len(self._runs), CLAIM_ITEMS_MAX)
             if len(self._reports) + len(self._runs) + free > REPORTS_MAX:
-                logger.error("the spool is full: nothing is claimed action=spool_full spooled=%d", len(self._reports))
+                logger.error("the spool is full; claims are paused action=spool_full spooled=%d", len(self._reports))
                 await asyncio.sleep(self._poll_s)
                 self._slot_free.set()
-            elif free > 0 and not await self._is_well():
+            elif free > 0 and not await self._is_healthy():
                 await asyncio.sleep(self._poll_s)
                 self._slot_free.set()
             elif free > 0:
-                if self._may_be_forgotten:
+                if self._must_reregister:
                     await self._register()
                 items = await self._claim(free)
                 self._gpus.admit([(item, self._executors.for_item(item)) for item in items])
@@ -399,25 +399,25 @@ class Worker:
                     self._begin(item)
                 self._slot_free.set()
 
-    async def _is_well(self) -> bool:
-        """Whether the machine may take work. The cluster is told when its GPUs have changed."""
-        async with self._looking:
+    async def _is_healthy(self) -> bool:
+        """Run the health checks, and register again if the GPUs have changed."""
+        async with self._health_lock:
             before = self._health.detection
-            is_well = await asyncio.to_thread(self._health.look)
+            is_healthy = await asyncio.to_thread(self._health.check)
             now = self._health.detection
             if now is not before and (now.gpus.keys(), now.offered) != (before.gpus.keys(), before.offered):
                 await self._register()
-        return is_well
+        return is_healthy
 
     async def _watch_gpus(self) -> None:
-        """A card may fail while every slot is taken or a claim waits."""
+        """Check the GPUs periodically, because a card may fail while all slots are busy or a claim is waiting."""
         while self._phase == "working":
             if self._health.detection.gpus or self.faults:
-                await self._is_well()
+                await self._is_healthy()
             await asyncio.sleep(self._poll_s)
 
     async def _claim(self, free: int) -> list[dict[str, Any]]:
-        """Items granted to this node; empty when there are none for a while."""
+        """Claim up to ``free`` items. Returns an empty list if the long poll ends without any."""
         not_lent = self._gpus.not_lent()
         wait_s = CLAIM_WAIT_S if not_lent is None else LENT_CLAIM_WAIT_S
         body = {
@@ -439,43 +439,43 @@ class Worker:
                 logger.warning("cannot claim yet action=claim_failed error=%s", error)
                 await asyncio.sleep(self._poll_s)
                 if error.outcome == "unknown":
-                    continue  # it may have been granted: only the same key tells
+                    continue  # the claim may have succeeded, so retry with the same key
                 return []
-            self._hear(asked_s)
+            self._note_contact(asked_s)
             items: list[dict[str, Any]] = answer["items"]
             self._note_drained("node_draining" in (answer.get("reasons") or {}))
             if not items and asyncio.get_running_loop().time() - started_s < wait_s / 2:
-                await asyncio.sleep(self._poll_s)  # the long poll was cut
+                await asyncio.sleep(self._poll_s)  # the long poll ended early
             self._claimed += len(items)
             return items
 
-    def _hear(self, asked_s: float) -> None:
-        """The cluster has answered what was asked then."""
-        self._may_be_forgotten |= asked_s - self._heard_s > FORGOTTEN_S
-        self._heard_s = asked_s
+    def _note_contact(self, asked_s: float) -> None:
+        """Record that the cluster answered a request sent at ``asked_s``."""
+        self._must_reregister |= asked_s - self._last_contact_s > REREGISTER_AFTER_S
+        self._last_contact_s = asked_s
 
     def _note_drained(self, is_drained: bool) -> None:
-        """The cluster says with each answer whether it grants this node anything."""
+        """Record whether this node is drained, which each claim response reports."""
         if is_drained != self._is_drained:
-            told = "nothing is granted here until it is undrained" if is_drained else "work is granted here again"
-            logger.info("%s action=%s running=%d", told, "drained" if is_drained else "undrained", len(self._runs))
+            message = "this node is drained and gets no new work" if is_drained else "this node is no longer drained"
+            logger.info("%s action=%s running=%d", message, "drained" if is_drained else "undrained", len(self._runs))
         self._is_drained = is_drained
 
-    def _places(self, name: str) -> Places:
-        """The places of the run ``name``, with an output directory of its own."""
+    def _context(self, name: str) -> RunContext:
+        """The context for the run ``name``, with its own output directory."""
         run, groups = self._runs_dir / name, self._groups if isinstance(self._groups, Groups) else None
-        places = Places(run, run / COLLECTED_DIRECTORY, self._cargo.root, self._user, groups)
-        return replace(places, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
+        context = RunContext(run, run / COLLECTED_DIRECTORY, self._staging.root, self._user, groups)
+        return replace(context, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
 
     def _begin(self, item: dict[str, Any]) -> None:
-        """Run an item in a task of its own."""
+        """Run an item in a new task."""
         token = item["lease"]["token"]
         executor = self._executors.for_item(item)
-        places = self._places(f"{item['work_id']}.{token}")
+        context = self._context(f"{item['work_id']}.{token}")
         if executor is None or not executor.collect:
-            places = replace(places, output=self._output_dir / item["work_type"])
+            context = replace(context, output=self._output_dir / item["work_type"])
         since_s = self._clock.monotonic_s()
-        run = Run(item, executor, places, self._cargo, self._gpus, since_s, self._bundles, self._handover)
+        run = Run(item, executor, context, self._staging, self._gpus, since_s, self._bundles, self._failover)
         self._runs[token] = run
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
@@ -487,15 +487,19 @@ class Worker:
 
     def _ended(self, token: int, task: asyncio.Task[None]) -> None:
         run = self._runs.pop(token)
-        self._gpus.give_back(token)
+        self._gpus.release(token)
         self._has_passed_on |= run.is_passed_on
         self._slot_free.set()
         if run.completed_in_s is not None:
             self._speeds.note(run.work_type, run.completed_in_s)
         if not task.cancelled() and task.exception() is not None:
-            logger.error("a run broke action=run_broke work_id=%s", run.work_id, exc_info=task.exception())
+            logger.error(
+                "a run failed with an internal error action=run_broke work_id=%s",
+                run.work_id,
+                exc_info=task.exception(),
+            )
 
-    async def _renew_for_ever(self) -> None:
+    async def _renew_loop(self) -> None:
         interval_s = self._config.lease_s / RENEWALS_PER_LEASE
         while True:
             await asyncio.sleep(interval_s)
@@ -503,27 +507,27 @@ class Worker:
                 await self._renew(max(RENEW_TIMEOUT_MIN_S, interval_s))
 
     async def _renew(self, timeout_s: float) -> None:
-        """Extend every lease held, report progress, and stop what the cluster says is not ours."""
+        """Renew all leases, send progress, and stop the runs whose leases are lost."""
         runs = dict(self._runs)
-        said = await self._reports.on_disk(lambda: [read_progress(run.directory) for run in runs.values()])
-        leases = [_lease(run, progress) for run, progress in zip(runs.values(), said, strict=True)]
+        value = await self._reports.on_disk(lambda: [read_progress(run.directory) for run in runs.values()])
+        leases = [_lease(run, progress) for run, progress in zip(runs.values(), value, strict=True)]
         asked_s = self._clock.monotonic_s()
         try:
-            verdicts = await self._ask_to_renew(leases, timeout_s)
+            results = await self._ask_to_renew(leases, timeout_s)
         except ClientError as error:
-            self._cut_off(error)
+            self._renewal_failed(error)
             return
-        self._hear(asked_s)
-        for lease, verdict in zip(leases, verdicts, strict=True):
+        self._note_contact(asked_s)
+        for lease, result in zip(leases, results, strict=True):
             run = runs[lease["token"]]
-            if verdict["ok"]:
-                if verdict.get("cancel"):
+            if result["ok"]:
+                if result.get("cancel"):
                     run.stop("cancelled")
-            elif verdict.get("code") != "too_large":
-                run.lose(str(verdict.get("code")))
+            elif result.get("code") != "too_large":
+                run.lose(str(result.get("code")))
 
     async def _ask_to_renew(self, leases: list[dict[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
-        """The cluster's word on each lease. Progress that it does not take must not cost the leases."""
+        """Return the cluster's result for each lease. If it rejects the progress, renew again without progress."""
         body = {"node_id": self._node_id, "leases": leases}
         try:
             answer = await self._client.post("/work/renew", body, deadline_s=timeout_s)
@@ -535,30 +539,30 @@ class Worker:
             answer = await self._client.post(
                 "/work/renew", {"node_id": self._node_id, "leases": bare}, deadline_s=timeout_s
             )
-        verdicts: list[dict[str, Any]] = answer["leases"]
-        return verdicts
+        results: list[dict[str, Any]] = answer["leases"]
+        return results
 
-    def _cut_off(self, error: ClientError) -> None:
-        """Nobody could be asked: run on, for a time, in the hope that the results will still count."""
-        silent_s = self._clock.monotonic_s() - self._heard_s
+    def _renewal_failed(self, error: ClientError) -> None:
+        """Handle a failed renewal. Runs continue for up to ``orphan_s``, because their results may still count."""
+        silent_s = self._clock.monotonic_s() - self._last_contact_s
         logger.warning(
             "cannot renew action=renew_failed running=%d silent_s=%.1f error=%s", len(self._runs), silent_s, error
         )
         if isinstance(error, ApiError) and error.status in (401, 403):
-            self._heard_s = self._clock.monotonic_s()  # asked and answered: the cluster is there
+            self._last_contact_s = self._clock.monotonic_s()  # the cluster is reachable
             return
         if silent_s > self._config.orphan_s:
             for run in self._runs.values():
                 run.orphan()
 
     async def _end_runs(self, drain_s: float) -> None:
-        """Wait for executors, ask them to end, end them; what is unfinished is released."""
+        """Wait for the running items, then send SIGTERM, then SIGKILL. Unfinished items are released."""
         grace_s = min(KILL_AFTER_S, drain_s / 2)
         tasks = {run.task for run in self._runs.values() if run.task is not None}
         if tasks:
             await asyncio.wait(tasks, timeout=drain_s - grace_s)
         for run in self._runs.values():
-            run.ask_to_end()
+            run.terminate()
         tasks = {task for task in tasks if not task.done()}
         if tasks:
             await asyncio.wait(tasks, timeout=grace_s)
@@ -566,14 +570,14 @@ class Worker:
             run.stop("drained", release=True)
         tasks = {task for task in tasks if not task.done()}
         if tasks:
-            await asyncio.wait(tasks, timeout=LAST_WORDS_S)
+            await asyncio.wait(tasks, timeout=FINAL_REPORT_S)
 
     async def _release_unknown(self) -> None:
-        """A claim cut short by the stop may have been granted: hand back what was never begun."""
+        """Release items that were granted to a claim which the shutdown interrupted."""
         try:
-            held = await self._client.get(f"/work/for-node/{self._node_id}", deadline_s=LAST_WORDS_S)
+            held = await self._client.get(f"/work/for-node/{self._node_id}", deadline_s=FINAL_REPORT_S)
         except ClientError as error:
-            logger.info("cannot ask for leases held action=release_unknown_failed error=%s", error)
+            logger.info("cannot list this node's leases action=release_unknown_failed error=%s", error)
             return
         for item in held["work_items"]:
             grant = (item["work_id"], item["lease"]["token"])
@@ -582,7 +586,7 @@ class Worker:
 
 
 def _lease(run: Run, progress: Any) -> dict[str, Any]:
-    """One row of a renewal."""
+    """One entry of a renewal request."""
     lease: dict[str, Any] = {"work_id": run.work_id, "token": run.token}
-    word = run.word(progress)
-    return lease if word is None else lease | {"progress": word}
+    progress = run.next_progress(progress)
+    return lease if progress is None else lease | {"progress": progress}

@@ -1,4 +1,4 @@
-"""Directories that programs write in: a short name for one, and removal whatever a program left there."""
+"""Helpers for scratch directories: short paths to them, and removal regardless of their content."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Final
 logger = logging.getLogger(__name__)
 
 LINK_DIRECTORIES: Final = (Path("/tmp"), Path("/var/tmp"), Path("/dev/shm"))
-"""Where a short link is tried, in this order. It takes no space there."""
+"""The directories to try for a short link, in order."""
 LINK_PREFIX: Final = "ringraft-run-"
 DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 

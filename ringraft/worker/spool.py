@@ -1,7 +1,7 @@
-"""What the worker has to report, kept on disk until the cluster has acknowledged it.
+"""The spool: reports stored on disk until the cluster acknowledges them.
 
-One file a report, named by a rising number, so that reports are handed in oldest first. A file is
-written durably before the executor's own files go, so a kill at any moment loses no result.
+Each report is a file named by a sequence number. It is fsynced before the attempt's directory is removed, so a kill at
+any moment loses no result.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ from ringraft.base.atomic_file import sync_directory, write_durably
 logger = logging.getLogger(__name__)
 
 REPORTS_MAX: Final = 10_000
-"""Reports kept. A worker stops claiming before it would exceed this."""
+"""The spool's capacity. A worker stops claiming before it would exceed this."""
 VERBS: Final = frozenset({"complete", "fail", "release"})
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """How one grant ended: a verb of ``/work/…`` and its body. ``at_wall_ms`` is for people."""
+    """The outcome of one attempt: a ``/work/…`` verb and its body. ``at_wall_ms`` is informational."""
 
     verb: str
     work_id: str
     token: int
     body: dict[str, Any]
-    """Whatever the verb takes besides ``work_id`` and ``token``."""
+    """The verb's fields other than ``work_id`` and ``token``."""
     at_wall_ms: int
     trace: str = ""
-    """The request that it goes on with, where the item belongs to a trace."""
+    """The trace context to send the report with, if the item is traced."""
 
     def request(self) -> dict[str, Any]:
         """The body of ``POST /work/{verb}``."""
         return {"work_id": self.work_id, "token": self.token, **self.body}
 
     def to_json(self) -> dict[str, Any]:
-        """The form on disk."""
+        """The on-disk format."""
         return {
             "version": 1,
             "verb": self.verb,
@@ -52,7 +52,7 @@ class Report:
 
     @classmethod
     def from_json(cls, value: Any) -> Report:
-        """Raises ValueError for anything that ``to_json`` did not make."""
+        """Parse the on-disk format. Raises ValueError."""
         match value:
             case {
                 "version": 1,
@@ -68,14 +68,14 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Spooled:
-    """A report and where it lies."""
+    """A report and its file."""
 
     path: Path
     report: Report
 
 
 class Spool:
-    """The reports not yet acknowledged. Its methods use the disk: call them in a thread."""
+    """The unacknowledged reports. The methods block on the disk, so call them in a thread."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -88,15 +88,14 @@ class Spool:
         return len(self._held)
 
     def __contains__(self, grant: tuple[str, int]) -> bool:
-        """Whether the end of the grant (work_id, token) is already kept."""
+        """Whether the spool has a report for the lease (work_id, token)."""
         return any((s.report.work_id, s.report.token) == grant for s in self._held.values())
 
     def oldest_first(self) -> list[Spooled]:
-        """Everything kept, in the order it came."""
         return [self._held[number] for number in sorted(self._held)]
 
     def put(self, report: Report) -> Spooled:
-        """Keep a report; returns once it is on the disk. Raises OSError, then it is not kept."""
+        """Store a report durably. If this raises OSError, the report is not stored."""
         number = self._last + 1
         path = self._directory / f"{number:016d}.json"
         write_durably(path, json.dumps(report.to_json(), allow_nan=False).encode())
@@ -106,14 +105,14 @@ class Spool:
         return spooled
 
     def replace(self, spooled: Spooled, report: Report) -> Spooled:
-        """Keep ``report`` in the place of another one."""
+        """Replace a spooled report with ``report``."""
         write_durably(spooled.path, json.dumps(report.to_json(), allow_nan=False).encode())
         replaced = Spooled(spooled.path, report)
         self._held[int(spooled.path.stem)] = replaced
         return replaced
 
     def remove(self, spooled: Spooled) -> None:
-        """Forget a report that was acknowledged; after a crash right here it is handed in once more."""
+        """Delete an acknowledged report. The deletion is not fsynced, so a crash may cause a duplicate delivery."""
         spooled.path.unlink(missing_ok=True)
         self._held.pop(int(spooled.path.stem), None)
 
@@ -125,7 +124,7 @@ class Spool:
                 number = int(path.stem)
                 report = Report.from_json(json.loads(path.read_bytes()))
             except ValueError as error:
-                # Kept aside for a look: the rename that made the file rules out a torn write.
+                # Files are written atomically, so this is corruption. Keep the file for inspection.
                 path.rename(path.with_suffix(".damaged"))
                 logger.error("a spooled report is damaged action=spool_damaged file=%s error=%s", path.name, error)
                 continue

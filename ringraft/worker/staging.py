@@ -1,4 +1,4 @@
-"""The files of an item: what it needs is brought before it runs, what it made is where it outlives this node."""
+"""Input and output staging: fetches an item's inputs before it runs, and stores and replicates its artifacts."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from ringraft.worker.output import mark
 from ringraft.worker.workdir import copy_file
 
 PROGRESS_FILES_MAX: Final = 8
-BROUGHT_AT_ONCE: Final = 4
-"""Files of one item that are fetched at once; a training names hundreds of small ones."""
-AGAIN_S: Final = 1.0
-NAMES_TOLD: Final = 5
-LEARNED_FROM: Final = frozenset({"selfplay"})
-"""Work whose files are brought to a trainer as they are finished."""
+TRANSFERS_MAX: Final = 4
+"""The number of concurrent transfers for one item. A training item names hundreds of small files."""
+FETCH_RETRY_S: Final = 1.0
+NAMES_SHOWN: Final = 5
+TRAINING_DATA_TYPES: Final = frozenset({"selfplay"})
+"""Work types whose artifacts are also sent to a trainer as soon as they are stored."""
 
 
-class Carrier(Protocol):
-    """What brings files from and to other nodes (``ringraft.data.transfer.Courier``)."""
+class Transfer(Protocol):
+    """Transfers files between nodes. Implemented in ``ringraft.data.transfer``."""
 
     async def fetch(self, sha256: str) -> None: ...
 
@@ -34,52 +34,55 @@ class Carrier(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class StoredArtifacts:
     """The artifacts of an attempt in this node's store."""
 
     artifacts: Any
-    """The item's list."""
+    """The item's artifact list."""
     files: tuple[str, ...] = ()
-    """What has to be on other nodes before the item is completed."""
+    """The hashes of the files to replicate before the item is completed."""
 
 
-class Cargo:
-    """The store of this node with its way to the others; without a carrier what is here has to do."""
+class Staging:
+    """This node's content store and its file transfer. Without a transfer, only local files are available."""
 
-    def __init__(self, files: Files, carrier: Carrier | None = None, *, wait_s: float = 0.0) -> None:
-        """``wait_s``: how long an item waits for files that nobody can give it yet."""
+    def __init__(self, files: Files, transfer: Transfer | None = None, *, wait_s: float = 0.0) -> None:
+        """``wait_s`` is how long an item waits for files that no node can provide yet."""
         self.files = files
-        self._carrier = carrier
+        self._transfer = transfer
         self._wait_s = wait_s
 
     @property
     def root(self) -> Path:
-        """Where the store lies, for the item's process."""
+        """The store's directory."""
         return self.files.store.root
 
-    async def bring(self, names: Iterable[str], tell: Callable[[str], None]) -> dict[str, str]:
-        """Have these files here; those that cannot be had within ``wait_s``, and why. ``tell`` is told of a wait."""
-        if self._carrier is None:
+    async def fetch(self, names: Iterable[str], note: Callable[[str], None]) -> dict[str, str]:
+        """Fetch files into the store. Returns the error for each file still missing after ``wait_s``.
+
+        ``note`` receives a message if there is a wait.
+        """
+        if self._transfer is None:
             return {}
         ends_s = asyncio.get_running_loop().time() + self._wait_s
         missing = await self._fetch(names)
         if missing and self._wait_s:
-            some, more = list(missing)[:NAMES_TOLD], len(missing) - NAMES_TOLD
-            told = ", ".join(some) + (f" and {more} more" if more > 0 else "")
-            tell(f"waits up to {self._wait_s:g} s for what nobody can give: {told}")
+            some, more = list(missing)[:NAMES_SHOWN], len(missing) - NAMES_SHOWN
+            message = ", ".join(some) + (f" and {more} more" if more > 0 else "")
+            note(f"waiting up to {self._wait_s:g} s for files that no node has: {message}")
         while missing and asyncio.get_running_loop().time() < ends_s:
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(FETCH_RETRY_S)
             missing = await self._fetch(missing)
         return missing
 
     async def _fetch(self, names: Iterable[str]) -> dict[str, str]:
-        carrier, turns, missing = self._carrier, asyncio.Semaphore(BROUGHT_AT_ONCE), {}
-        assert carrier is not None
+        transfer, turns, missing = self._transfer, asyncio.Semaphore(TRANSFERS_MAX), {}
+        assert transfer is not None
 
         async def fetch(name: str) -> None:
             async with turns:
                 try:
-                    await carrier.fetch(name)
+                    await transfer.fetch(name)
                 except (NotCarried, StoreError) as fault:
                     missing[name] = str(fault)
 
@@ -89,7 +92,7 @@ class Cargo:
         return missing
 
     async def stage(self, names: Iterable[str], directory: Path) -> dict[str, Path]:
-        """Copy the files that are here to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
+        """Copy the available files to ``directory/<sha256>/<original name>``. Raises StoreError, OSError.
 
         A link would let a program that runs as root, or as the worker's user, change the store's copy.
         """
@@ -110,26 +113,26 @@ class Cargo:
         return path
 
     async def send(self, names: Sequence[str], *, is_learned_from: bool = False) -> None:
-        """Have these files at other nodes too. Raises NotCarried, StoreError."""
-        if self._carrier is None:
+        """Replicate files to other nodes. Raises NotCarried, StoreError."""
+        if self._transfer is None:
             return
-        for first in range(0, len(names), BROUGHT_AT_ONCE):
-            some = names[first : first + BROUGHT_AT_ONCE]
-            sent = (self._carrier.deliver(name, is_learned_from=is_learned_from) for name in some)
+        for first in range(0, len(names), TRANSFERS_MAX):
+            some = names[first : first + TRANSFERS_MAX]
+            sent = (self._transfer.deliver(name, is_learned_from=is_learned_from) for name in some)
             for outcome in await asyncio.gather(*sent, return_exceptions=True):
                 if isinstance(outcome, BaseException):
                     raise outcome
 
-    async def keep(self, listed: Any, sources: Sources, tell: Callable[[str], None]) -> Kept:
+    async def keep(self, listed: Any, sources: Sources, note: Callable[[str], None]) -> StoredArtifacts:
         """Put the listed and the collected artifacts into this node's store. Raises StoreError, naming the file."""
         if not isinstance(listed, list):
             if not sources.collect:
-                return Kept(listed)
+                return StoredArtifacts(listed)
             if listed is not None:
                 raise BadArtifacts("artifacts in the result is not a list; list the files, or leave it out")
         found = await asyncio.to_thread(find_artifacts, listed or [], sources)
-        for note in found.notes:
-            tell(note)
+        for line in found.notes:
+            note(line)
         entries, files = [], []
         for artifact in found.artifacts:
             entry = artifact.entry
@@ -145,17 +148,17 @@ class Cargo:
             if isinstance(sha256, str) and SHA256.match(sha256) and await self.files.has(sha256):
                 files.append(sha256)
             entries.append(entry)
-        return Kept(entries, tuple(dict.fromkeys(files)))
+        return StoredArtifacts(entries, tuple(dict.fromkeys(files)))
 
 
-def failure_of(error: Exception) -> dict[str, Any]:
-    """The report of an attempt whose artifacts were not stored."""
-    message = f"an artifact cannot be kept: {error}"[:ERROR_CHARS_MAX]
+def storage_failure(error: Exception) -> dict[str, Any]:
+    """The failure report for an attempt whose artifacts could not be stored."""
+    message = f"an artifact cannot be stored: {error}"[:ERROR_CHARS_MAX]
     return {"error": message, "retryable": not isinstance(error, BadArtifacts)}
 
 
 def named_files(progress: Any) -> list[str]:
-    """The files that a report of progress names in ``files``, such as a checkpoint."""
+    """The hashes listed under ``files`` in a progress report, such as a checkpoint."""
     named = progress.get("files") if isinstance(progress, dict) else None
     if not isinstance(named, list):
         return []

@@ -1,6 +1,6 @@
-"""What an entry point is given: the item, where to write, and how to tell its progress.
+"""The API for entry points: the item, its directories, and progress reporting.
 
-Users' own interpreters import this module: it and all it imports need only the standard library of Python 3.10.
+Users' own interpreters import this module, so it and its imports need only the standard library of Python 3.10.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ringraft.base.payload import storable_progress
 from ringraft.data.store import Store
 
 PAYLOAD_BYTES_MAX: Final = 65_536
-"""Progress and result hold at most this; larger data is an artifact."""
+"""The size limit of a result or progress report. Store larger data as an artifact."""
 PROGRESS_FILE: Final = "progress.json"
 SURROUNDINGS_FILE: Final = "surroundings.json"
 HASH_CHUNK_BYTES: Final = 1 << 20
@@ -31,17 +31,17 @@ _has_warned: Final = threading.Event()
 
 
 class FileMissing(Exception):
-    """A file that the item names is not on this node: another try may find it."""
+    """A file that the item names is not on this node. Another attempt may find it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gang:
-    """The workers that run one item together. Rank 0 speaks for all: its result is the item's."""
+    """The workers that run one item together. The result of rank 0 is the item's result."""
 
     rank: int
-    """This worker's place in ``nodes``."""
+    """This worker's index in ``nodes``."""
     nodes: tuple[str, ...]
-    """The node id of each, itself included; ``GET /peers`` has their addresses."""
+    """The node ids of all members, including this worker. ``GET /peers`` lists their addresses."""
 
     @property
     def size(self) -> int:
@@ -50,33 +50,33 @@ class Gang:
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One attempt at one work item, inside its own process."""
+    """One attempt at one work item."""
 
     work_id: str
     work_type: str
     attempt: int
     config: Mapping[str, Any]
     directory: Path
-    """Scratch space; gone when the process ends."""
+    """Scratch space, removed when the attempt ends."""
     output_dir: Path
-    """Where files that stay are written. With ``collect`` it is new for each attempt, else shared on this node."""
+    """The directory for output files. With ``collect`` it is new for each attempt. Otherwise items share it."""
     files: Path | None = None
-    """This node's content store; a file of it is ``files/ab/abcd…``."""
+    """This node's content store. A file's path in it is ``files/ab/abcd…``."""
     reported: Any = None
-    """What the last attempt said of its progress, on whatever node it ran; None before the first word."""
+    """The last progress reported by the previous attempt, on any node, or None."""
     gang: Gang | None = None
-    """Who runs it together; None for an item that one worker runs alone."""
+    """The item's gang, or None if one worker runs the item alone."""
     campaign: str | None = None
-    """The standing target that it was made for."""
+    """The name of the campaign that created the item."""
     bundle: Path | None = None
     """The working directory of this attempt, with the bundle's files and what its setup made; None without a bundle."""
     inputs: Mapping[str, Path] = field(default_factory=dict)
     """By SHA-256, each input file: read-only and under its original name."""
     run_dir: Path | None = None
-    """Holds the files that the worker and this process exchange; None: ``directory`` does."""
+    """The directory of the files exchanged with the worker. None means ``directory``."""
 
     def file(self, sha256: str) -> Path:
-        """Where the file with this content lies. Raises FileMissing."""
+        """The path of the file with this hash. Raises FileMissing."""
         if sha256 in self.inputs:
             return self.inputs[sha256]
         path = self.files / sha256[:2] / sha256 if self.files is not None else None
@@ -85,26 +85,26 @@ class Task:
         return path
 
     def has(self, sha256: str) -> bool:
-        """Whether the file with this content is here."""
+        """Whether this node's store has the file with this hash."""
         return self.files is not None and (self.files / sha256[:2] / sha256).is_file()
 
     def keep(self, path: Path) -> str:
-        """Put a copy of a file into the store while the item runs; its name. Raises StoreError."""
+        """Copy a file into this node's store while the item runs, and return its hash. Raises StoreError."""
         assert self.files is not None, "there is no store"
         return Store(self.files).keep(path).sha256
 
     def forget(self, sha256: str) -> None:
-        """Take a file out of this node's store again."""
+        """Remove a file from this node's store."""
         assert self.files is not None, "there is no store"
         Store(self.files).remove(sha256)
 
     def dependencies(self) -> dict[str, dict[str, Any]]:
-        """What this item waited for, by id, as the API shows an item; only where its executor asks for it."""
+        """The items that this item depends on, by id, in the API's format. Empty unless the executor requests them."""
         found: dict[str, dict[str, Any]] = self._surroundings().get("dependencies", {})
         return found
 
     def best(self) -> str | None:
-        """The promoted model of this item's config when the item began; only where its executor asks for it."""
+        """The promoted model of this item's config when the item started. None unless the executor requests it."""
         found: str | None = self._surroundings().get("best")
         return found
 
@@ -114,7 +114,7 @@ class Task:
         return found
 
     def progress(self, value: Mapping[str, Any]) -> None:
-        """Report how far the task is; it is sent with the next renewal of the lease. Any thread may call this.
+        """Report progress. The latest value is sent with the next lease renewal. Any thread may call this.
 
         It never raises: a field that cannot be stored is left out, with a warning on standard error.
         """
@@ -133,7 +133,7 @@ class Task:
 
 
 def artifact(path: Path, name: str | None = None) -> dict[str, Any]:
-    """The description of a file that a result refers to: name, path, bytes, sha256."""
+    """Describe a file for a result's artifact list: name, path, bytes and sha256."""
     digest = hashlib.sha256()
     size = 0
     with path.open("rb") as file:

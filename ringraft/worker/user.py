@@ -1,8 +1,8 @@
-"""The user that the programs of work run as, where ``worker.user`` names another than the worker's own.
+"""Runs programs as the user named in ``worker.user``.
 
-Such a program can read what its item names and write what is its own; the rest of the data directory is closed to it.
-And what it hands over must be its own: else a link in its directory would have the worker read, with all the rights
-that the worker has, what the program may not.
+Such a program can read its item's inputs and write to its own directories. The rest of the data directory is closed to
+it. The worker accepts only files that this user owns. Otherwise a link could make the worker read, with its own
+privileges, a file that the program may not read.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-PASSAGE = 0o710
-"""Who is of the folder's group may go through it, and sees nothing in it."""
+TRAVERSE_ONLY = 0o710
+"""The directory's group may traverse it but not list it."""
 
 
 class NoSuchUser(Exception):
-    """Nobody can run work as that user; the message says why."""
+    """Programs cannot run as the configured user. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Somebody on this machine."""
+    """A user account on this machine."""
 
     name: str
     uid: int
@@ -33,44 +33,44 @@ class User:
 
     @classmethod
     def find(cls, name: str) -> User:
-        """The user ``name``. Raises NoSuchUser for one as whom this process cannot or must not start programs."""
+        """Look up a user. Raises NoSuchUser if this process cannot or must not start programs as that user."""
         try:
             found = pwd.getpwnam(name)
         except KeyError:
             raise NoSuchUser(f"worker.user {name}: this machine has no such user; useradd --system {name}") from None
         if found.pw_uid == 0:
-            raise NoSuchUser(f"worker.user {name}: this one may everything; name another, or leave it out")
+            raise NoSuchUser(f"worker.user {name}: this user is root; name another user, or remove the setting")
         if os.geteuid() != 0:
             raise NoSuchUser(f"worker.user {name}: only a worker that runs as root can start programs as another user")
         return cls(name, found.pw_uid, found.pw_gid, found.pw_dir)
 
-    def let_in(self, data_dir: Path, ways: Iterable[str]) -> None:
-        """Let it pass through the data directory to the folders ``ways`` there; what else lies there is closed."""
+    def grant_data_dir(self, data_dir: Path, allowed: Iterable[str]) -> None:
+        """Let the user traverse ``data_dir`` and its subdirectories ``allowed``, and close all other entries to it."""
         for path in data_dir.iterdir():
-            if path.name in ways:
-                self.let_through(path)
+            if path.name in allowed:
+                self.grant_traverse(path)
             elif not path.is_symlink():
                 path.chmod(stat.S_IMODE(path.stat().st_mode) & 0o700)
-        self.let_through(data_dir)
+        self.grant_traverse(data_dir)
 
-    def let_through(self, folder: Path) -> None:
-        """Let it reach what it knows to lie in there."""
+    def grant_traverse(self, folder: Path) -> None:
+        """Let the user open known paths inside ``folder``."""
         os.chown(folder, -1, self.gid)
-        folder.chmod(PASSAGE)
+        folder.chmod(TRAVERSE_ONLY)
 
-    def let_read(self, file: Path) -> None:
-        """Let it read a file of the store; one that is not there is its program's affair."""
+    def grant_read(self, file: Path) -> None:
+        """Let the user read a file in the store. A missing file is ignored."""
         if file.is_file():
-            self.let_through(file.parent)
+            self.grant_traverse(file.parent)
             os.chown(file, -1, self.gid)
 
     def give(self, folder: Path) -> None:
-        """Make a folder and what lies in it its own."""
+        """Make the user the owner of ``folder`` and its direct entries."""
         for path in (*folder.iterdir(), folder):
             os.chown(path, self.uid, self.gid, follow_symlinks=False)
 
 
 def owner(folder: Path) -> int | None:
-    """Whose the files are that a program may leave in its own ``folder``; None where it runs as the worker itself."""
+    """The uid that must own the files which a program leaves in ``folder``. None if it runs as the worker's user."""
     uid = folder.stat().st_uid
     return None if uid == os.geteuid() else uid

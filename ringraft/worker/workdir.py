@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Final
 
 COPIED_BYTES_MAX: Final = 64 << 20
-"""Of the files that a setup made, the smallest are copied for each attempt, up to this size in all."""
+"""Files created by a setup are copied for each attempt, smallest first, up to this total size."""
 COPIED_ENTRIES_MAX: Final = 1000
-"""A directory that a setup made is shared when it holds more files and directories."""
+"""A directory created by a setup is shared if it has more entries than this."""
 FICLONE: Final = 0x40049409
 """The ioctl for a copy-on-write copy (btrfs, XFS, ZFS). ``fcntl`` has its name from Python 3.12 on."""
 
@@ -48,8 +48,11 @@ def list_tree(directory: Path) -> dict[str, os.stat_result]:
 
 
 def survey(directory: Path, unpacked: Collection[str], markers: Collection[str]) -> Prepared:
-    """Decide what attempts share. ``unpacked`` are the bundle's own paths, which are always copied. A directory
-    that holds one of ``markers`` is a virtual environment."""
+    """Decide which paths attempts share.
+
+    ``unpacked`` are the bundle's own paths, which are always copied. A directory that contains one of ``markers`` is a
+    virtual environment.
+    """
     tree = list_tree(directory)
     made = {name: found for name, found in tree.items() if name not in unpacked}
     by_top: dict[str, list[str]] = {}

@@ -45,7 +45,7 @@ class FakeCluster:
         self.progress: dict[str, Any] = {}
         self._tokens = itertools.count(4096)
         self._granted: dict[str, list[dict[str, Any]]] = {}
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def add(self, work_id: str, work_type: str, config: dict[str, Any] | None = None, **fields: Any) -> None:
         self.items[work_id] = {
@@ -58,7 +58,7 @@ class FakeCluster:
             "newest": 0,
             **fields,
         }
-        self._news.set()
+        self._changed.set()
 
     def grant(self, work_id: str, node_id: str) -> int:
         """Lease an item to a node; the token."""
@@ -128,10 +128,10 @@ class FakeCluster:
             left_s = end_s - asyncio.get_running_loop().time()
             if found or left_s <= 0:
                 break
-            self._news.clear()
+            self._changed.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s):
-                    await self._news.wait()
+                    await self._changed.wait()
         granted = found[: body["max_items"]]
         for item in granted:
             self.grant(item["work_id"], body["node_id"])

@@ -13,7 +13,7 @@ from ringraft.data.store import Store
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.executors import Executors
 from ringraft.worker.runtime import Worker
-from ringraft.worker.staging import Cargo, Carrier
+from ringraft.worker.staging import Staging, Transfer
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, Start
 
@@ -33,7 +33,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
         *,
         incarnation: int | Callable[[], int] = 1,
         clock: Clock | None = None,
-        carrier: Carrier | None = None,
+        transfer: Transfer | None = None,
         wait_s: float = 0.0,
         built_in: Executors | None = None,
     ) -> Worker:
@@ -46,7 +46,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
             poll_s=0.05,
             clock=clock,
             built_in=built_in or built_in_executors(),
-            cargo=Cargo(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), carrier, wait_s=wait_s),
+            staging=Staging(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), transfer, wait_s=wait_s),
         )
         made.append(worker)
         return worker
@@ -55,5 +55,5 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
     for worker in made:
         if worker.status()["phase"] != "stopped":
             cluster.away = True
-            monkeypatch.setattr("ringraft.worker.runtime.LAST_WORDS_S", 0.1)
+            monkeypatch.setattr("ringraft.worker.runtime.FINAL_REPORT_S", 0.1)
             await worker.stop(drain_s=0)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import psutil
 
+from ringraft.data.transfer import NotCarried
 from ringraft.settings.choices import GroupUse
 from ringraft.worker.runtime import Worker
 
@@ -43,6 +44,31 @@ class Config:
     capabilities: Mapping[str, Any] = field(default_factory=lambda: {"gpus": []})
     all_gpus: bool = False
     isolate_gpus: bool = False
+
+
+class FakeTransfer:
+    """A file transfer that works, fails (``is_cut``) or hangs (``is_stuck``)."""
+
+    def __init__(self) -> None:
+        self.is_cut = False
+        self.is_stuck = False
+        self.sent: list[str] = []
+        self.asked = 0
+
+    async def fetch(self, sha256: str) -> None:
+        await self._pass(sha256)
+
+    async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> Sequence[str]:
+        await self._pass(sha256)
+        self.sent.append(sha256)
+        return ["http://n1"]
+
+    async def _pass(self, sha256: str) -> None:
+        self.asked += 1
+        if self.is_stuck:
+            await asyncio.Event().wait()
+        if self.is_cut:
+            raise NotCarried(f"{sha256} goes nowhere")
 
 
 def entry(name: str, **more: Any) -> dict[str, Any]:

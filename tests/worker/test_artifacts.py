@@ -7,8 +7,7 @@ import pytest
 
 from ringraft.data.store import Store
 from ringraft.worker.executors import ExecutorError, declare
-from tests.worker.kit import Config, until
-from tests.worker.test_files import Carrying
+from tests.worker.kit import Config, FakeTransfer, until
 
 
 def sha256(text):
@@ -26,11 +25,11 @@ def config_of(script, **declared):
 @pytest.fixture
 def run(make, cluster):
     async def report(script, config=None, **declared):
-        carrying = Carrying()
+        transfer = FakeTransfer()
         cluster.add("a", "job", config)
-        await make(config_of(script, **declared), carrier=carrying).start()
+        await make(config_of(script, **declared), transfer=transfer).start()
         [ended] = await until(lambda: cluster.reports["complete"] or cluster.reports["fail"], 60)
-        assert set(carrying.sent) == {one["sha256"] for one in ended.get("artifacts", ()) if "sha256" in one}
+        assert set(transfer.sent) == {one["sha256"] for one in ended.get("artifacts", ()) if "sha256" in one}
         return ended
 
     return report
@@ -99,18 +98,18 @@ async def test_an_artifact_that_is_not_stored_fails_the_item_by_name(run, script
 
 
 async def test_a_finished_command_is_completed_by_the_next_start_of_the_worker(make, cluster, tmp_path):
-    carrying = Carrying()
-    carrying.is_stuck = True
+    transfer = FakeTransfer()
+    transfer.is_stuck = True
     config = config_of(f"echo run >> {tmp_path}/runs; printf m > $RINGRAFT_OUTPUT_DIR/model.pt", collect=True)
     cluster.add("a", "job")
-    first = make(config, carrier=carrying)
+    first = make(config, transfer=transfer)
     await first.start()
-    await until(lambda: carrying.asked)
+    await until(lambda: transfer.asked)
     for task in (first._task, *(run.task for run in first._runs.values())):
         task.cancel()
     await until(lambda: not first._runs)
-    carrying.is_stuck = False
-    await make(config, carrier=carrying, incarnation=2).start()
+    transfer.is_stuck = False
+    await make(config, transfer=transfer, incarnation=2).start()
     [report] = await until(lambda: cluster.reports["complete"])
     assert report["artifacts"] == [{"name": "model.pt", "sha256": sha256("m"), "bytes": 1}]
-    assert carrying.sent == [sha256("m")] and (tmp_path / "runs").read_text() == "run\n"
+    assert transfer.sent == [sha256("m")] and (tmp_path / "runs").read_text() == "run\n"

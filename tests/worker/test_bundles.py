@@ -11,11 +11,11 @@ from ringraft.base.bundle import pack
 from ringraft.client import ApiError
 from ringraft.data.files import Files
 from ringraft.data.store import Store
-from ringraft.worker import handover, workdir
+from ringraft.worker import setup_failover, workdir
 from ringraft.worker.bundles import SETUP_FAILED
 from ringraft.worker.executors import Executor, Executors, Setup
 from ringraft.worker.runtime import Worker
-from ringraft.worker.staging import Cargo
+from ringraft.worker.staging import Staging
 from tests.worker.kit import HERE, Config, alive, until
 
 
@@ -178,14 +178,14 @@ async def test_no_attempts_are_burnt_while_a_capable_worker_has_not_tried(
 ):
     cluster.capable = [{"node_id": "w1", "leases": 1}, {"node_id": "w2", "leases": 0}]
     item = {"work_id": "a", "attempt": attempt, "max_attempts": max_attempts, "history": history}
-    assert await handover.Handover("w1", cluster).should_release(item) is releases
+    assert await setup_failover.SetupFailover("w1", cluster).should_release(item) is releases
 
 
 async def test_an_item_waits_for_a_busy_worker_but_not_for_one_that_never_claims(cluster, monkeypatch):
-    monkeypatch.setattr(handover, "IDLE_PATIENCE_S", 0)
+    monkeypatch.setattr(setup_failover, "IDLE_TIMEOUT_S", 0)
     for leases in (1, 0):
         cluster.capable = [{"node_id": "w2", "leases": leases}]
-        assert await handover.Handover("w1", cluster).should_release({"work_id": "a"}) is bool(leases)
+        assert await setup_failover.SetupFailover("w1", cluster).should_release({"work_id": "a"}) is bool(leases)
 
 
 async def test_a_worker_without_allow_code_releases_an_item_with_a_bundle(start, bundle, cluster, tmp_path):
@@ -231,7 +231,7 @@ async def test_setup_and_program_run_as_the_user_of_programs(cluster):
             data_dir=top / "data",
             client=cluster,
             config=Config(allow_code=True, user="nobody"),
-            cargo=Cargo(Files(store)),
+            staging=Staging(Files(store)),
             built_in=Executors(bundled={"stage": stage}),
         )
         await worker.start()

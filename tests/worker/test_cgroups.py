@@ -21,7 +21,7 @@ from tests.worker.kit import Config, alive
 PROCESSES_MAX = 24
 
 
-def places() -> dict[str, Path]:
+def context() -> dict[str, Path]:
     """Where this machine's groups begin, by controller."""
     root = Path("/sys/fs/cgroup")
     if (root / "cgroup.subtree_control").exists():
@@ -32,10 +32,10 @@ def places() -> dict[str, Path]:
 def why_not() -> str | None:
     if os.geteuid() != 0:
         return "only root can make the control group that a worker divides"
-    lacking = set(CONTROLLERS) - places().keys()
+    lacking = set(CONTROLLERS) - context().keys()
     if lacking:
         return f"no control groups here for {', '.join(sorted(lacking))}"
-    return None if os.access(places()["pids"], os.W_OK) else "control groups cannot be written here"
+    return None if os.access(context()["pids"], os.W_OK) else "control groups cannot be written here"
 
 
 WHY_NOT = why_not()
@@ -53,7 +53,7 @@ EXECUTORS = {
 @pytest.fixture(scope="module")
 def own() -> Iterator[Group]:
     """The group that the worker is started in."""
-    group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in places().items()})
+    group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in context().items()})
     group.make({})
     yield group
     asyncio.run(group.end())
@@ -89,7 +89,7 @@ def test_a_program_that_left_its_session_ends_with_its_item(cluster: Cluster) ->
 def test_an_item_that_needs_more_memory_than_it_may_have_says_so(cluster: Cluster) -> None:
     item = ended(cluster, "t-hungry")
     assert item["state"] == "FAILED"
-    assert "for lack of memory; one item may have 0.1 GiB here (worker.item_memory_gb)" in item["error"]
+    assert "for lack of memory; one item may use 0.1 GiB here (worker.item_memory_gb)" in item["error"]
     assert cluster.nodes["w1"].alive
 
 
@@ -107,7 +107,7 @@ def test_who_requires_groups_starts_nowhere_else(tmp_path: Path) -> None:
 
 
 def test_a_group_that_others_are_in_is_not_divided() -> None:
-    with pytest.raises(NoGroups, match=r"is not the worker's alone|no controller"):
+    with pytest.raises(NoGroups, match=r"is shared with process|no controller"):
         take(own_folders())
 
 

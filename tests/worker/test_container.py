@@ -89,16 +89,16 @@ def test_without_control_groups_the_affinity_and_the_host_count(machine, monkeyp
 
 
 @pytest.mark.parametrize("version", [1, 2])
-@pytest.mark.parametrize(("cache_mib", "percent", "is_well"), [(0, 97.7, False), (400, 19.5, True)])
+@pytest.mark.parametrize(("cache_mib", "percent", "is_healthy"), [(0, 97.7, False), (400, 19.5, True)])
 async def test_the_gate_and_health_see_the_containers_memory_without_its_file_cache(
-    machine, tmp_path, version, cache_mib, percent, is_well
+    machine, tmp_path, version, cache_mib, percent, is_healthy
 ):
     stat = "{0}active_file {1}\n{0}inactive_file {1}".format("total_" if version == 1 else "", cache_mib << 20)
     if version == 1:
         machine(1, v1(-1, GIB) | {"memory/memory.usage_in_bytes": 1000 << 20, "memory/memory.stat": stat})
     else:
         machine(2, v2("max", GIB) | {"memory.current": 1000 << 20, "memory.stat": stat}, "/worker")
-    assert Health(Config(memory_percent_max=95), tmp_path, TurnableClock()).look() is is_well
+    assert Health(Config(memory_percent_max=95), tmp_path, TurnableClock()).check() is is_healthy
     load = Load(tmp_path, {"gpus": []})
     await load.sample()
     load.close()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,43 +12,17 @@ import pytest
 
 from ringraft.base.clock import TurnableClock
 from ringraft.data.store import Store
-from ringraft.data.transfer import NotCarried
 from ringraft.worker.executors import Executor
 from ringraft.worker.process import prepare
 from tests.worker.cluster import FakeCluster
-from tests.worker.kit import WORKLOADS, Config, Start, until
+from tests.worker.kit import WORKLOADS, Config, FakeTransfer, Start, until
 
 MODEL = "ab" * 32
 
 
-class Carrying:
-    """The way to other nodes: open, cut, or so slow that nothing ever comes."""
-
-    def __init__(self) -> None:
-        self.is_cut = False
-        self.is_stuck = False
-        self.sent: list[str] = []
-        self.asked = 0
-
-    async def fetch(self, sha256: str) -> None:
-        await self._pass(sha256)
-
-    async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> Sequence[str]:
-        await self._pass(sha256)
-        self.sent.append(sha256)
-        return ["http://n1"]
-
-    async def _pass(self, sha256: str) -> None:
-        self.asked += 1
-        if self.is_stuck:
-            await asyncio.Event().wait()
-        if self.is_cut:
-            raise NotCarried(f"{sha256} goes nowhere")
-
-
 @pytest.fixture
-def carrying() -> Carrying:
-    return Carrying()
+def transfer() -> FakeTransfer:
+    return FakeTransfer()
 
 
 def leave_finished(data: Path, artifacts: Any, *, token: int) -> Path:
@@ -101,26 +74,26 @@ async def test_a_disk_that_refuses_an_artifact_fails_the_item_and_stops_no_worke
 
 
 async def test_what_an_older_self_finished_is_not_lost_to_a_cluster_that_is_away(
-    make: Start, cluster: FakeCluster, tmp_path: Path, carrying: Carrying
+    make: Start, cluster: FakeCluster, tmp_path: Path, transfer: FakeTransfer
 ) -> None:
     cluster.add("k", "elsewhere")
     leave_finished(tmp_path / "data", [an_artifact(tmp_path / "data")], token=cluster.grant("k", "w1"))
-    cluster.away = carrying.is_cut = True
-    await make(carrier=carrying).start()
-    await until(lambda: carrying.asked >= 2)
-    cluster.away = carrying.is_cut = False
+    cluster.away = transfer.is_cut = True
+    await make(transfer=transfer).start()
+    await until(lambda: transfer.asked >= 2)
+    cluster.away = transfer.is_cut = False
     await until(lambda: cluster.state("k") == "COMPLETED")
-    assert carrying.sent == [artifact["sha256"] for artifact in cluster.reports["complete"][0]["artifacts"]]
+    assert transfer.sent == [artifact["sha256"] for artifact in cluster.reports["complete"][0]["artifacts"]]
 
 
 async def test_what_can_be_brought_nowhere_is_given_up_when_the_lease_is_over(
-    make: Start, cluster: FakeCluster, tmp_path: Path, carrying: Carrying
+    make: Start, cluster: FakeCluster, tmp_path: Path, transfer: FakeTransfer
 ) -> None:
     cluster.add("k", "elsewhere")
     leave_finished(tmp_path / "data", [an_artifact(tmp_path / "data")], token=cluster.grant("k", "w1"))
-    carrying.is_cut = True
-    await make(carrier=carrying).start()
-    await until(lambda: carrying.asked >= 2)
+    transfer.is_cut = True
+    await make(transfer=transfer).start()
+    await until(lambda: transfer.asked >= 2)
     assert "/nodes/register" not in cluster.paths()
     cluster.grant("k", "w2")
     await until(lambda: "/work/claim" in cluster.paths())
@@ -128,14 +101,14 @@ async def test_what_can_be_brought_nowhere_is_given_up_when_the_lease_is_over(
 
 
 async def test_a_finished_item_outlives_a_long_cut_and_a_lease_that_ran_out(
-    make: Start, cluster: FakeCluster, carrying: Carrying
+    make: Start, cluster: FakeCluster, transfer: FakeTransfer
 ) -> None:
     clock = TurnableClock()
-    worker = make(clock=clock, carrier=carrying)
+    worker = make(clock=clock, transfer=transfer)
     await worker.start()
-    carrying.is_cut = True
+    transfer.is_cut = True
     cluster.add("k", "keep")
-    await until(lambda: carrying.asked)
+    await until(lambda: transfer.asked)
     cluster.away = True
     clock.advance_ms(3_601_000)
     asked = len(cluster.calls)
@@ -144,46 +117,46 @@ async def test_a_finished_item_outlives_a_long_cut_and_a_lease_that_ran_out(
     cluster.away = False
     asked = len(cluster.calls)
     await until(lambda: cluster.paths()[asked:].count("/work/renew") >= 2)
-    carrying.is_cut = False
+    transfer.is_cut = False
     await until(lambda: cluster.state("k") == "COMPLETED")
     assert cluster.reports["release"] == []
 
 
 async def test_an_item_that_waits_for_its_files_is_released_by_a_stop(
-    make: Start, cluster: FakeCluster, carrying: Carrying, monkeypatch: pytest.MonkeyPatch
+    make: Start, cluster: FakeCluster, transfer: FakeTransfer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
-    carrying.is_stuck = True
-    worker = make(carrier=carrying)
+    transfer.is_stuck = True
+    worker = make(transfer=transfer)
     await worker.start()
     cluster.add("a", "answer")
-    await until(lambda: carrying.asked)
+    await until(lambda: transfer.asked)
     await worker.stop(drain_s=0.1)
     assert [body["work_id"] for body in cluster.reports["release"]] == ["a"]
 
 
 async def test_an_item_waits_for_a_file_that_nobody_can_give_yet_and_spends_no_attempt(
-    make: Start, cluster: FakeCluster, carrying: Carrying, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make: Start, cluster: FakeCluster, transfer: FakeTransfer, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
-    monkeypatch.setattr("ringraft.worker.staging.AGAIN_S", 0.01)
-    carrying.is_cut = True
-    await make(carrier=carrying, wait_s=60.0).start()
+    monkeypatch.setattr("ringraft.worker.staging.FETCH_RETRY_S", 0.01)
+    transfer.is_cut = True
+    await make(transfer=transfer, wait_s=60.0).start()
     cluster.add("a", "answer")
-    await until(lambda: carrying.asked > 2)
+    await until(lambda: transfer.asked > 2)
     assert cluster.reports["fail"] == []
     [log] = (tmp_path / "data" / "work-logs").glob("a.*.log")
-    assert log.read_text() == f"waits up to 60 s for what nobody can give: {MODEL}\n"
-    carrying.is_cut = False
+    assert log.read_text() == f"waiting up to 60 s for files that no node has: {MODEL}\n"
+    transfer.is_cut = False
     await until(lambda: cluster.state("a") == "COMPLETED")
 
 
 async def test_a_file_that_nobody_ever_gives_is_named_by_the_failure(
-    make: Start, cluster: FakeCluster, carrying: Carrying, monkeypatch: pytest.MonkeyPatch
+    make: Start, cluster: FakeCluster, transfer: FakeTransfer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringraft.worker.executors.Executor.files", lambda self, config: [MODEL])
-    carrying.is_cut = True
-    await make(carrier=carrying).start()
+    transfer.is_cut = True
+    await make(transfer=transfer).start()
     cluster.add("a", "answer")
     await until(lambda: cluster.reports["fail"])
     assert MODEL in cluster.reports["fail"][0]["error"] and cluster.reports["fail"][0]["retryable"]
@@ -199,16 +172,16 @@ def test_a_training_goes_on_with_the_games_that_could_be_had() -> None:
 
 
 async def test_what_ends_while_the_worker_drains_is_still_delivered(
-    make: Start, cluster: FakeCluster, carrying: Carrying, tmp_path: Path
+    make: Start, cluster: FakeCluster, transfer: FakeTransfer, tmp_path: Path
 ) -> None:
-    worker = make(Config({"keep": WORKLOADS["keep"]}, drain_s=4.0), carrier=carrying)
+    worker = make(Config({"keep": WORKLOADS["keep"]}, drain_s=4.0), transfer=transfer)
     await worker.start()
-    carrying.is_cut = True
+    transfer.is_cut = True
     cluster.add("k", "keep")
-    await until(lambda: carrying.asked)
+    await until(lambda: transfer.asked)
     stopping = asyncio.create_task(worker.stop())
     await until(lambda: worker._runs and all(run._ending for run in worker._runs.values()))
-    carrying.is_cut = False
+    transfer.is_cut = False
     await stopping
     assert cluster.state("k") == "COMPLETED"
 

@@ -54,9 +54,9 @@ async def test_training_borrows_no_card_that_is_leased_even_in_part_or_later_in_
     claimed = (item(1), TRAINING), (item(2), TRAINING), (item(3, 0.25, 3), STAGE)
     assert await seen(gpus, *claimed) == [("b",), (), ("a",)]
     assert gpus.not_lent() == [{"name": H100}]
-    gpus.give_back(3)
+    gpus.release(3)
     assert await seen(gpus, (item(4, 1), STAGE)) == [("a",)]
-    gpus.give_back(1)
+    gpus.release(1)
     assert gpus.not_lent() is None
 
 
@@ -66,7 +66,7 @@ async def test_a_fraction_waits_for_the_process_of_a_cancelled_lease_on_its_shar
     waiting = asyncio.create_task(seen(gpus, (item(3, 0.5, 1), STAGE)))
     await asyncio.sleep(0)
     assert not waiting.done()
-    gpus.give_back(1)
+    gpus.release(1)
     assert await waiting == [("a",)]
 
 
@@ -77,7 +77,7 @@ async def test_a_lease_waits_for_a_cancelled_process_and_leaves_the_lent_card_al
     waiting = asyncio.create_task(seen(gpus, (item(3, 1), STAGE)))
     await asyncio.sleep(0)
     assert not waiting.done()
-    gpus.give_back(1)
+    gpus.release(1)
     assert await waiting == [("a",)] and not recalled
 
 
@@ -152,7 +152,7 @@ async def test_a_declared_card_that_is_lost_is_withdrawn_and_offered_again_when_
     nvml.cards[1].raises = {"*": pynvml.NVML_ERROR_GPU_IS_LOST}
     clock.advance_ms(3000)
     await until(lambda: offered() == [2, 1])
-    assert worker.faults == [f"the GPU {H100} (GPU-b1) does not answer any more"]
+    assert worker.faults == [f"the GPU {H100} (GPU-b1) no longer responds"]
     nvml.cards[1].raises = {}
     await until(lambda: offered() == [2, 1, 2])
     assert worker.faults == [] and worker.status()["gpu_problems"] == []

@@ -14,7 +14,7 @@ from ringraft.base.clock import TurnableClock
 from ringraft.worker import health
 from ringraft.worker.container import Memory
 from ringraft.worker.gpu_detection import Detection
-from ringraft.worker.health import EASE, WELL_S, Health
+from ringraft.worker.health import HEALTHY_CACHE_S, HYSTERESIS, Health
 from ringraft.worker.nvml import Gpu
 from ringraft.worker.resources import GIB
 from tests.worker.cluster import FakeCluster
@@ -51,12 +51,12 @@ def _hot(machine: Machine, celsius: float) -> None:
         (lambda m: setattr(m, "free_gb", 9.5), lambda m: setattr(m, "free_gb", 10.5),
          lambda m: setattr(m, "free_gb", 12), "has 9.50 GiB free (worker.disk_free_min_gb is 10)"),
         (lambda m: setattr(m, "memory_percent", 91), lambda m: setattr(m, "memory_percent", 89),
-         lambda m: setattr(m, "memory_percent", 90 - EASE), "91 % of the memory is used"),
-        (lambda m: _hot(m, 86), lambda m: _hot(m, 84), lambda m: _hot(m, 85 - EASE), "A100 (GPU-1) has 86 °C"),
+         lambda m: setattr(m, "memory_percent", 90 - HYSTERESIS), "91 % of the memory is used"),
+        (lambda m: _hot(m, 86), lambda m: _hot(m, 84), lambda m: _hot(m, 85 - HYSTERESIS), "A100 (GPU-1) is at 86 °C"),
         (lambda m: setattr(m, "gpus", (replace(GPU, errors=2), *m.gpus[1:])), lambda m: None,
-         lambda m: setattr(m, "gpus", (GPU, *m.gpus[1:])), "has had 2 memory errors"),
+         lambda m: setattr(m, "gpus", (GPU, *m.gpus[1:])), "has had 2 uncorrectable memory errors"),
         (lambda m: setattr(m, "gpus", m.gpus[1:]), lambda m: None,
-         lambda m: setattr(m, "gpus", (GPU, *m.gpus)), "the GPU A100 (GPU-1) does not answer"),
+         lambda m: setattr(m, "gpus", (GPU, *m.gpus)), "the GPU A100 (GPU-1) no longer responds"),
     ],
     ids=["disk", "memory", "heat", "errors", "gone"],
 )  # fmt: skip
@@ -67,25 +67,25 @@ def test_each_fault_is_found_said_once_and_over_only_when_it_is_well_over(
     caplog.set_level(logging.INFO)
     clock = TurnableClock()
     gate = Health(LIMITS, tmp_path, clock)
-    assert gate.look() and gate.faults == []
+    assert gate.check() and gate.faults == []
     break_it(machine)
-    assert gate.look(), "it was well a moment ago"
-    clock.advance_ms(round(1000 * WELL_S))
-    assert not gate.look()
+    assert gate.check(), "it was well a moment ago"
+    clock.advance_ms(round(1000 * HEALTHY_CACHE_S))
+    assert not gate.check()
     [fault] = gate.faults
     assert told in fault
     nearly(machine)
-    assert not gate.look()
+    assert not gate.check()
     assert caplog.text.count("action=unhealthy") == 1
     mend(machine)
-    assert gate.look() and gate.faults == []
+    assert gate.check() and gate.faults == []
     assert caplog.text.count("action=healthy") == 1
 
 
 def test_what_has_no_limit_is_no_fault(machine: Machine, tmp_path: Path) -> None:
     machine.free_gb, machine.memory_percent = 0, 100
     machine.gpus = (replace(GPU, celsius=120, errors=9),)
-    assert Health(Config(), tmp_path, TurnableClock()).look()
+    assert Health(Config(), tmp_path, TurnableClock()).check()
 
 
 async def test_a_worker_claims_nothing_until_its_machine_is_well_again(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.worker.output import KEPT_S, mark, tidy
+from ringraft.worker.output import RETENTION_S, mark, tidy
 
 
 def test_an_artifact_goes_after_a_day_and_what_else_lies_there_stays(tmp_path: Path) -> None:
@@ -19,7 +19,7 @@ def test_an_artifact_goes_after_a_day_and_what_else_lies_there_stays(tmp_path: P
     (folder / "changed").write_text("written again")
     (folder / "link").symlink_to(folder / "artifact")
     came_s = (folder / "artifact").stat().st_mtime
-    assert tidy(tmp_path, came_s + KEPT_S - 1) == 0
-    if tidy(tmp_path, came_s + KEPT_S + 60) == 0:
+    assert tidy(tmp_path, came_s + RETENTION_S - 1) == 0
+    if tidy(tmp_path, came_s + RETENTION_S + 60) == 0:
         pytest.skip("this file system keeps no extended attributes")
     assert sorted(path.name for path in folder.iterdir()) == ["changed", "link", "other"]

@@ -122,10 +122,10 @@ async def test_a_gpu_is_one_items_at_a_time_and_the_smallest_that_fits() -> None
     assert await gpus.take(3, None) == ()
     waiting = asyncio.create_task(gpus.take(4, {"names": ["A100"], "count": 2}))
     await asyncio.sleep(0)
-    gpus.give_back(1)
+    gpus.release(1)
     await asyncio.sleep(0)
     assert not waiting.done()
-    gpus.give_back(2)
+    gpus.release(2)
     assert await waiting == ("a", "c")
 
 

@@ -10,7 +10,7 @@ import pytest
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.client import ApiError, Client, Queue, TransferError, artifacts
 from ringraft.worker import artifacts as worker_artifacts
-from ringraft.worker.staging import Cargo
+from ringraft.worker.staging import Staging
 from tests.api.fake_node import SECRET, FakeCluster
 
 DATA = random.Random(1).randbytes(1_500_000)
@@ -134,7 +134,7 @@ async def test_files_beyond_the_size_of_the_list_are_packed_and_come_back(queue,
         (tmp_path / "out" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "out" / name).write_bytes(content)
     sources, notes = worker_artifacts.Sources(tmp_path, tmp_path, tmp_path / "out", collect=True), []
-    listed = (await Cargo(nodes["n2"].files).keep(None, sources, notes.append)).artifacts
+    listed = (await Staging(nodes["n2"].files).keep(None, sources, notes.append)).artifacts
     assert len(json.dumps(listed, separators=(",", ":"))) <= 1000
     assert "z/model.pt" in [one["name"] for one in listed] and listed[-1]["packed"] == len(made) - len(listed) + 1
     assert "work download unpacks it" in notes[0]

@@ -142,7 +142,7 @@ async def _add_and_end(cards, steps):
             cluster.done(ops.Add(new_item(requirements=msgpack.packb({"gpu": step}))))
         elif running:
             item, _ = running.pop(step % len(running))
-            gpus.give_back(item["lease"]["token"])
+            gpus.release(item["lease"]["token"])
             cluster.end(item)
         for item in cluster.granted():
             wanted, lease = item["requirements"]["gpu"], item["lease"]

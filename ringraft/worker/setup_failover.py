@@ -1,7 +1,8 @@
-"""What a worker does with an item whose bundle it cannot set up.
+"""Passes an item to another worker when this worker cannot set up its bundle.
 
-While a capable worker has not tried, the item spends at most one attempt, which records the setup's output, and is
-released after that. Once all have tried, every failure spends an attempt, so the item soon ends FAILED.
+While some capable worker has not tried the item, it spends at most one attempt, which records the setup's output.
+Further failures release it. Once all capable workers have tried, every failure spends an attempt, so the item soon ends
+FAILED.
 """
 
 from __future__ import annotations
@@ -16,23 +17,23 @@ from ringraft.worker.process import attempt_of
 from ringraft.worker.reports import Cluster
 
 PAUSE_S: Final = 1.0
-"""A worker that has passed an item on claims nothing for this long, so that another one gets the item."""
-IDLE_PATIENCE_S: Final = 30.0
-"""How long an item is left to workers that look capable and idle, and do not claim it."""
+"""After passing an item on, a worker pauses its claims for this long so that another worker gets the item."""
+IDLE_TIMEOUT_S: Final = 30.0
+"""How long an item is left for workers that appear capable and idle but do not claim it."""
 ITEMS_MAX: Final = 4096
 
 
-class Handover:
-    """Decides between releasing and failing."""
+class SetupFailover:
+    """Decides whether to release or fail an item whose setup failed."""
 
     def __init__(self, node_id: str, cluster: Cluster) -> None:
         self._node_id = node_id.lower()
         self._cluster = cluster
         self._idle_since_s: dict[str, float] = {}
-        """By item: since when all the workers that could take it have been idle."""
+        """By work id, the time since when all other capable workers have been idle."""
 
     def has_tried(self, item: Mapping[str, Any]) -> bool:
-        """Whether this worker has given the item up before."""
+        """Whether this worker has already released the item or failed its setup."""
         return self._node_id in _tried_by(item)
 
     async def should_release(self, item: Mapping[str, Any]) -> bool:
@@ -55,11 +56,11 @@ class Handover:
         if len(self._idle_since_s) >= ITEMS_MAX:
             del self._idle_since_s[next(iter(self._idle_since_s))]
         now_s = time.monotonic()
-        return now_s - self._idle_since_s.setdefault(work_id, now_s) < IDLE_PATIENCE_S
+        return now_s - self._idle_since_s.setdefault(work_id, now_s) < IDLE_TIMEOUT_S
 
 
 def _tried_by(item: Mapping[str, Any]) -> set[str]:
-    """The workers that gave the item up. A release has no reason, and the history may hold nothing but releases."""
+    """The workers that released the item or failed its setup. Releases have no reason, so every release counts."""
     return {
         entry["node_id"].lower()
         for entry in item.get("history") or ()
