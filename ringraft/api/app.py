@@ -6,39 +6,26 @@ import asyncio
 
 from aiohttp import web
 
-from ringraft.api.admin import archive_sync, backup, config, reset, tokens
+from ringraft.api.admin import archive_sync, audit, backup, config, tokens
 from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import FILL_DEADLINE_S, FILL_S, ArchiveFill
-from ringraft.api.cluster import (
-    dashboard,
-    drain,
-    election,
-    events,
-    gossip,
-    health,
-    members,
-    metrics,
-    nodes,
-    raft,
-    relay,
-    swim,
-)
-from ringraft.api.files import pins, sync
+from ringraft.api.cluster import dashboard, election, events, gossip, health, members, metrics, nodes, raft, relay
 from ringraft.api.files import routes as data
-from ringraft.api.server import audit, openapi
-from ringraft.api.server.call import Call, Reply
+from ringraft.api.files import sync
+from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.middleware import Gate, WebHandler, stamp
+from ringraft.api.server.relay import RELAY, RelaySide
 from ringraft.api.server.responses import MAP
-from ringraft.api.server.route import JSON_TYPE, Answer, Route
+from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
 from ringraft.api.training import elo, games, models, plans, priorities
-from ringraft.api.training.elo_sync import ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, control, locks, offline, schedules, shares
-from ringraft.api.work import limits as restraint
+from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
+from ringraft.api.work import campaigns, locks, offline, policy, schedules
 from ringraft.api.work import routes as work
-from ringraft.api.work.websocket_proxy import Upstream
+from ringraft.api.work.dispatch import DISPATCHER, Upstream
+from ringraft.api.work.offline import OFFLINE_ADDS, LocalSide
 from ringraft.auth.principals import Credentials, Role
 from ringraft.base.loops import Loops
 from ringraft.replica.replica import Replica
@@ -57,14 +44,12 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *health.routes(),
         *work.routes(submission),
         *archive_sync.routes(),
-        *control.routes(),
+        *policy.routes(),
         *campaigns.routes(submission),
         *models.routes(),
         *games.routes(),
         *schedules.routes(submission),
         *priorities.routes(),
-        *restraint.routes(),
-        *shares.routes(),
         *offline.routes(),
         *events.routes(),
         *raft.routes(),
@@ -75,17 +60,13 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *gossip.routes(),
         *plans.routes(),
         *elo.routes(),
-        *swim.routes(),
         *admin.routes(),
         *config.routes(),
-        *drain.routes(),
         *tokens.routes(),
         *audit.routes(),
-        *reset.routes(),
         *backup.routes(),
         *data.routes(),
         *sync.routes(),
-        *pins.routes(),
         *relay.routes(),
         *metrics.routes(),
         *dashboard.routes(),
@@ -108,21 +89,21 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     ``credentials`` replaces the node's own, which know the cluster secret only.
     """
     service = Service(node, credentials)
-    service.upstream = Upstream(service)
-    service.elo = EloSync(service)
-    if node.local_adds is not None:
-        service.local = offline.LocalSide(service, node.local_adds)
     gate = Gate(service)
 
     @web.middleware
-    async def gated(request: web.Request, handler: WebHandler) -> web.StreamResponse:
+    async def middleware(request: web.Request, handler: WebHandler) -> web.StreamResponse:
         return await gate.serve(request, handler)
 
-    app = web.Application(middlewares=[gated], client_max_size=node.settings.http.batch_body_bytes_max)
+    app = web.Application(middlewares=[middleware], client_max_size=node.settings.http.batch_body_bytes_max)
     table = route_table(service.submission, timeout_s_max=node.settings.http.request_timeout_max_s)
     app[ROUTES] = table
-    service.relay = relay.RelaySide(service, table)
     app[SERVICE] = service
+    app[RELAY] = RelaySide(service, table)
+    app[DISPATCHER] = Upstream(service)
+    app[ELO_SYNC] = EloSync(service)
+    if node.local_adds is not None:
+        app[OFFLINE_ADDS] = LocalSide(service, app[DISPATCHER], node.local_adds)
     for route in table:
         handler = gate.handler(route)
         app.router.add_route(route.method, route.pattern, handler)
@@ -140,12 +121,12 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     return app
 
 
-def begin_loops(service: Service, loops: Loops) -> None:
+def begin_loops(app: web.Application, loops: Loops) -> None:
     """What a voter's API does by itself."""
-    assert service.local is not None
+    service = app[SERVICE]
     loops.standing("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
-    loops.standing("local_adds", service.local.run)
-    loops.every("elo_sync", ELO_SYNC_S, service.elo.run, deadline_s=ELO_SYNC_DEADLINE_S)
+    loops.standing("local_adds", app[OFFLINE_ADDS].run)
+    loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", FILL_S, ArchiveFill(service).run, deadline_s=FILL_DEADLINE_S)
 
 
@@ -180,13 +161,12 @@ class _Limits:
             submission = await asyncio.to_thread(Submission, limits, self._service.tables)
             table = await asyncio.to_thread(route_table, submission, timeout_s_max=timeout_s_max)
             for route in table:
-                self._gate.take(route)
+                self._gate.update(route)
             self._service.submission = submission
         self._renewing = None
         self._service.has_limits.set()
 
 
 async def _stop(app: web.Application) -> None:
-    service = app[SERVICE]
-    service.stopping.set()
-    await service.upstream.close()
+    app[SERVICE].stopping.set()
+    await app[DISPATCHER].close()

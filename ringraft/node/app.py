@@ -397,7 +397,7 @@ class Node:
             replica.listen(self.metrics.applied)
             self.voter.consensus.meter.tell(self.metrics)
             self.voter.replica.listen(self._rates.applied)
-            begin_loops(self._app[SERVICE], self.loops)
+            begin_loops(self._app, self.loops)
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.standing("suspicions", lambda: count_suspicions(self.membership, self.metrics))

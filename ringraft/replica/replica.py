@@ -216,15 +216,15 @@ class Replica:
 
         A command that not every voter supports is rejected here, because the leader may not support it either.
         """
-        fitting = fitted(command, self.voter_table)
-        if isinstance(fitting, Rejected):
-            return fitting
         self.pending += 1
         try:
             future = self._log().propose(command, deadline_s=deadline_s)
             trace.tracer.follow("propose", future, within=trace.traced_request())
             return await future
         except ProposalError as fault:
+            # The leader checks the version as it proposes; any other node checks it here.
+            if not isinstance(fault, Indeterminate) and isinstance(one := fitted(command, self.voter_table), Rejected):
+                return one
             self.failures[REASONS[type(fault)]] += 1
             raise
         finally:

@@ -291,10 +291,13 @@ class FakeNode:
     cluster_addresses: list[str] = field(default_factory=list)
 
     @property
-    def service(self) -> Service:
-        """What its application shares."""
+    def app(self) -> web.Application:
         assert self.server is not None and self.server.app is not None
-        return self.server.app[SERVICE]
+        return self.server.app
+
+    @property
+    def service(self) -> Service:
+        return self.app[SERVICE]
 
     @property
     def clock(self) -> TurnableClock:

@@ -60,7 +60,7 @@ async def pair(
     outgoing = dialler(w1, lambda: [Door("n1", n1.url.removeprefix("http://"))], serve)
     running = asyncio.create_task(outgoing.run())
     try:
-        await until(lambda: len(n1.service.relay.holder) == 1)
+        await until(lambda: len(n1.app[RELAY].holder) == 1)
         yield n1, n2, w1, outgoing
     finally:
         running.cancel()
@@ -130,10 +130,10 @@ async def test_what_administrators_ask_through_a_relay_is_in_the_audit_log() -> 
 async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> None:
     """The node checks again: here the voter lets everybody through."""
     async with pair() as (n1, _, w1, _), Asker(n1, "reader-token-of-some-length") as reader:
-        link = n1.service.relay.holder.link("w1")
+        link = n1.app[RELAY].holder.link("w1")
         assert link is not None
         for who in (READER, ADMIN):
-            signed = n1.service.forwarder.signature(READER, "w1", "id", "POST", "/admin/shutdown", b"{}")
+            signed = n1.service.sign(READER, "w1", "id", "POST", "/admin/shutdown", b"{}")
             headers = {"Content-Type": "application/json", HOP_HEADER: signed}
             head = {"method": "POST", "target": "/admin/shutdown", "headers": headers,
                     "principal": [who.name, str(who.role), None]}  # fmt: skip
@@ -168,7 +168,7 @@ async def test_a_voter_holds_no_more_connections_than_it_may() -> None:
 
 async def test_more_requests_at_once_than_may_be_are_refused_and_the_rest_goes_on() -> None:
     async with pair(**{"relay.streams_max": "2"}) as (n1, _, _, _), Asker(n1) as asker:
-        link = n1.service.relay.holder.link("w1")
+        link = n1.app[RELAY].holder.link("w1")
         assert link is not None
         head = {"method": "PUT", "target": "/data/file/x", "headers": {}, "principal": ["a", "admin", None]}
         streams = [link.open(head) for _ in range(2)]
@@ -383,9 +383,9 @@ async def test_no_chain_is_longer_than_the_holder() -> None:
         status, body, headers = await asker.get("/relay/to/w1/whoami")
         assert (status, headers["X-Ringraft-Served-By"], body["role"]) == (200, "w1", "admin")
         n1.membership.others["w1"] = worker("w1", "203.0.113.7:1", relay="n2")
-        link = n1.service.relay.holder.link("w1")
+        link = n1.app[RELAY].holder.link("w1")
         assert link is not None
-        n1.service.relay.holder._held.clear()
+        n1.app[RELAY].holder._held.clear()
         status, body, _ = await asker.get("/relay/to/w1/whoami")
         assert (status, body["code"]) == (503, "unreachable")
 

@@ -14,10 +14,9 @@ from typing import Any, Final
 
 import aiohttp
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.peer_call import NotTold, ask_voter
 from ringraft.api.server.responses import ANY, COUNT, FLAG, listed, shape
-from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.archive.row import Sealed
 from ringraft.archive.store import ArchiveBusy

@@ -12,9 +12,8 @@ from contextlib import aclosing
 from aiohttp import web
 
 import ringraft
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.responses import TEXT
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem

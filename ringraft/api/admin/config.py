@@ -7,10 +7,10 @@ import logging
 import re
 from typing import Annotated, Any, get_args, get_origin
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import TEXT, shape
-from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
@@ -96,7 +96,7 @@ LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(CHANGE), _changed_limit
 async def _change_limits(call: Call) -> Reply:
     command = call.command(LIMITS, _changed_limits(call.body, call.principal))
     try:
-        outcome = await call.service.outcome(call, command, Passed("POST", "/admin/config", {}, call.body), LIMITS)
+        outcome = await submit(call, command, Passed("POST", "/admin/config", {}, call.body), LIMITS)
     except Problem as problem:
         raise _in_settings(problem) from None
     if isinstance(outcome, Reply):
@@ -128,7 +128,7 @@ async def _change_mode(call: Call, name: str) -> Reply:
         before = _mode(call, name)
         change = SetMode(mode, before) if name == MODE else SetMembership(mode, before)
         try:
-            outcome = await call.service.outcome(call, Command(change), passed)
+            outcome = await submit(call, Command(change), passed)
         except Problem as problem:
             if not problem.members.pop("try_again", False) or call.left_s() <= AGAIN_S:
                 raise

@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from typing import Any
 
-from ringraft.api.server.call import Call, Reply
-from ringraft.api.server.responses import FLAG, TEXT, shape
-from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import forward_to_cluster, submit
+from ringraft.api.server.partition import reached_voters, voter_ids
+from ringraft.api.server.responses import COUNT, FLAG, TEXT, shape, word
+from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role
-from ringraft.base.schema import Boolean, Choice, Field, Object
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import ID, Boolean, Choice, Field, Object
+from ringraft.state.commands import ResetQueue
+from ringraft.state.model import Command
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +41,7 @@ async def loglevel(call: Call) -> Reply:
     return Reply({"node_id": call.service.node_id, "level": logging.getLevelName(package.getEffectiveLevel())})
 
 
-def routes() -> list[Route]:
+def _process_routes() -> list[Route]:
     """The rows of administration."""
     level = Answer(200, "The level.", shape({"node_id": TEXT, "level": TEXT}), {"node_id": "n1", "level": "INFO"})
     return [
@@ -50,3 +56,94 @@ def routes() -> list[Route]:
               answers=[level], body=Object({"level": Field(Choice(LEVELS), "Until this node ends.", required=True)}),
               body_example={"level": "DEBUG"}),
     ]  # fmt: skip
+
+
+RESET = Object(
+    {
+        "scope": Field(Choice(("queue", "node")), "What is to begin anew.", required=True),
+        "confirm": Field(ID, "The cluster's id, as /status shows it: so that the wrong cluster stays.", required=True),
+    }
+)
+
+
+async def reset(call: Call) -> Reply:
+    """Cancel all work, or empty this node's directory and end it."""
+    confirm, cluster_id = call.body["confirm"], call.node.identity.cluster_id
+    if confirm != cluster_id:
+        raise Problem("conflict", f"confirm is {confirm}, and this cluster is {cluster_id}: nothing was done")
+    return await _reset_queue(call) if call.body["scope"] == "queue" else await _reset_node(call)
+
+
+async def _reset_queue(call: Call) -> Reply:
+    if not call.service.is_member:
+        return await forward_to_cluster(call, Passed("POST", "/admin/reset", {}, call.body))
+    count, after_seq = 0, -1
+    while True:
+        # A stretch at a time. Each is one entry, and a repeat of the whole finds less to do.
+        passed = Passed("POST", "/admin/reset", {}, call.body)
+        outcome = await submit(call, Command(ResetQueue(after_seq)), passed)
+        if isinstance(outcome, Reply):
+            return outcome
+        count += outcome.value["count"]
+        if outcome.value["after_seq"] is None:
+            return Reply({"status": "reset", "scope": "queue", "count": count})
+        after_seq = outcome.value["after_seq"]
+
+
+async def _reset_node(call: Call) -> Reply:
+    """Only where nothing is lost that nobody else has, and the cluster goes on meanwhile."""
+    node = call.node
+    faults = [*_voter_faults(call), *_worker_faults(node)]
+    if faults:
+        raise Problem("conflict", f"{call.service.node_id} keeps its directory: {'; '.join(faults)}")
+    await node.reset_at_start()
+    log.warning("this node ends and empties its directory at its next start action=reset by=%s", call.principal.name)
+    node.request_shutdown(graceful=True)
+    return Reply({"status": "reset", "scope": "node", "count": 0})
+
+
+def _voter_faults(call: Call) -> list[str]:
+    if not call.service.is_member:
+        return []
+    faults, status = [], call.service.status()
+    others = reached_voters(status, call.node.membership.members()) - {status.node_id}
+    voters = voter_ids(status)
+    if status.standing == "member" and (not status.has_quorum or 2 * len(others) <= len(voters)):
+        told = f"{len(others)} of the {len(voters)} voters would be left, which is no majority"
+        faults.append(f"without it {told}")
+    if call.node.local_adds is not None and len(call.node.local_adds):
+        faults.append("it keeps adds that no majority has taken yet (/work/local)")
+    return faults
+
+
+def _worker_faults(node: Any) -> list[str]:
+    if node.worker is None:
+        return []
+    said = node.worker.status()
+    faults = []
+    if said["running"]:
+        faults.append(f"it runs {len(said['running'])} items: drain it first")
+    if said["spooled"]:
+        faults.append(f"{said['spooled']} results are not handed in")
+    return faults
+
+
+def _reset_routes() -> list[Route]:
+    """The row of resetting."""
+    done = shape({"status": word("reset"), "scope": TEXT, "count": COUNT})
+    return [
+        Route("POST", "/admin/reset", reset, (Role.ADMIN,), "Begin anew", "admin", is_local=True, writes=True,
+              body=RESET, problems=("conflict",),
+              answers=[Answer(200, "`count`: items cancelled.", done,
+                              {"status": "reset", "scope": "queue", "count": 3})],
+              body_example={"scope": "queue", "confirm": "c-1f2e3d4c5b6a7980"},
+              doc="`queue`: every item that is not final is cancelled, through the log; what is final stays for its "
+                  "retention. `node`: this node ends, and at its next start empties its directory of log, snapshots "
+                  "and archive; it keeps its name and files, and comes back as a learner. Refused with `conflict` "
+                  "unless `confirm` is the cluster's id, a majority of the voters is left without it, and nothing is "
+                  "lost that only this node has."),
+    ]  # fmt: skip
+
+
+def routes() -> list[Route]:
+    return [*_process_routes(), *_reset_routes()]

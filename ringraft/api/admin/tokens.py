@@ -7,12 +7,12 @@ import secrets
 from heapq import nsmallest
 from typing import Any
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, page, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Checker, Choice, Field, Number, Object, String
@@ -77,12 +77,8 @@ def _revoke(body: Body, principal: Principal) -> Op:
     return RevokeToken(body["token_id"], principal.name)
 
 
-def _as_is(value: Body, _items: object, _body: Body) -> Body:
-    return value
-
-
-CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create, _as_is)
-REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revoke, _as_is)
+CREATED = Verb("tokens", Role.ADMIN, True, False, Checker(CREATE), _create)
+REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revoke)
 
 
 async def create(call: Call) -> Reply:
@@ -102,7 +98,7 @@ async def create(call: Call) -> Reply:
     # A repeat asks for the same, however its token was made.
     keyed = {name: value for name, value in asked.items() if name not in ("token_id", "sha256")}
     command = call.command(CREATED, _create(body, call.principal), keyed)
-    outcome = await call.service.outcome(call, command, Passed("POST", "/admin/tokens", {}, body), CREATED)
+    outcome = await submit(call, command, Passed("POST", "/admin/tokens", {}, body), CREATED)
     if isinstance(outcome, Reply):
         if outcome.status != 200 or call.is_hop:
             return outcome
@@ -129,9 +125,7 @@ async def create(call: Call) -> Reply:
 async def revoke(call: Call) -> Reply:
     """End a token on every node."""
     passed = Passed("POST", "/admin/tokens/revoke", {}, call.body)
-    outcome = await call.service.outcome(
-        call, call.command(REVOKED, _revoke(call.body, call.principal)), passed, REVOKED
-    )
+    outcome = await submit(call, call.command(REVOKED, _revoke(call.body, call.principal)), passed, REVOKED)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 

@@ -8,9 +8,8 @@ from importlib.resources.abc import Traversable
 
 from aiohttp import web
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.responses import TEXT, TEXT_OR_NULL, listed, shape, word
-from ringraft.api.server.route import Answer, Handler, Route
+from ringraft.api.server.route import Answer, Call, Handler, Reply, Route
 from ringraft.auth.principals import INCLUDES, Role
 
 TYPES = {

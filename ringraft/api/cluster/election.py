@@ -7,11 +7,10 @@ from typing import Any
 
 from ringraft.api.cluster.health import local_leader, voters
 from ringraft.api.server import responses
-from ringraft.api.server.call import Call, Reply
-from ringraft.api.server.forward import NoAnswer, NotSent, Passed
+from ringraft.api.server.forward import NoAnswer, NotSent, Passed, forward_to_node
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.responses import AT, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.work.locks import ask_leader_lease, leader_lease
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -100,7 +99,7 @@ async def election_start(call: Call) -> Reply:
     if call.is_hop or url is None:
         raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile")
     try:
-        return await service.forwarder.to_node(call, leader, url, Passed("POST", "/election/start", {}, call.body))
+        return await forward_to_node(call, leader, url, Passed("POST", "/election/start", {}, call.body))
     except (NotSent, NoAnswer):
         raise Problem("conflict", f"the leader {leader} did not answer; an election starts by itself") from None
 
@@ -133,11 +132,11 @@ async def election_transfer(call: Call) -> Reply:
 
 async def _transfer_by(call: Call, leader: str) -> Reply:
     """Have the leader hand over."""
-    service, url = call.service, call.service.leader_url(leader)
+    url = call.service.leader_url(leader)
     if call.is_hop or url is None:
         raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile: ask again")
     try:
-        return await service.forwarder.to_node(call, leader, url, Passed("POST", "/election/transfer", {}, call.body))
+        return await forward_to_node(call, leader, url, Passed("POST", "/election/transfer", {}, call.body))
     except NotSent as error:
         raise Problem("conflict", f"the leader {leader} takes no request now: {error}") from None
     except NoAnswer:

@@ -10,10 +10,9 @@ from aiohttp import web
 
 from ringraft.api.server import rfc3339
 from ringraft.api.server.bodies import WAIT_S_MAX
-from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.responses import COUNT, EVENT_EXAMPLE, FLAG, TEXT, listed, ref, shape
-from ringraft.api.server.route import Answer, Consistency, Route
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGE_MAX
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, Array, Boolean, Fault, Field, Integer, Number

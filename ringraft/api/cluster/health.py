@@ -7,7 +7,6 @@ from typing import Any
 
 import ringraft
 from ringraft.api.server import responses
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.partition import is_cut_off, local_leader_id, voter_ids
 from ringraft.api.server.responses import (
     COUNT,
@@ -21,7 +20,7 @@ from ringraft.api.server.responses import (
     shape,
     word,
 )
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import RETRY_AFTER_S
 from ringraft.base.timeslice import in_slices

@@ -9,10 +9,10 @@ from typing import Any
 
 from ringraft.api.cluster.health import progress_of
 from ringraft.api.server import responses
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, listed, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Field, Number, Object, String
@@ -91,7 +91,7 @@ async def _change(call: Call, make: Callable[[int], Op], passed: Passed) -> Done
     while True:
         basis = call.node.replica.voter_table.changed_index
         try:
-            return await call.service.outcome(call, Command(make(basis)), passed)
+            return await submit(call, Command(make(basis)), passed)
         except Problem as problem:
             if not problem.members.pop("try_again", False) or call.left_s() <= AGAIN_S:
                 raise

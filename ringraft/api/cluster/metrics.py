@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.responses import NUMBER, TEXT, shape
-from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.base.schema import Field, Integer
 from ringraft.telemetry.history import FIELDS, SAMPLE_S

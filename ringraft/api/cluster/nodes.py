@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import REGISTRATION, WORK_TYPE_ALIASES
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.context import founding_of
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, shape, word
-from ringraft.api.server.route import Answer, Route
-from ringraft.api.server.verbs import capabilities, games_offer
-from ringraft.auth.principals import Role
+from ringraft.api.server.route import Answer, Call, Reply, Route
+from ringraft.api.server.verbs import Verb, capabilities, games_offer
+from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import (
     NODE_ID,
     Anything,
     Array,
     Boolean,
+    Checker,
     Field,
     Integer,
     Map,
@@ -34,7 +37,7 @@ from ringraft.membership.wire import (
     TEXT_MAX,
     BadHeartbeat,
 )
-from ringraft.state.commands import RegisterNode
+from ringraft.state.commands import DrainNode, Op, RegisterNode, UndrainNode
 from ringraft.state.model import Command
 
 _REPORT = {
@@ -91,7 +94,7 @@ async def register(call: Call) -> Reply:
         version=body.get("version") or "",
         games=games_offer(body.get("games"), allow_code=bool(body.get("allow_code"))),
     )
-    outcome = await call.service.outcome(call, Command(op), Passed("POST", "/nodes/register", {}, body))
+    outcome = await submit(call, Command(op), Passed("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):
         return outcome
     is_worker = call.principal.role is Role.WORKER
@@ -112,7 +115,7 @@ async def heartbeat(call: Call) -> Reply:
     return Reply({**answer, "founding_id": founding_of(call.node)})
 
 
-def routes() -> list[Route]:
+def _membership_routes() -> list[Route]:
     """The rows of membership."""
     answer = shape(
         {
@@ -161,3 +164,54 @@ def routes() -> list[Route]:
               answers=[Answer(200, "Heard.", answer, example)], body=HEARTBEAT,
               body_example={**REPORT_EXAMPLE, "cluster_id": None, "view": None, "heard": []}),
     ]  # fmt: skip
+
+
+Body = dict[str, Any]
+
+NODE = Object({"node_id": Field(NODE_ID, "A node that the cluster knows.", required=True)})
+
+
+def _drain(body: Body, principal: Principal) -> Op:
+    return DrainNode(body["node_id"], principal.name)
+
+
+def _undrain(body: Body, _principal: Principal) -> Op:
+    return UndrainNode(body["node_id"])
+
+
+VERBS = {
+    name: Verb(name, Role.ADMIN, True, False, Checker(NODE), build)
+    for name, build in (("drain", _drain), ("undrain", _undrain))
+}
+
+
+async def set_drained(call: Call) -> Reply:
+    """Drain or undrain a node."""
+    assert call.route is not None
+    verb = VERBS[call.route.path.rpartition("/")[2]]
+    passed = Passed("POST", call.route.path, {}, call.body)
+    outcome = await submit(call, call.command(verb, verb.build(call.body, call.principal)), passed, verb)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+def _drain_routes() -> list[Route]:
+    """The rows of draining."""
+
+    def one(name: str, status: str, summary: str, doc: str) -> Route:
+        return Route("POST", f"/admin/{name}", set_drained, (Role.ADMIN,), summary, "admin", writes=True, body=NODE,
+                     answers=[Answer(200, "It is so in the log.", shape({"status": word(status), "node_id": TEXT}),
+                                     {"status": status, "node_id": "w1"})],
+                     problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"),
+                     body_example={"node_id": "w1"}, doc=doc)  # fmt: skip
+
+    return [
+        one("drain", "drained", "Give a node no more work",
+            "It is granted nothing until it is undrained, over restarts too; what it holds goes on. A claim of it is "
+            "answered at once with the reason `node_draining`. A leader hands leadership to a voter that is not "
+            "drained. `/peers` and `/status` say `drained`."),
+        one("undrain", "undrained", "Give a node work again", "A node that is not drained stays so."),
+    ]  # fmt: skip
+
+
+def routes() -> list[Route]:
+    return [*_membership_routes(), *_drain_routes()]

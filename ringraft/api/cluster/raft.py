@@ -11,9 +11,8 @@ from aiohttp import web
 import ringraft
 from ringraft.api.cluster.health import VOTER, VOTER_EXAMPLE, voters
 from ringraft.api.server import responses
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, listed, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, Integer

@@ -3,37 +3,29 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-import aiohttp
 from aiohttp import web
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.audit import enter, is_audited
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.middleware import authorise, check_fresh
+from ringraft.api.server.relay import PREFIX, RELAY
 from ringraft.api.server.responses import ANY, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape, word
-from ringraft.api.server.route import Answer, Route
+from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import Onward, ask_node
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
-from ringraft.membership.base import Member, MemberState
-from ringraft.reach.book import bare
 from ringraft.relay.answering import METHODS
-from ringraft.relay.dial import Dial, NotDialled
-from ringraft.relay.holder import Holder, Refused
+from ringraft.relay.holder import Refused
 from ringraft.relay.link import Link
-from ringraft.relay.passing import REQUEST_HEADERS, only, pattern_fits, segments
+from ringraft.relay.passing import REQUEST_HEADERS, only
 from ringraft.relay.wire import FRAME_BYTES_MAX
 
-PREFIX: Final = "/relay/to/"
 CONNECT_PATH: Final = "/relay/connect"
-PROBE_S: Final = 2.0
-"""How long a node may take to answer at the address it named before it counts as not reachable there."""
 PATH_CHARS_MAX: Final = 2048
 TARGET_CHARS_MAX: Final = 4096
 JSON_DEPTH_MAX: Final = 8
@@ -41,86 +33,10 @@ JSON_DEPTH_MAX: Final = 8
 PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="a path in ASCII")
 
 
-class RelaySide:
-    """A node's part in relaying: the connections it holds, and the ways to everybody else."""
-
-    def __init__(self, service: Service, table: Sequence[Route]) -> None:
-        settings = service.node.settings
-        self._service = service
-        self._routes = [route for route in table if not route.is_passage]
-        self.config = settings.relay
-        self.holder = Holder(connections_max=settings.relay.connections_max)
-        own = [settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
-        self._dial = Dial(own, settings.relay.networks)
-
-    def route(self, method: str, path: str) -> Route:
-        """The route that a relayed request is for. Raises Problem for what is not relayed."""
-        parts = segments(path)
-        found = [] if parts is None else [route for route in self._routes if pattern_fits(route.path, parts)]
-        if not found:
-            raise Problem("not_found", "there is nothing at this path of a node; /openapi.json lists what there is")
-        fitting = [route for route in found if route.method == method]
-        if not fitting:
-            allowed = ", ".join(sorted({route.method for route in found}))
-            raise Problem(
-                "method_not_allowed", f"{method} is not allowed there, but {allowed}", headers={"Allow": allowed}
-            )
-        if fitting[0].upgrades:
-            raise Problem("conflict", f"{path} is a WebSocket, which is not relayed")
-        return fitting[0]
-
-    async def reaches(self, member: Member) -> bool:
-        """Whether this node gets through to another at an address that it named, and it is the one."""
-        for address in member.addresses:
-            try:
-                async with (
-                    asyncio.timeout(PROBE_S),
-                    self._service.node.client.get(
-                        self._service.node.channel.url(await self._dial.checked(address)) + "/livez",
-                        allow_redirects=False,
-                        **self._service.node.channel.towards(member.node_id),
-                    ) as answer,
-                ):
-                    if answer.headers.get("X-Ringraft-Node") == member.node_id:
-                        return True
-            except (aiohttp.ClientError, OSError, TimeoutError, NotDialled):
-                continue
-        return False
-
-    async def way(self, node_id: str) -> tuple[str, str, str]:
-        """``(id to sign for, host:port to connect to, path before the target)`` of a node not held here.
-
-        Raises Problem.
-        """
-        service = self._service
-        member = service.node.membership.members().get(node_id)
-        if node_id == service.node_id:
-            return node_id, bare(service.node.peer_url(node_id) or ""), ""
-        voters = service.node.voter_addresses()
-        if node_id in voters:
-            return node_id, bare(service.node.peer_url(node_id) or voters[node_id]), ""
-        if member is None or member.state is MemberState.LEFT:
-            raise Problem("not_found", f"no node {node_id} is known here; /peers lists those that are")
-        if member.relay and member.relay != service.node_id:
-            if member.relay not in voters:
-                raise Problem(
-                    "unreachable", f"{node_id} says that {member.relay} holds its connection, which is no voter"
-                )
-            at = service.node.peer_url(member.relay) or voters[member.relay]
-            return member.relay, bare(at), f"{PREFIX}{node_id}"
-        if member.relay or not member.addresses:
-            raise Problem("unreachable", f"{node_id} has no connection here at this moment")
-        url = service.node.peer_url(node_id)
-        try:
-            return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""
-        except NotDialled as fault:
-            raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
-
-
 async def connect(call: Call) -> Reply | web.StreamResponse:
     """Hold a connection of a node that this one cannot reach."""
     service, query = call.service, call.query
-    node_id, side = query["node_id"], service.relay
+    node_id, side = query["node_id"], call.request.app[RELAY]
     call.principal.check_node(node_id)
     if not service.is_member:
         raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; ask a voter")
@@ -157,7 +73,7 @@ async def _close_at_end(service: Service, link: Link) -> None:
 async def to(call: Call) -> web.StreamResponse:
     """Pass a request on to a node, and its answer back as it comes."""
     service, request = call.service, call.request
-    node_id, side = call.params["node_id"], service.relay
+    node_id, side = call.params["node_id"], call.request.app[RELAY]
     if not service.is_member:
         raise Problem("conflict", f"{service.node_id} keeps no log and relays nothing; ask a voter")
     target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
@@ -193,12 +109,12 @@ def _document(raw: bytes) -> Any:
 async def status(call: Call) -> Reply:
     """What goes through this node, and how it is reached itself."""
     service, outgoing = call.service, call.node.outgoing
-    config = service.relay.config
+    config = call.request.app[RELAY].config
     via = {"reachable_via": "direct", "holder": None, "requests": 0, "under_way": 0, "last_fault": None}
     return Reply(
         {
             "node_id": service.node_id,
-            "holds": service.relay.holder.rows(),
+            "holds": call.request.app[RELAY].holder.rows(),
             "own": outgoing.status() if outgoing is not None else via,
             "is_holder": service.is_member,
             "connections_max": config.connections_max,

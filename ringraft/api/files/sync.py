@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ringraft.api.files.routes import EXAMPLE, SHA256
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.responses import COUNT, COUNTS, FLAG, NUMBER, NUMBER_OR_NULL, TEXT, listed, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String

@@ -15,12 +15,9 @@ import aiohttp
 from yarl import URL
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.call import Call, Reply
-from ringraft.api.server.context import ServedNode
 from ringraft.api.server.read_your_writes import MIN_INDEX_HEADER
-from ringraft.api.server.route import JSON_TYPE
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
-from ringraft.auth.principals import Principal
+from ringraft.api.server.route import JSON_TYPE, Call, Reply
+from ringraft.auth.node_signature import HOP_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
 from ringraft.reach.book import bare
 from ringraft.telemetry.trace import passed_on
@@ -71,100 +68,80 @@ class Passed:
         return b"" if self.body is None else strictjson.canonical(self.body).encode()
 
 
-class Forwarder:
-    """Sends requests to other nodes over the node's one client session."""
+async def forward_to_node(call: Call, node_id: str, url: str, passed: Passed) -> Reply:
+    """Ask ``node_id`` at ``url`` on behalf of the caller. Raises NotSent, NoAnswer."""
+    raw = passed.raw
+    headers = _headers(call, passed)
+    headers[HOP_HEADER] = call.service.sign(call.principal, node_id, call.request_id, passed.method, passed.target, raw)
+    return await _send(call, url, passed, raw, headers, node_id)
 
-    def __init__(self, node: ServedNode, signer: HopSigner) -> None:
-        self._node = node
-        self._signer = signer
 
-    async def to_node(self, call: Call, node_id: str, url: str, passed: Passed) -> Reply:
-        """Ask ``node_id`` at ``url`` on behalf of the caller. Raises NotSent, NoAnswer."""
-        raw = passed.raw
-        headers = self._headers(call, passed)
-        headers[HOP_HEADER] = self.signature(
-            call.principal, node_id, call.request_id, passed.method, passed.target, raw
-        )
-        return await self._send(call, url, passed, raw, headers, node_id)
+async def forward_to_any(call: Call, urls: Sequence[str], passed: Passed) -> Reply:
+    """Ask one of the cluster's nodes as the caller, with the caller's own credential.
 
-    async def to_any(self, call: Call, urls: Sequence[str], passed: Passed) -> Reply:
-        """Ask one of the cluster's nodes as the caller, with the caller's own credential.
-
-        The first of ``urls`` is asked first, unless it is known to be silent; who is silent is asked last.
-        """
-        raw = passed.raw
-        headers = self._headers(call, passed) | passed_on(call.request_id)
-        authorization = call.request.headers.get("Authorization")
-        if authorization is not None:
-            headers["Authorization"] = authorization
-        if index := call.service.acknowledged.needed_by(call):
-            headers[MIN_INDEX_HEADER] = str(index)
-        failure: NotSent | NoAnswer = NotSent("no address of the cluster is known")
-        by_address = {bare(url): url for url in urls}
-        leader = bare(urls[0]) if urls else None
-        for address in self._node.book.order(by_address, first=leader):
-            url = by_address[address]
-            try:
-                return _as_answer_to(call, await self._send(call, url, passed, raw, headers))
-            except (NotSent, NoAnswer) as error:
-                failure = failure if isinstance(failure, NoAnswer) else error
-        raise failure
-
-    def signature(
-        self, principal: Principal, to: str, request_id: str, method: str, target: str, raw: bytes = b""
-    ) -> str:
-        """The hop header's value for a request to node ``to``."""
-        return self._signer.sign(
-            principal,
-            sender=self._node.settings.node.node_id,
-            to=to,
-            request_id=request_id,
-            method=method,
-            target=target,
-            body=raw,
-        )
-
-    def _headers(self, call: Call, passed: Passed) -> dict[str, str]:
-        left_s = max(0.05, call.left_s() - passed.wait_s)
-        left_s = min(left_s, self._node.settings.http.request_timeout_max_s)
-        headers = {"X-Ringraft-Timeout": f"{left_s:.3f}", "Accept": JSON_TYPE}
-        if passed.body is not None:
-            headers["Content-Type"] = JSON_TYPE
-        if call.key is not None:
-            headers["Idempotency-Key"] = call.key
-        return headers
-
-    async def _send(
-        self, call: Call, url: str, passed: Passed, raw: bytes, headers: Mapping[str, str], node_id: str | None = None
-    ) -> Reply:
-        timeout = aiohttp.ClientTimeout(
-            total=call.left_s() + ANSWER_MARGIN_S, sock_connect=min(CONNECT_S_MAX, call.left_s() + ANSWER_MARGIN_S)
-        )
-        book, address, begun_s = self._node.book, bare(url), time.monotonic()
+    The first of ``urls`` is asked first, unless it is known to be silent; who is silent is asked last.
+    """
+    raw = passed.raw
+    headers = _headers(call, passed) | passed_on(call.request_id)
+    authorization = call.request.headers.get("Authorization")
+    if authorization is not None:
+        headers["Authorization"] = authorization
+    if index := call.service.acknowledged.needed_by(call.request.headers):
+        headers[MIN_INDEX_HEADER] = str(index)
+    failure: NotSent | NoAnswer = NotSent("no address of the cluster is known")
+    by_address = {bare(url): url for url in urls}
+    leader = bare(urls[0]) if urls else None
+    for address in call.node.book.order(by_address, first=leader):
+        url = by_address[address]
         try:
-            async with self._node.client.request(
-                passed.method,
-                URL(url.rstrip("/") + passed.target, encoded=True),
-                data=_payload(raw),
-                headers=headers,
-                timeout=timeout,
-                allow_redirects=False,
-                **self._node.channel.towards(node_id),
-            ) as answer:
-                body = await answer.read()
-                if not passed.wait_s:
-                    book.succeeded(address, time.monotonic() - begun_s)
-                return _reply(answer, body)
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            return _as_answer_to(call, await _send(call, url, passed, raw, headers))
+        except (NotSent, NoAnswer) as error:
+            failure = failure if isinstance(failure, NoAnswer) else error
+    raise failure
+
+
+def _headers(call: Call, passed: Passed) -> dict[str, str]:
+    left_s = max(0.05, call.left_s() - passed.wait_s)
+    left_s = min(left_s, call.node.settings.http.request_timeout_max_s)
+    headers = {"X-Ringraft-Timeout": f"{left_s:.3f}", "Accept": JSON_TYPE}
+    if passed.body is not None:
+        headers["Content-Type"] = JSON_TYPE
+    if call.key is not None:
+        headers["Idempotency-Key"] = call.key
+    return headers
+
+
+async def _send(
+    call: Call, url: str, passed: Passed, raw: bytes, headers: Mapping[str, str], node_id: str | None = None
+) -> Reply:
+    timeout = aiohttp.ClientTimeout(
+        total=call.left_s() + ANSWER_MARGIN_S, sock_connect=min(CONNECT_S_MAX, call.left_s() + ANSWER_MARGIN_S)
+    )
+    book, address, begun_s = call.node.book, bare(url), time.monotonic()
+    try:
+        async with call.node.client.request(
+            passed.method,
+            URL(url.rstrip("/") + passed.target, encoded=True),
+            data=_payload(raw),
+            headers=headers,
+            timeout=timeout,
+            allow_redirects=False,
+            **call.node.channel.towards(node_id),
+        ) as answer:
+            body = await answer.read()
+            if not passed.wait_s:
+                book.succeeded(address, time.monotonic() - begun_s)
+            return _reply(answer, body)
+    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        book.failed(address)
+        log.debug("node not reached action=forward_not_sent url=%s error=%r", url, error)
+        raise NotSent(f"{url} takes no connection") from error
+    except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError, OSError) as error:
+        if not isinstance(error, TimeoutError) or time.monotonic() - begun_s >= CONNECT_S_MAX + passed.wait_s:
+            # A caller in a hurry says nothing about the node.
             book.failed(address)
-            log.debug("node not reached action=forward_not_sent url=%s error=%r", url, error)
-            raise NotSent(f"{url} takes no connection") from error
-        except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError, OSError) as error:
-            if not isinstance(error, TimeoutError) or time.monotonic() - begun_s >= CONNECT_S_MAX + passed.wait_s:
-                # A caller in a hurry says nothing about the node.
-                book.failed(address)
-            log.info("no answer to a forwarded request action=forward_no_answer url=%s error=%r", url, error)
-            raise NoAnswer(f"{url} gave no answer") from error
+        log.info("no answer to a forwarded request action=forward_no_answer url=%s error=%r", url, error)
+        raise NoAnswer(f"{url} gave no answer") from error
 
 
 def _payload(raw: bytes) -> bytes | io.BytesIO | None:

@@ -10,17 +10,17 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 from aiohttp import web
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.audit import enter, is_audited
-from ringraft.api.server.call import CALL, Call, Reply
 from ringraft.api.server.context import founding_of
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import ensure_fresh, forward_to_cluster, read_own_writes
 from ringraft.api.server.query import parse_query, parse_text
-from ringraft.api.server.read_your_writes import read_own_writes
-from ringraft.api.server.route import JSON_TYPE, Bound, Consistency, Route
+from ringraft.api.server.route import CALL, JSON_TYPE, Bound, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import from_cluster
 from ringraft.auth.node_signature import HOP_HEADER, Hop
@@ -41,29 +41,36 @@ EVENT_STREAM = "text/event-stream"
 WebHandler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
+@dataclass(slots=True)
+class _Endpoint:
+    """A route with its compiled schemas. They are replaced when the cluster's limits change."""
+
+    route: Route
+    query: Object
+    checker: Checker | None
+
+
 class Gate:
     """Serves requests by the route table."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._routes: dict[WebHandler, tuple[Route, Object, Checker | None]] = {}
-        self._handlers: dict[tuple[str, str], WebHandler] = {}
+        self._endpoints: dict[tuple[str, str], _Endpoint] = {}
 
     def handler(self, route: Route) -> WebHandler:
-        """The aiohttp handler that stands for ``route``; the middleware does the work."""
+        """Register ``route`` and return its aiohttp handler."""
+        self.update(route)
 
-        async def unreached(request: web.Request) -> web.StreamResponse:
-            raise AssertionError("the gate answers before a handler is called")
+        async def handle(request: web.Request) -> web.StreamResponse:
+            return await self._handle(request[CALL], self._endpoints[route.method, route.path])
 
-        self._handlers[route.method, route.path] = unreached
-        self.take(route)
-        return unreached
+        return handle
 
-    def take(self, route: Route) -> None:
+    def update(self, route: Route) -> None:
         """Serve ``route`` in place of the one with its method and path."""
         query = route.query_object(self._service.node.settings.http.request_timeout_max_s)
         checker = Checker(route.body) if route.body is not None else None
-        self._routes[self._handlers[route.method, route.path]] = (route, query, checker)
+        self._endpoints[route.method, route.path] = _Endpoint(route, query, checker)
 
     async def serve(self, request: web.Request, handler: WebHandler) -> web.StreamResponse:
         """Answer one request. Never raises: a fault of ours is logged and answered 500."""
@@ -72,7 +79,10 @@ class Gate:
         request[CALL] = call
         trace.serve(call.request_id)
         try:
-            answer = await self._serve(call, handler)
+            if request.match_info.http_exception is not None:
+                await self._authenticate(call, None)
+                raise unauthenticated() if call.principal is NOBODY else self._no_route(request)
+            answer = await handler(request)
         except Problem as problem:
             answer = self._problem(call, problem)
         except (ConnectionResetError, asyncio.CancelledError) as error:
@@ -87,27 +97,24 @@ class Gate:
         self._observe(call, answer, time.perf_counter() - began_s)
         return answer
 
-    async def _serve(self, call: Call, handler: WebHandler) -> web.StreamResponse:
-        request = call.request
-        known = self._routes.get(handler)
-        self._check_origin(request, known[0] if known is not None else None)
-        hop = self._hop(call)
-        is_open = known is not None and known[0].is_open
-        call.principal = hop.principal if hop is not None else await self._principal(request, is_open)
-        if hop is None:
-            self._service.allowance.take(call.principal)
-        if known is None:
-            if call.principal is NOBODY:
-                raise unauthenticated()
-            raise self._no_route(request)
-        route, query, checker = known
+    async def _authenticate(self, call: Call, route: Route | None) -> None:
+        self._check_origin(call.request, route)
+        if (hop := self._hop(call)) is not None:
+            call.principal = hop.principal
+            return
+        call.principal = await self._principal(call.request, route is not None and route.is_open)
+        self._service.allowance.take(call.principal)
+
+    async def _handle(self, call: Call, endpoint: _Endpoint) -> web.StreamResponse:
+        route, checker = endpoint.route, endpoint.checker
+        await self._authenticate(call, route)
         call.route = route
         authorise(call, route)
         begin_span(call, route)
         check_fresh(call, route)
         check_cluster(call)
-        self._read_query(call, route, query)
-        raw = await self._read_body(call, route, checker, hop)
+        self._read_query(call, route, endpoint.query)
+        raw = await self._read_body(call, route, checker, call.hop)
         if not route.takes_turns:
             return await self._decide(call, route, checker, raw)
         async with self._service.turns.turn(call.principal.account, len(raw or b""), end_s=call.end_s):
@@ -203,7 +210,7 @@ class Gate:
         """Refuse a body (422) that does not fit by the log's limits, which it waits for where it must."""
         if not self._service.has_limits.is_set():
             await self._service.wait_limits(call.end_s)
-            newest = self._routes[self._handlers[route.method, route.path]][2]
+            newest = self._endpoints[route.method, route.path].checker
             assert newest is not None
             checker = newest
         if not checker.accepts(call.body):
@@ -233,7 +240,7 @@ class Gate:
             passed = self._passed(call, route)
             if route.method == "GET" and EVENT_STREAM in call.request.headers.get("Accept", ""):
                 return await from_cluster(call, passed)
-            return await service.pass_to_cluster(call, passed)
+            return await forward_to_cluster(call, passed)
         if route.consistency is not None and service.is_member:
             asked = call.query.pop("consistency", None)
             consistency = Consistency(asked or route.consistency)
@@ -241,11 +248,11 @@ class Gate:
                 passed = self._passed(call, route, Consistency.LINEARIZABLE)
                 reply = await read_own_writes(call, passed, may_be_old=asked is not None)
             else:
-                reply = await service.fresh(call, consistency, self._passed(call, route, consistency))
+                reply = await ensure_fresh(call, consistency, self._passed(call, route, consistency))
             if reply is not None:
                 return reply
         elif service.is_member and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
-            await service.acknowledged.wait_applied(service.acknowledged.needed_by(call))
+            await service.acknowledged.wait_applied(service.acknowledged.needed_by(call.request.headers))
         return await route.handler(call)
 
     def _passed(self, call: Call, route: Route, consistency: Consistency | None = None) -> Passed:

@@ -26,7 +26,7 @@ async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, 
         raise NotTold(f"no address of {node_id} is known")
     target = Passed("GET", path, query, None).target
     asker = Principal(service.node_id, Role.PEER, service.node_id)
-    signature = service.forwarder.signature(asker, node_id, mint_key()[5:21], "GET", target)
+    signature = service.sign(asker, node_id, mint_key()[5:21], "GET", target)
     headers = {HOP_HEADER: signature}
     async with (
         asyncio.timeout(ASK_S),

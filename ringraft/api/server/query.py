@@ -6,7 +6,30 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from ringraft.base.schema import FAULTS_MAX, Array, Boolean, Fault, Integer, Nullable, Number, Object, Schema
+from ringraft.base.schema import (
+    FAULTS_MAX,
+    Array,
+    Boolean,
+    Fault,
+    Field,
+    Integer,
+    Nullable,
+    Number,
+    Object,
+    Schema,
+    String,
+)
+
+PAGE_DEFAULT = 100
+
+PAGE_MAX = 1000
+
+CURSOR_CHARS_MAX = 512
+
+PAGING = {
+    "limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
+    "cursor": Field(String(CURSOR_CHARS_MAX, 1), "`next_cursor` of the page before.", refers=True),
+}
 
 
 def parse_text(schema: Schema, text: str) -> object:

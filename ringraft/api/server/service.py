@@ -3,58 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import secrets
 import socket
 import time
-from collections.abc import Mapping, Set
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Mapping
+from typing import Any
 
-from ringraft.api.server import strictjson
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.fair_queue import Turns
-from ringraft.api.server.forward import Forwarder, NoAnswer, NotSent, Passed
 from ringraft.api.server.introspect import Asking
 from ringraft.api.server.leader_wait import LeaderWait
 from ringraft.api.server.partition import reached_voters, voter_ids
 from ringraft.api.server.rate_limit import Allowance
-from ringraft.api.server.read_your_writes import INDEX_HEADER, Acknowledged, parse_index
-from ringraft.api.server.route import Consistency
-from ringraft.api.server.verbs import Submission, Verb
+from ringraft.api.server.read_your_writes import Acknowledged
+from ringraft.api.server.verbs import Submission
 from ringraft.auth.node_signature import Fresh, HopSigner
 from ringraft.auth.principals import ADMIN, Credentials, HostRule, Principal, host_names
-from ringraft.auth.problems import Problem, Where, of_rejected, of_repeat, repeated
-from ringraft.consensus.base import Indeterminate, Made, NotLeader, Role, Status, Unavailable
-from ringraft.replica.replica import WaitersFull
-from ringraft.state.model import Command, Done, Limits, Outcome, Rejected
+from ringraft.auth.problems import Problem, Where
+from ringraft.consensus.base import Made, Status
+from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
 from ringraft.state.tables import Tables
-
-if TYPE_CHECKING:
-    from ringraft.api.cluster.relay import RelaySide
-    from ringraft.api.training.elo_sync import EloSync
-    from ringraft.api.work.offline import LocalSide
-    from ringraft.api.work.websocket import StreamCall
-
-DECIDED_LATER = frozenset({"stale_epoch", "starting"})
-"""Refusals of the log itself that say nothing about the command: another leader, or a cluster that is being formed."""
-
-WORTH_WAITING = frozenset({"no_leader", "no_quorum", "starting"})
-"""Refusals that a new leader ends; the others stay until somebody does something."""
-
-
-class Upstream(Protocol):
-    """Where calls of streams go that another node must decide (``upstream.Upstream``)."""
-
-    def __len__(self) -> int: ...
-
-    def take(self, call: StreamCall) -> None: ...
-
-    def forget(self, calls: Set[StreamCall]) -> None: ...
-
-    async def close(self) -> None: ...
 
 
 class Service:
@@ -76,7 +45,6 @@ class Service:
         self.acknowledged = Acknowledged(node)
         self.allowance = Allowance(settings.http.requests_per_s)
         self.turns = Turns()
-        self.forwarder = Forwarder(node, self.signer)
         self.submission = Submission(self.limits(), self.tables)
         self.has_limits = asyncio.Event()
         """``submission`` and the routes are made for the log's limits: not before this node knows them, nor while
@@ -86,13 +54,6 @@ class Service:
         self.host_rule = HostRule(
             host_names([*own, socket.gethostname(), *settings.cluster.voters.values(), *settings.cluster.join])
         )
-        self.upstream: Upstream
-        self.local: LocalSide | None = None
-        """Where adds go for which there is no majority; None where no log is kept."""
-        self.elo: EloSync
-        """What brings results here that other voters have."""
-        self.relay: RelaySide
-        """How this node reaches others for whoever asks it to."""
         self.event_readers = 0
         self.snapshots: dict[tuple[str, str], asyncio.Future[Made]] = {}
         """Those that were asked for with a key, by principal and key."""
@@ -168,148 +129,17 @@ class Service:
         url: str | None = self.node.peer_url(leader_id)
         return url
 
-    async def decide(self, call: Call, verb: Verb, command: Command) -> Reply:
-        """Have the log decide ``command``, here or at the leader, and answer.
-
-        Raises Problem: a refusal, 503 when nobody could take it in time, 504 when it may have been done.
-        """
-        passed = Passed("POST", f"/work/{verb.name}", {}, call.body, call.wait_s)
-        outcome = await self.outcome(call, command, passed, verb)
-        if isinstance(outcome, Reply):
-            return outcome
-        return Reply(verb.answer(outcome.value, self.node.replica.machine, call.body))
-
-    async def outcome(self, call: Call, command: Command, passed: Passed, verb: Verb | None = None) -> Done | Reply:
-        """The outcome of a command decided here, or the leader's answer to ``passed``.
-
-        ``verb`` makes the command's key once the call has one; None where no key is needed.
-        """
-        is_unknown = False
-        while True:
-            since, leader, code = self.leaders.changes, None, "no_leader"
-            try:
-                outcome = await self._submit(call, command)
-            except NotLeader as error:
-                leader = error.leader_id
-            except Unavailable as error:
-                if error.code not in WORTH_WAITING:
-                    raise self._too_late(True, error.code) if is_unknown else Problem(error.code, str(error)) from None
-                code = error.code
-            except Indeterminate as error:
-                raise Problem("commit_unknown", f"{error}; repeat with the same key") from None
-            except WaitersFull as error:
-                raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
-            else:
-                if isinstance(outcome, Done):
-                    if call.is_hop:
-                        self.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
-                    return outcome
-                if outcome.code not in DECIDED_LATER:
-                    problem = of_rejected(outcome)
-                    raise of_repeat(problem) if is_unknown and not _is_keyed(verb) else problem
-                code = "starting" if outcome.code == "starting" else code
-            if call.is_hop:
-                raise Problem(code, f"{self.node_id} does not lead")
-            if leader is not None and leader != self.node_id:
-                try:
-                    reply = await self._write_at_leader(call, leader, passed)
-                    return _of_repeat(reply) if is_unknown and not _is_keyed(verb) else reply
-                except NoAnswer:
-                    is_unknown = True
-                    if verb is not None:
-                        # It may have been done with the key that passing it on gave it: the same one from now on.
-                        command = call.command(verb, command.op)
-                except NotSent:
-                    pass
-            if call.left_s() <= 0:
-                raise self._too_late(is_unknown, code)
-            await self.leaders.chance(call.left_s(), since=since)
-
-    async def fresh(self, call: Call, consistency: Consistency, passed: Passed) -> Reply | None:
-        """For a read that is not stale: make this node's copy fresh enough, or get the leader's answer instead."""
-        while True:
-            leader: str | None = None
-            since, code = self.leaders.changes, "no_leader"
-            try:
-                if consistency is Consistency.LINEARIZABLE:
-                    await self.node.replica.read_barrier(deadline_s=max(0.01, call.left_s()))
-                    return None
-                status = self.status()
-                if status.role is Role.LEADER:
-                    return None
-                leader = status.leader_id
-            except NotLeader as error:
-                leader = error.leader_id
-            except Unavailable as error:
-                if error.code not in WORTH_WAITING:
-                    raise Problem(error.code, str(error)) from None
-                code = error.code
-            except Indeterminate:
-                code = "no_quorum"
-            if call.is_hop:
-                raise Problem(code, f"{self.node_id} does not lead")
-            if leader is not None and leader != self.node_id:
-                try:
-                    return await self._ask_leader(call, leader, passed)
-                except (NotSent, NoAnswer):
-                    pass
-            if call.left_s() <= 0:
-                raise self._too_late(False, code)
-            await self.leaders.chance(call.left_s(), since=since)
-
-    async def pass_to_cluster(self, call: Call, passed: Passed) -> Reply:
-        """At a node without a log: any node of the cluster answers."""
-        ensure_key(call, passed)
-        is_unknown = False
-        while True:
-            try:
-                reply = await self.forwarder.to_any(call, self.node.cluster_addresses, passed)
-            except NoAnswer:
-                is_unknown = passed.method != "GET"
-            except NotSent:
-                pass
-            else:
-                if call.route is not None and call.route.writes:
-                    self.acknowledged.note(reply.headers.get(INDEX_HEADER))
-                return reply
-            if call.left_s() <= 0:
-                if is_unknown:
-                    raise Problem("commit_unknown", "the cluster gave no answer in time; repeat with the same key")
-                raise Problem("no_leader", "no node of the cluster could be reached in time")
-            await asyncio.sleep(min(0.1, call.left_s()))
-
-    async def _submit(self, call: Call, command: Command) -> Outcome:
-        if call.wait_s > 0:
-            wait_left_s = min(call.wait_s, call.left_s())
-            deadline_s = max(0.01, call.left_s() - wait_left_s)
-            outcome: Outcome = await self.node.replica.claim(command, deadline_s=deadline_s, wait_s=wait_left_s)
-        else:
-            outcome = await self.node.replica.submit(command, deadline_s=max(0.01, call.left_s()))
-        assert isinstance(outcome, Done | Rejected)
-        return outcome
-
-    async def _write_at_leader(self, call: Call, leader: str, passed: Passed) -> Reply:
-        """The leader's answer to a write, once the write is applied here too, unless this node lags."""
-        reply = await self._ask_leader(call, leader, passed)
-        self.acknowledged.note(reply.headers.get(INDEX_HEADER))
-        if reply.status < 300:
-            await self.acknowledged.wait_applied(parse_index(reply.headers.get(INDEX_HEADER)))
-        return reply
-
-    async def _ask_leader(self, call: Call, leader: str, passed: Passed) -> Reply:
-        url = self.leader_url(leader)
-        if url is None:
-            raise NotSent(f"no address of {leader} is known")
-        if call.query.get("redirect"):
-            return Reply(b"", 307, headers={"Location": url.rstrip("/") + redirect_target(call)})
-        ensure_key(call, passed)
-        self.node.metrics.forwarded()
-        return await self.forwarder.to_node(call, leader, url, passed)
-
-    def _too_late(self, is_unknown: bool, code: str) -> Problem:
-        if is_unknown:
-            return Problem("commit_unknown", "the leader gave no answer in time; repeat with the same key")
-        return self.no_leader(code)
+    def sign(self, principal: Principal, to: str, request_id: str, method: str, target: str, raw: bytes = b"") -> str:
+        """The hop header's value for a request to node ``to``."""
+        return self.signer.sign(
+            principal,
+            sender=self.node_id,
+            to=to,
+            request_id=request_id,
+            method=method,
+            target=target,
+            body=raw,
+        )
 
     def no_leader(self, code: str = "no_leader") -> Problem:
         """503 for a cluster without a leader, as seen from here."""
@@ -326,33 +156,6 @@ class Service:
         return Problem("no_leader", "nobody leads and nobody was elected within the request's timeout")
 
 
-def _is_keyed(verb: Verb | None) -> bool:
-    """Whether a repeat is told from a first try by its key; without a verb it is."""
-    return verb is None or verb.is_keyed
-
-
-def _of_repeat(reply: Reply) -> Reply:
-    """Another node's answer to a call whose first try may have been done."""
-    if reply.status != 409 or not isinstance(reply.body, bytes):
-        return reply
-    return replace(reply, body=strictjson.dump(repeated(json.loads(reply.body))))
-
-
 def mint_key() -> str:
     """A key for a call that came without one, so that passing it on twice has one effect."""
     return f"node-{secrets.token_hex(16)}"
-
-
-def ensure_key(call: Call, passed: Passed) -> None:
-    """A write that is passed on has a key, the caller's or one of ours, and the caller is told it."""
-    # What may be kept locally is known by the caller's key or the items' ids: a key of ours would hide that
-    # it has none.
-    if call.key is None and passed.method == "POST" and not passed.query.get("local"):
-        call.key = mint_key()
-        call.headers["Idempotency-Key"] = call.key
-
-
-def redirect_target(call: Call) -> str:
-    """The path and query of the call without what was answered here."""
-    passed = Passed("GET", call.request.path, {k: v for k, v in call.query.items() if k != "redirect"}, None)
-    return passed.target

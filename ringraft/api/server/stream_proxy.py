@@ -12,8 +12,9 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from ringraft.api.server.call import Call
 from ringraft.api.server.forward import CONNECT_S_MAX, Passed
+from ringraft.api.server.relay import RELAY
+from ringraft.api.server.route import Call
 from ringraft.auth.node_signature import HOP_HEADER
 from ringraft.auth.problems import Problem
 from ringraft.reach.book import bare
@@ -79,7 +80,7 @@ async def ask_node(
 
     ``idle_s`` is how long nothing may come. Raises Problem.
     """
-    side = call.service.relay
+    side = call.request.app[RELAY]
     link = side.holder.link(answering.node_id)
     if link is not None:
         return await _over(call, link, target, headers, answering, idle_s)
@@ -90,7 +91,7 @@ async def _over(
     call: Call, link: Link, target: str, headers: Mapping[str, str], answering: Onward, idle_s: float
 ) -> web.StreamResponse:
     node_id, who, body = answering.node_id, call.principal, call.body or b""
-    signature = call.service.forwarder.signature(who, node_id, call.request_id, call.request.method, target, body)
+    signature = call.service.sign(who, node_id, call.request_id, call.request.method, target, body)
     head: Head = {
         "method": call.request.method,
         "target": target,
@@ -124,9 +125,7 @@ async def _straight(
     if before and call.is_hop:
         raise Problem("unreachable", f"{answering.node_id} has no connection here at this moment")
     target, body = before + target, call.body or b""
-    signature = call.service.forwarder.signature(
-        call.principal, asked, call.request_id, call.request.method, target, body
-    )
+    signature = call.service.sign(call.principal, asked, call.request_id, call.request.method, target, body)
     try:
         async with call.node.client.request(
             call.request.method,

@@ -12,9 +12,8 @@ from typing import Any, Protocol
 
 import msgpack
 
-from ringraft.api.server import game_catalog, rfc3339, strictjson
+from ringraft.api.server import game_catalog, item_warnings, rfc3339, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
-from ringraft.api.work import warnings as advice
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.gpu_models import with_memory
@@ -56,6 +55,14 @@ class Items(Protocol):
     def item(self, work_id: str, token: int | None = None) -> dict[str, Any] | None: ...
 
 
+def _as_is(value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
+    return value
+
+
+def _built_by_handler(body: Body, principal: Principal) -> Op:
+    raise AssertionError("the route's handler builds this verb's command")
+
+
 @dataclass(frozen=True, slots=True)
 class Verb:
     """One thing a client can ask of the queue. Bodies have their names in order (``strictjson``), so that
@@ -70,8 +77,8 @@ class Verb:
     is_keyed: bool
     is_batch: bool
     checker: Checker
-    build: Callable[[Body, Principal], Op]
-    answer: Callable[[dict[str, Any], Items, Body], dict[str, Any]]
+    build: Callable[[Body, Principal], Op] = _built_by_handler
+    answer: Callable[[dict[str, Any], Items, Body], dict[str, Any]] = _as_is
 
     def check(self, body: object) -> Body:
         """The body itself. Raises Problem with all its faults."""
@@ -236,7 +243,7 @@ class Submission:
     def _advice(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
         waits = later or bool(body.get("depends_on") or body.get("not_before"))
-        return [] if tables is None else advice.advise(tables, body["work_type"], config, waits=waits)
+        return [] if tables is None else item_warnings.advise(tables, body["work_type"], config, waits=waits)
 
     def _warned(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
         """The answer for one added item, with the advice on it among its warnings."""
@@ -244,7 +251,7 @@ class Submission:
         faults = self._advice(body, config if body.keys() <= self._item_fields else self._folded(body, config))
         if not faults:
             return answer
-        return {**answer, "warnings": [*map(advice.sentence, faults), *answer.get("warnings", ())]}
+        return {**answer, "warnings": [*map(item_warnings.sentence, faults), *answer.get("warnings", ())]}
 
     def _added(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
         if value["status"] != "added":
@@ -385,10 +392,6 @@ def _priority(body: Body, principal: Principal) -> Op:
 
 def _local_refused(body: Body, principal: Principal) -> Op:
     return LocalRefused(body["node_id"], body["verb"], body["key"], body["code"], body["detail"])
-
-
-def _as_is(value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
-    return value
 
 
 def _misspelt(body: Body) -> list[str]:

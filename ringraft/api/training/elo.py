@@ -11,8 +11,9 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import ensure_key, submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
     ANY,
     AT,
@@ -27,11 +28,9 @@ from ringraft.api.server.responses import (
     shape,
     word,
 )
-from ringraft.api.server.route import Answer, Consistency, Route
-from ringraft.api.server.service import ensure_key
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.training.elo_sync import PAGE_RESULTS
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
+from ringraft.api.training.elo_sync import ELO_SYNC, PAGE_RESULTS
 from ringraft.archive.results import Results, digest_of
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
@@ -226,7 +225,7 @@ async def record(call: Call) -> Reply:
     }
     op = call.service.submission.verbs["add"].build(item, call.principal)
     assert isinstance(op, Add)
-    outcome = await call.service.outcome(call, call.command(VERB, Record(op.item)), passed, VERB)
+    outcome = await submit(call, call.command(VERB, Record(op.item)), passed, VERB)
     if isinstance(outcome, Reply):
         return outcome
     await _enter(call, results, work_id)
@@ -310,7 +309,7 @@ async def sync_trigger(call: Call) -> Reply:
     """Compare now, and read what is lacking here."""
     try:
         async with asyncio.timeout(max(0.05, call.left_s())):
-            await call.service.elo.run()
+            await call.request.app[ELO_SYNC].run()
     except TimeoutError:
         raise Problem("rate_limited", "the others did not answer in time; what they sent is kept") from None
     return Reply(await _status(call))
@@ -321,7 +320,7 @@ async def _status(call: Call) -> dict[str, Any]:
         buckets = await log_of(call).buckets()
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
-    sync = call.service.elo
+    sync = call.request.app[ELO_SYNC]
     return {
         "node_id": call.service.node_id,
         "results": sum(each.count for each in buckets.values()),
@@ -351,11 +350,7 @@ async def sync_results(call: Call) -> Reply:
     return Reply({"items": [json.loads(result.body()) for result in found]})
 
 
-def _never(*_: Any) -> Any:
-    raise AssertionError("a result is added as an item, and answered by its own route")
-
-
-VERB: Final = Verb("elo_result", Role.SUBMITTER, True, False, Checker(BODY), _never, _never)
+VERB: Final = Verb("elo_result", Role.SUBMITTER, True, False, Checker(BODY))
 MODEL: Final = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 RESULT_EXAMPLE: Final = {"board_type": "hex8", "candidate": MODEL, "opponent": "random", "wins": 9, "losses": 1}
 ROW_EXAMPLE: Final = {

@@ -12,6 +12,7 @@ import sqlite3
 from typing import Any, Final
 
 import aiohttp
+from aiohttp import web
 
 from ringraft.api.server.peer_call import NotTold, ask_voter
 from ringraft.api.server.service import Service
@@ -108,3 +109,6 @@ def _buckets(said: dict[str, Any]) -> dict[int, Bucket]:
             case _:
                 raise NotTold("a part of its log is not one")
     return found
+
+
+ELO_SYNC = web.AppKey("elo_sync", EloSync)

@@ -6,8 +6,9 @@ import asyncio
 from typing import Any
 
 from ringraft.api.server import game_catalog
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import ensure_fresh, submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
     COUNT,
     COUNT_OR_NULL,
@@ -21,9 +22,8 @@ from ringraft.api.server.responses import (
     word,
 )
 from ringraft.api.server.rfc3339 import text
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb, requirements
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base import approval
@@ -49,16 +49,12 @@ ADD = Object({"bundle": Field(CONTENT, "SHA-256 of the uploaded bundle.", requir
 NAMED = {"name": Field(ID, "The game.")}
 
 
-def _never(*_: Any) -> Any:
-    raise AssertionError("the handler builds the command and the answer")
-
-
 def _remove(body: Body, principal: Principal) -> Op:
     return RemoveGame(body["name"], principal.name)
 
 
-ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD), _never, _never)
-REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove, _never)
+ADDED = Verb("games", Role.DEVELOPER, True, False, Checker(ADD))
+REMOVED = Verb("games/remove", Role.DEVELOPER, True, False, Checker(Object(NAMED)), _remove)
 
 
 async def add(call: Call) -> Reply:
@@ -69,12 +65,12 @@ async def add(call: Call) -> Reply:
         if why is not None:
             raise Problem("forbidden", why)
     passed = Passed("POST", "/games", {}, call.body)
-    elsewhere = await call.service.fresh(call, Consistency.LEADER, passed)
+    elsewhere = await ensure_fresh(call, Consistency.LEADER, passed)
     if elsewhere is not None:
         return elsewhere
     game = await _manifest(call, sha256)
     op = _registration(game, sha256, call.principal)
-    outcome = await call.service.outcome(call, call.command(ADDED, op), passed, ADDED)
+    outcome = await submit(call, call.command(ADDED, op), passed, ADDED)
     if isinstance(outcome, Reply):
         return outcome
     tables = call.node.replica.machine.tables
@@ -153,7 +149,7 @@ async def remove(call: Call) -> Reply:
     """Forget a game. Its items keep their bundle."""
     call.body = {"name": call.params["name"]}
     command = call.command(REMOVED, _remove(call.body, call.principal))
-    outcome = await call.service.outcome(call, command, Passed("POST", call.request.path, {}, None), REMOVED)
+    outcome = await submit(call, command, Passed("POST", call.request.path, {}, None), REMOVED)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
-from ringraft.api.server.responses import COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
+from ringraft.api.server.leader import submit
+from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
 from ringraft.api.server.rfc3339 import text
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
@@ -31,17 +31,13 @@ def _op(body: Body, _principal: Principal) -> Op:
     return PromoteModel(body["config"], bytes.fromhex(body["model"] or ""))
 
 
-def _as_is(value: Body, _items: object, _body: Body) -> Body:
-    return value
-
-
-PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op, _as_is)
+PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 
 
 async def promote(call: Call) -> Reply:
     """Say which model plays, whatever was judged."""
     command = call.command(PROMOTE, _op(call.body, call.principal))
-    outcome = await call.service.outcome(call, command, Passed("POST", "/models", {}, call.body), PROMOTE)
+    outcome = await submit(call, command, Passed("POST", "/models", {}, call.body), PROMOTE)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
@@ -82,7 +78,6 @@ MODEL = shape(
     },
     optional={"files": listed(TEXT)},
 )  # fmt: skip
-AT = "2026-01-31T12:00:00.000Z"
 EXAMPLE: Body = {
     "config": "hex8_2p", "model": "0f" * 32, "promoted_at": AT, "promoted_by": "w5a1-0", "promotions": 4,
     "games_at": AT, "nodes": ["n1", "n2"], "trained": ["0f" * 32],

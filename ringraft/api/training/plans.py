@@ -10,14 +10,13 @@ from typing import Any
 
 from ringraft.api.server import game_catalog
 from ringraft.api.server.bodies import REQUIREMENTS
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.item_warnings import missing_extra_hint
+from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
 from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
-from ringraft.api.server.service import ensure_key
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.work.routes import find_item
-from ringraft.api.work.warnings import missing_extra_hint
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, Checker, Fault, Field, Object
@@ -67,7 +66,7 @@ class Plans:
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
-        self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body), _never, _never)
+        self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
 
     async def start(self, call: Call) -> Reply:
         """Add the first plan. Its id follows from the call's key, so that a repeat finds what it started."""
@@ -76,7 +75,7 @@ class Plans:
         name_of_game = call.body.get("board_type", self._kind.default_game)
         if name_of_game not in game_catalog.RESERVED:
             # Only the leader is sure to know the newest version of the game, and the workers.
-            elsewhere = await call.service.fresh(call, Consistency.LEADER, passed)
+            elsewhere = await ensure_fresh(call, Consistency.LEADER, passed)
             if elsewhere is not None:
                 return elsewhere
         config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
@@ -84,7 +83,7 @@ class Plans:
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
         op = call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
-        outcome = await call.service.outcome(call, call.command(self._verb, op), passed, self._verb)
+        outcome = await submit(call, call.command(self._verb, op), passed, self._verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
@@ -184,10 +183,6 @@ def _as_params(game: game_catalog.Known, config: dict[str, Any]) -> list[Fault]:
                 Fault(f"/{name}", f"is for built-in games; {game.name} takes params instead (it has {known})")
             )
     return faults
-
-
-def _never(*_: Any) -> Any:
-    raise AssertionError("a plan is added as an item, and answered by its own route")
 
 
 def _body(own: Object) -> Object:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, MAP, TEXT, listed, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.schema import NAME, Checker, Field, Map, Nullable, Number, Object
@@ -33,17 +33,13 @@ def _set(body: Body, _principal: Principal) -> Op:
     return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in said))
 
 
-def _as_is(value: Body, _items: object, _body: Body) -> Body:
-    return value
-
-
-SET = Verb("priorities", Role.ADMIN, True, False, Checker(PLACES), _set, _as_is)
+SET = Verb("priorities", Role.ADMIN, True, False, Checker(PLACES), _set)
 
 
 async def set_curriculum(call: Call) -> Reply:
     """Change where configs stand."""
     command = call.command(SET, _set(call.body, call.principal))
-    outcome = await call.service.outcome(call, command, Passed("POST", "/priorities", {}, call.body), SET)
+    outcome = await submit(call, command, Passed("POST", "/priorities", {}, call.body), SET)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ringraft.api.server import game_catalog
+from ringraft.api.server import game_catalog, item_warnings
 from ringraft.api.server.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
     ANY,
+    AT,
     COUNT,
     COUNT_OR_NULL,
     FLAG,
@@ -25,10 +27,8 @@ from ringraft.api.server.responses import (
     word,
 )
 from ringraft.api.server.rfc3339 import text
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb, requirements
-from ringraft.api.work import warnings
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
@@ -109,9 +109,9 @@ class Campaigns:
     def __init__(self, submission: Submission) -> None:
         self.body = _body(submission.limits)
         self._submission = submission
-        self._create = Verb("campaigns", Role.SUBMITTER, True, False, Checker(self.body), self._order, _as_is)
+        self._create = Verb("campaigns", Role.SUBMITTER, True, False, Checker(self.body), self._order)
         self._steer = {
-            name: Verb(f"campaigns/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, build, _as_is)
+            name: Verb(f"campaigns/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, build)
             for name, build in (("pause", _pause), ("resume", _resume), ("cancel", _cancel), ("target", _target))
         }
 
@@ -119,7 +119,7 @@ class Campaigns:
         """Make one."""
         op = self._order(call.body, call.principal)
         passed = Passed("POST", "/campaigns", {}, call.body)
-        outcome = await call.service.outcome(call, call.command(self._create, op), passed, self._create)
+        outcome = await submit(call, call.command(self._create, op), passed, self._create)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({**outcome.value, "warnings": _warnings(call.node.replica.machine.tables, op.order)})
@@ -132,7 +132,7 @@ class Campaigns:
         call.body = {"campaign_id": call.params["id"], **(body or {})}
         command = call.command(verb, verb.build(call.body, call.principal))
         passed = Passed("POST", call.request.path, {}, body)
-        outcome = await call.service.outcome(call, command, passed, verb)
+        outcome = await submit(call, command, passed, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
     def _order(self, body: Body, _principal: Principal) -> CreateCampaign:
@@ -219,10 +219,10 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     """Why its items would wait or be refused, and why the models of its trainings would not be judged."""
     config = unpacked(order.config)
     made = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
-    faults = warnings.advise(tables, order.work_type, {**config, **made}, waits=True)
+    faults = item_warnings.advise(tables, order.work_type, {**config, **made}, waits=True)
     found = [unsatisfiable_because(tables, shape_of(tables, order))]
     found += [
-        warnings.sentence(fault)
+        item_warnings.sentence(fault)
         + ("" if fault.code == "unsatisfiable" else f": each item would be refused by {order.work_type}")
         for fault in faults
     ]
@@ -262,10 +262,6 @@ def _cancel(body: Body, principal: Principal) -> Op:
 
 def _target(body: Body, _principal: Principal) -> Op:
     return SetTarget(body["campaign_id"], body["target"])
-
-
-def _as_is(value: Body, _items: object, _body: Body) -> Body:
-    return value
 
 
 _NAMED_BODY = Checker(Object({"campaign_id": Field(ID, required=True), "target": Field(TARGET)}))
@@ -360,7 +356,6 @@ CAMPAIGN = shape(
         "created_at": TIME, "changed_at": TIME, "completed_at": TIME_OR_NULL,
     }
 )  # fmt: skip
-AT = "2026-01-31T12:00:00.000Z"
 EXAMPLE: Body = {
     "campaign_id": "hex8-games", "work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2},
     "class": "hex8_2p", "takes_best": True, "state": "ACTIVE", "why": "", "error": "", "held": False,

@@ -7,13 +7,13 @@ from typing import Any
 
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import TOKEN
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.context import LeaderLease
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, page, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Number, Object
@@ -95,7 +95,7 @@ class Locks:
         verb = self.verbs[name]
         command = call.command(verb, verb.build(call.body, call.principal))
         passed = Passed("POST", call.route.path, {}, call.body)
-        outcome = await call.service.outcome(call, command, passed, verb)
+        outcome = await submit(call, command, passed, verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply(verb.answer(outcome.value, call.node.replica.machine, call.body))

@@ -11,14 +11,17 @@ import hashlib
 import logging
 from typing import Any
 
+from aiohttp import web
+
 from ringraft.api.server import responses, strictjson
-from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.partition import is_cut_off
+from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.responses import AT, TEXT, TEXT_OR_NULL, WORK_ID, listed, page, shape, word
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.websocket import StreamCall, dispatch
+from ringraft.api.work.dispatch import StreamCall, Upstream
 from ringraft.auth.principals import ADMIN, Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field, Integer, String
@@ -42,13 +45,13 @@ PAUSE_S = 0.5
 """After a try that did not end: the cluster is busy or in an election."""
 BUSY_STATUS = frozenset({429, 500, 503, 504})
 """Answers after which the same add may be handed in again."""
-PAGE_DEFAULT, PAGE_MAX = 100, 1000
 
 
 class LocalSide:
     """Takes adds while there is no majority, and hands them in."""
 
-    def __init__(self, service: Service, adds: LocalAdds) -> None:
+    def __init__(self, service: Service, dispatcher: Upstream, adds: LocalAdds) -> None:
+        self._dispatcher = dispatcher
         self._service = service
         self._adds = adds
 
@@ -61,7 +64,7 @@ class LocalSide:
             raise Problem("invalid_field", told)
         if not is_cut_off(service.status(), service.node.membership.members()):
             try:
-                return await service.decide(call, verb, call.command(verb, op))
+                return await submit_verb(call, verb, call.command(verb, op))
             except Problem as problem:
                 if problem.code not in TAKEN_FOR:
                     raise
@@ -182,8 +185,12 @@ class LocalSide:
         answer = _Answer()
         command = Command(op, verb.key(principal, key, body))
         end_s = asyncio.get_running_loop().time() + HAND_IN_S
-        dispatch(self._service, StreamCall(answer, 0, verb, body, command, principal, key, 0.0, end_s, False))
+        self._dispatcher.dispatch(StreamCall(answer, 0, verb, body, command, principal, key, 0.0, end_s, False))
         return await answer.arrived
+
+
+OFFLINE_ADDS = web.AppKey("offline_adds", LocalSide)
+"""Absent on a node without a log."""
 
 
 class _Answer:
@@ -208,7 +215,7 @@ def _key_by_ids(body: dict[str, Any]) -> str | None:
 
 async def local(call: Call) -> Reply:
     """What this node keeps for a majority that is away."""
-    side, cursor = call.service.local, call.query.get("cursor", "0")
+    side, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
     if side is None:
         return Reply({"items": [], "next_cursor": None})
     found, following = side.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))

@@ -10,8 +10,8 @@ from typing import Any, BinaryIO
 
 from aiohttp import web
 
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
+from ringraft.api.server.route import Call, Reply
 from ringraft.api.server.stream_proxy import Onward, ask_node, from_cluster
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.problems import Problem

@@ -5,38 +5,33 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import WAIT_S_MAX, WORK_TYPE_ALIASES, WORK_TYPES_MAX
-from ringraft.api.server.call import Call, Reply
-from ringraft.api.server.forward import NoAnswer, NotSent, Passed
+from ringraft.api.server.forward import NoAnswer, NotSent, Passed, forward_to_node
+from ringraft.api.server.leader import submit_verb
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import AT, COUNT, ITEM_EXAMPLE, TEXT, TOKEN, WORK_ID, listed, page, ref, shape, word
-from ringraft.api.server.route import Answer, Bound, Consistency, Route
+from ringraft.api.server.route import Answer, Bound, Call, Consistency, Handler, Reply, Route
 from ringraft.api.server.verbs import Submission
-from ringraft.api.work.offline import LOCAL, QUEUED
+from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
 from ringraft.api.work.output import work_log
 from ringraft.api.work.websocket import work_stream
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
-from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number, String
+from ringraft.base.schema import ID, NAME, NODE_ID, Array, Boolean, Choice, Fault, Field, Integer, Number
 from ringraft.membership.base import unwell
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import WorkState
 from ringraft.state.scheduling.explain import capable_workers
 from ringraft.state.scheduling.unmet_demand import unmet_demands
 
-PAGE_DEFAULT = 100
-PAGE_MAX = 1000
-CURSOR_CHARS_MAX = 512
 ASK_VOTERS_S = 2.0
 """How long the other voters have to say whether their archives hold an item."""
 
-PAGING = {
-    "limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
-    "cursor": Field(String(CURSOR_CHARS_MAX, 1), "`next_cursor` of the page before.", refers=True),
-}
 FILTERS = {
     "state": Field(Choice(tuple(WorkState))),
     "work_type": Field(ID),
@@ -55,9 +50,9 @@ async def ask(call: Call, name: str) -> Reply:
     """Have verb ``name`` decided with the call's body."""
     verb = call.service.submission.verbs[name]
     op = verb.build(call.body, call.principal)
-    if call.query.get("local") and call.service.local is not None:
-        return await call.service.local.ask(call, verb, op)
-    return await call.service.decide(call, verb, call.command(verb, op))
+    if call.query.get("local") and OFFLINE_ADDS in call.request.app:
+        return await call.request.app[OFFLINE_ADDS].ask(call, verb, op)
+    return await submit_verb(call, verb, call.command(verb, op))
 
 
 async def claim_by_query(call: Call) -> Reply:
@@ -120,7 +115,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
             return None
         try:
             async with asyncio.timeout(min(ASK_VOTERS_S, max(0.05, call.left_s()))):
-                reply = await service.forwarder.to_node(call, node_id, url, passed)
+                reply = await forward_to_node(call, node_id, url, passed)
         except (NotSent, NoAnswer, TimeoutError):
             return None
         return reply if reply.status == 200 else None
@@ -247,270 +242,186 @@ DECIDED = ("stale_token", "already_final", "wrong_state")
 ADDING = ("unknown_dependency", "dependency_cycle", "unsatisfiable", "queue_full", "conflict")
 
 
+COMPLETED = shape({"status": word("completed"), "spawned": listed(TEXT), "then": responses.TEXT_OR_NULL})
+COMPLETED_BATCH = shape({"items": listed(shape({"status": word("completed", "refused")}, optional={"code": TEXT}))})
+FAILED = shape({"status": word("retry", "failed"), "state": TEXT, "not_before": responses.TIME_OR_NULL})
+STATUS = shape(
+    {
+        "total_items": COUNT,
+        "by_status": responses.COUNTS,
+        "by_type": responses.MAP,
+        "queues": {"type": "object", "additionalProperties": responses.QUEUE},
+        "demands": listed(responses.DEMAND),
+        "pending": responses.ANY,
+        "running": responses.ANY,
+        "oldest_pending_age_s": responses.NUMBER_OR_NULL,
+        "rates": responses.MAP,
+        "backpressure": responses.ANY,
+        "leases_by_node": responses.COUNTS,
+        "paused_types": listed(TEXT),
+    }
+)
+STATUS_EXAMPLE = {
+    "total_items": 3,
+    "by_status": {"PENDING": 2, "RUNNING": 1},
+    "by_type": {"selfplay": 3},
+    "queues": {"selfplay": responses.QUEUE_EXAMPLE},
+    "demands": [],
+    "pending": 2,
+    "running": 1,
+    "oldest_pending_age_s": 12.5,
+    "rates": {"added": 0.5, "completed": 0.4},
+    "backpressure": {"active": False},
+    "leases_by_node": {"w1": 1},
+    "paused_types": [],
+}
+WHY = shape(
+    {
+        "work_id": TEXT,
+        "state": word(*WorkState),
+        "reasons": listed(shape({"code": TEXT, "detail": TEXT})),
+        "rejections": {"type": "object", "additionalProperties": TEXT},
+        "position": responses.COUNT_OR_NULL,
+        "estimate_s": responses.NUMBER_OR_NULL,
+    }
+)
+WHY_EXAMPLE = {
+    "work_id": WORK_ID,
+    "state": "PENDING",
+    "reasons": [{"code": "WorkersUnhealthy", "detail": "every matching worker is down (w2): restart one"}],
+    "rejections": {"w1": "gpu", "w2": "down"},
+    "position": 0,
+    "estimate_s": None,
+}
+
+
 def routes(submission: Submission) -> list[Route]:
-    """The rows of the work queue."""
-    schemas = submission.schemas
+    return [
+        *_submitter_routes(submission),
+        *_claim_routes(submission),
+        *_lease_routes(submission),
+        *_item_routes(),
+        *_queue_routes(),
+        Route("GET", "/work/stream", work_stream, (Role.SUBMITTER, Role.WORKER), "Pipeline calls over one WebSocket",
+              "work", upgrades=True, is_local=True),
+    ]  # fmt: skip
 
-    def verb(name: str, summary: str, example: Any, answer: Any, *problems: str, **more: Any) -> Route:
-        row = submission.verbs[name]
-        return Route(
-            "POST",
-            f"/work/{name}",
-            post,
-            (row.role,),
-            summary,
-            "work",
-            answers=[answer, *more.pop("others", ())],
-            problems=("idempotency_mismatch", *problems) if row.is_keyed else problems,
-            body=schemas[name],
-            body_example=example,
-            body_bound=Bound.BATCH if row.is_batch else Bound.BODY,
-            writes=True,
-            **more,
-        )
 
-    def read(path: str, handler: Any, summary: str, answer: Answer, *problems: str, **more: Any) -> Route:
-        consistency = more.pop("consistency", Consistency.STALE)
-        return Route(
-            "GET",
-            path,
-            handler,
-            (Role.READER,),
-            summary,
-            "work",
-            answers=[answer],
-            problems=problems,
-            consistency=consistency,
-            **more,
-        )
+def _verb_route(
+    submission: Submission, name: str, summary: str, example: Any, answer: Answer, *problems: str, **more: Any
+) -> Route:
+    verb = submission.verbs[name]
+    return Route("POST", f"/work/{name}", post, (verb.role,), summary, "work",
+                 answers=[answer, *more.pop("others", ())],
+                 problems=("idempotency_mismatch", *problems) if verb.is_keyed else problems,
+                 body=submission.schemas[name], body_example=example,
+                 body_bound=Bound.BATCH if verb.is_batch else Bound.BODY, writes=True, **more)  # fmt: skip
 
-    held = Answer(
+
+def _read_route(path: str, handler: Handler, summary: str, answer: Answer, *problems: str, **more: Any) -> Route:
+    more.setdefault("consistency", Consistency.STALE)
+    return Route("GET", path, handler, (Role.READER,), summary, "work", answers=[answer], problems=problems, **more)
+
+
+def _submitter_routes(submission: Submission) -> list[Route]:
+    verb, of_item = partial(_verb_route, submission), ("not_found", "already_final", "wrong_state")
+    return [
+        verb("add", "Add an item; unknown top-level fields go into its config", ADD_EXAMPLE,
+             Answer(200, "The item was added, or already existed.", ADDED, ADDED_EXAMPLE),
+             "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
+        verb("add_batch", "Add several items atomically",
+             {"items": [{"work_type": "selfplay", "config": {"board_type": "hex8"}}]},
+             Answer(200, "One result per item, in order.", shape({"items": listed(ADDED)}), {"items": [ADDED_EXAMPLE]}),
+             "work_id_taken", *ADDING, others=[QUEUED], query=LOCAL),
+        verb("cancel", "Cancel an item or a group", {"work_id": WORK_ID},
+             Answer(200, "The number of items cancelled.", COUNTED, {"status": "cancelled", "count": 1}), *of_item),
+        verb("retry", "Requeue a FAILED or CANCELLED item, or those of a group", {"work_id": WORK_ID},
+             Answer(200, "The number of items requeued.", COUNTED, {"status": "retried", "count": 1}),
+             *of_item, "conflict", "queue_full"),
+        verb("priority", "Change the priority of a PENDING or BLOCKED item, or those of a group",
+             {"work_id": WORK_ID, "priority": 90},
+             Answer(200, "The number of items changed.", COUNTED, {"status": "set", "count": 1}), *of_item),
+    ]  # fmt: skip
+
+
+def _claim_routes(submission: Submission) -> list[Route]:
+    limits = submission.limits
+    claimed = Answer(200, "The leased items; the list may be empty.", CLAIMED, CLAIMED_EXAMPLE)
+    query = {
+        "node_id": Field(NODE_ID, "The node that will run the items.", required=True),
+        "work_types": Field(Array(ID, WORK_TYPES_MAX, 1), "Claim only these types, separated by commas."),
+        "capabilities": Field(Array(ID, WORK_TYPES_MAX, 1), "Legacy name of `work_types`; `all` means every type."),
+        "max_items": Field(Integer(1, limits.claim_items_max)),
+        "lease_s": Field(Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)),
+        "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for an item.", refers=True),
+    }
+    return [
+        _verb_route(submission, "claim", "Lease items to run", {"node_id": "w1"}, claimed,
+                    "rate_limited", "queue_full"),
+        Route("GET", "/work/claim", claim_by_query, (Role.WORKER,), "Lease items to run (legacy form)", "work",
+              answers=[claimed], problems=("rate_limited", "idempotency_mismatch", "queue_full"), query=query,
+              writes=True),
+    ]  # fmt: skip
+
+
+def _lease_routes(submission: Submission) -> list[Route]:
+    verb, of_lease = partial(_verb_route, submission), ("not_found", *DECIDED)
+    return [
+        verb("start", "Mark an ASSIGNED item as RUNNING", BY_TOKEN,
+             Answer(200, "The item is RUNNING.", shape({"status": word("running")}), {"status": "running"}), *of_lease),
+        verb("renew", "Extend leases, report progress and receive cancellations",
+             {"node_id": "w1", "leases": [BY_TOKEN]}, Answer(200, "One result per lease.", RENEWED, RENEWED_EXAMPLE)),
+        verb("complete", "Complete an item and add its follow-up items", {**BY_TOKEN, "result": {"games": 1000}},
+             Answer(200, "The item is COMPLETED.", COMPLETED, {"status": "completed", "spawned": [], "then": None}),
+             "work_id_taken", *of_lease, *ADDING),
+        verb("complete_batch", "Complete several items independently", {"items": [BY_TOKEN]},
+             Answer(200, "One result per item, in order.", COMPLETED_BATCH,
+                    {"items": [{"status": "completed"}, {"status": "refused", "code": "stale_token"}]})),
+        verb("fail", "Report a failed attempt", {**BY_TOKEN, "error": "exit code 1"},
+             Answer(200, "The item will be retried, or has failed permanently.", FAILED,
+                    {"status": "retry", "state": "PENDING", "not_before": AT}), *of_lease),
+        verb("release", "Return an item to the queue without spending an attempt", BY_TOKEN,
+             Answer(200, "The item is PENDING.", shape({"status": word("released")}), {"status": "released"}),
+             *of_lease),
+    ]  # fmt: skip
+
+
+def _item_routes() -> list[Route]:
+    workers = shape({"items": listed(shape({"node_id": TEXT, "leases": COUNT}))})
+    return [
+        _read_route("/work/item/{id}", item, "Get an item", Answer(200, "The item.", ref("WorkItem"), ITEM_EXAMPLE),
+                    "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID, query=WAIT),
+        Route("GET", "/work/item/{id}/log", work_log, (Role.READER,), "Get the output of the latest attempt", "work",
+              answers=[Answer(200, "The end of the output, unmodified.", TEXT, "game 1 of 1000\n", "text/plain")],
+              problems=("not_found", "rate_limited", "unreachable", "no_leader"),
+              query={"follow": Field(Boolean(), "Keep streaming new output until the attempt ends.")},
+              path_fields=ITEM_ID, is_local=True),
+        _read_route("/work/capable/{id}", capable, "List the live workers that could run an item",
+                    Answer(200, "Each worker with the number of leases that it holds.", workers,
+                           {"items": [{"node_id": "w1", "leases": 2}]}),
+                    "not_found", path_fields=ITEM_ID, consistency=Consistency.LEADER),
+        _read_route("/work/why/{id}", why, "Explain why an item is not running",
+                    Answer(200, "The reasons, most important first.", WHY, WHY_EXAMPLE), "not_found",
+                    path_fields=ITEM_ID),
+    ]  # fmt: skip
+
+
+def _queue_routes() -> list[Route]:
+    listing = Answer(200, "A page of items.", page(ref("WorkItem")), {"items": [ITEM_EXAMPLE], "next_cursor": None})
+    leased = Answer(
         200,
-        "What it holds.",
+        "The leased items.",
         shape({"node_id": TEXT, "work_items": listed(ref("WorkItem")), "count": COUNT}),
         {"node_id": "w1", "work_items": [ITEM_EXAMPLE], "count": 1},
     )
-    claimed = Answer(200, "The items granted, perhaps none.", CLAIMED, CLAIMED_EXAMPLE)
-    listing = Answer(200, "A page.", page(ref("WorkItem")), {"items": [ITEM_EXAMPLE], "next_cursor": None})
     return [
-        verb(
-            "add",
-            "Add one item; members that are no item field go into its config",
-            ADD_EXAMPLE,
-            Answer(200, "Added, or there already.", ADDED, ADDED_EXAMPLE),
-            "work_id_taken",
-            *ADDING,
-            others=[QUEUED],
-            query=LOCAL,
-        ),
-        verb(
-            "add_batch",
-            "Add many items, all or none",
-            {"items": [{"work_type": "selfplay", "config": {"board_type": "hex8"}}]},
-            Answer(200, "In order.", shape({"items": listed(ADDED)}), {"items": [ADDED_EXAMPLE]}),
-            "work_id_taken",
-            *ADDING,
-            others=[QUEUED],
-            query=LOCAL,
-        ),
-        verb("claim", "Take items to run them", {"node_id": "w1"}, claimed, "rate_limited", "queue_full"),
-        Route(
-            "GET",
-            "/work/claim",
-            claim_by_query,
-            (Role.WORKER,),
-            "Take items to run them, as the seed's workers ask",
-            "work",
-            answers=[claimed],
-            problems=("rate_limited", "idempotency_mismatch", "queue_full"),
-            query={
-                "node_id": Field(NODE_ID, "Who will run it.", required=True),
-                "work_types": Field(Array(ID, WORK_TYPES_MAX, 1), "Only these, separated by commas."),
-                "capabilities": Field(Array(ID, WORK_TYPES_MAX, 1), "The seed's name for work_types; `all` is all."),
-                "max_items": Field(Integer(1, submission.limits.claim_items_max)),
-                "lease_s": Field(Number(submission.limits.lease_min_ms / 1000, submission.limits.lease_max_ms / 1000)),
-                "wait_s": Field(Number(0, WAIT_S_MAX), "How long to wait for something.", refers=True),
-            },
-            writes=True,
-        ),
-        verb(
-            "start",
-            "ASSIGNED → RUNNING",
-            BY_TOKEN,
-            Answer(200, "It runs.", shape({"status": word("running")}), {"status": "running"}),
-            "not_found",
-            *DECIDED,
-        ),
-        verb(
-            "renew",
-            "Keep leases, report progress, learn of cancellations",
-            {"node_id": "w1", "leases": [BY_TOKEN]},
-            Answer(200, "Each by itself.", RENEWED, RENEWED_EXAMPLE),
-        ),
-        verb(
-            "complete",
-            "Finish an item and add what follows from it",
-            {**BY_TOKEN, "result": {"games": 1000}},
-            Answer(
-                200,
-                "It is final.",
-                shape({"status": word("completed"), "spawned": listed(TEXT), "then": responses.TEXT_OR_NULL}),
-                {"status": "completed", "spawned": [], "then": None},
-            ),
-            "not_found",
-            "work_id_taken",
-            *DECIDED,
-            *ADDING,
-        ),
-        verb(
-            "complete_batch",
-            "Finish many items, each by itself",
-            {"items": [BY_TOKEN]},
-            Answer(
-                200,
-                "In order.",
-                shape(
-                    {"items": listed(shape({"status": word("completed", "refused")}, optional={"code": TEXT}))}
-                ),
-                {"items": [{"status": "completed"}, {"status": "refused", "code": "stale_token"}]},
-            ),
-        ),
-        verb(
-            "fail",
-            "Report that an attempt failed",
-            {**BY_TOKEN, "error": "exit code 1"},
-            Answer(
-                200,
-                "Tried again later, or failed for ever.",
-                shape({"status": word("retry", "failed"), "state": TEXT, "not_before": responses.TIME_OR_NULL}),
-                {"status": "retry", "state": "PENDING", "not_before": AT},
-            ),
-            "not_found",
-            *DECIDED,
-        ),
-        verb(
-            "release",
-            "Hand an item back without spending an attempt",
-            BY_TOKEN,
-            Answer(200, "It is PENDING.", shape({"status": word("released")}), {"status": "released"}),
-            "not_found",
-            *DECIDED,
-        ),
-        verb(
-            "cancel",
-            "Cancel an item or a group, for ever",
-            {"work_id": WORK_ID},
-            Answer(200, "How many.", COUNTED, {"status": "cancelled", "count": 1}),
-            "not_found",
-            "already_final",
-            "wrong_state",
-        ),
-        verb(
-            "retry",
-            "Take a FAILED or CANCELLED item, or a group's, back",
-            {"work_id": WORK_ID},
-            Answer(200, "How many.", COUNTED, {"status": "retried", "count": 1}),
-            "not_found",
-            "already_final",
-            "wrong_state",
-            "conflict",
-            "queue_full",
-        ),
-        verb(
-            "priority",
-            "Let a PENDING or BLOCKED item, or those of a group, go sooner or later",
-            {"work_id": WORK_ID, "priority": 90},
-            Answer(200, "How many had another priority.", COUNTED, {"status": "set", "count": 1}),
-            "not_found",
-            "already_final",
-            "wrong_state",
-        ),
-        Route("GET", "/work/stream", work_stream, (Role.SUBMITTER, Role.WORKER), "Many calls over one WebSocket",
-              "work", upgrades=True, is_local=True),
-        read("/work/item/{id}", item, "One item", Answer(200, "The item.", ref("WorkItem"), ITEM_EXAMPLE),
-             "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID, query=WAIT),
-        Route(
-            "GET", "/work/item/{id}/log", work_log, (Role.READER,), "The output of the latest attempt", "work",
-            answers=[Answer(200, "The tail, as it was written.", TEXT, "game 1 of 1000\n", "text/plain")],
-            problems=("not_found", "rate_limited", "unreachable", "no_leader"),
-            query={"follow": Field(Boolean(), "Go on as more is written, until the item is final.")},
-            path_fields=ITEM_ID, is_local=True,
-        ),
-        read("/work/items", items, "Items held, by what they are", listing,
-             query={**FILTERS, "prefix": Field(ID, "How their ids begin."), **PAGING}),
-        read("/work/history", history, "Final items, newest first", listing, "rate_limited",
-             query={**FILTERS, **PAGING}),
-        read(
-            "/work/status", work_status, "The queue in numbers",
-            Answer(
-                200,
-                "Counts and rates.",
-                shape(
-                    {
-                        "total_items": COUNT,
-                        "by_status": responses.COUNTS,
-                        "by_type": responses.MAP,
-                        "queues": {"type": "object", "additionalProperties": responses.QUEUE},
-                        "demands": listed(responses.DEMAND),
-                        "pending": responses.ANY,
-                        "running": responses.ANY,
-                        "oldest_pending_age_s": responses.NUMBER_OR_NULL,
-                        "rates": responses.MAP,
-                        "backpressure": responses.ANY,
-                        "leases_by_node": responses.COUNTS,
-                        "paused_types": listed(TEXT),
-                    }
-                ),
-                {
-                    "total_items": 3,
-                    "by_status": {"PENDING": 2, "RUNNING": 1},
-                    "by_type": {"selfplay": 3},
-                    "queues": {"selfplay": responses.QUEUE_EXAMPLE},
-                    "demands": [],
-                    "pending": 2,
-                    "running": 1,
-                    "oldest_pending_age_s": 12.5,
-                    "rates": {"added": 0.5, "completed": 0.4},
-                    "backpressure": {"active": False},
-                    "leases_by_node": {"w1": 1},
-                    "paused_types": [],
-                },
-            ),
-        ),
-        read("/work/for-node/{node_id}", for_node, "What a node holds now", held, path_fields=NODE),
-        read("/work/node/{node_id}", for_node, "What a node holds now, on the seed's path", held, path_fields=NODE),
-        read("/work/capable/{id}", capable, "The workers that are up and could run an item",
-             Answer(200, "Each with the number of leases that it holds.",
-                    shape({"items": listed(shape({"node_id": TEXT, "leases": COUNT}))}),
-                    {"items": [{"node_id": "w1", "leases": 2}]}),
-             "not_found", path_fields=ITEM_ID, consistency=Consistency.LEADER),
-        read(
-            "/work/why/{id}", why, "Why an item does not run",
-            Answer(
-                200,
-                "First what matters most.",
-                shape(
-                    {
-                        "work_id": TEXT,
-                        "state": word(*WorkState),
-                        "reasons": listed(shape({"code": TEXT, "detail": TEXT})),
-                        "rejections": {"type": "object", "additionalProperties": TEXT},
-                        "position": responses.COUNT_OR_NULL,
-                        "estimate_s": responses.NUMBER_OR_NULL,
-                    }
-                ),
-                {
-                    "work_id": WORK_ID,
-                    "state": "PENDING",
-                    "reasons": [
-                        {"code": "WorkersUnhealthy", "detail": "every worker that fits is down (w2): bring one back"}
-                    ],
-                    "rejections": {"w1": "gpu", "w2": "down"},
-                    "position": 0,
-                    "estimate_s": None,
-                },
-            ),
-            "not_found",
-            path_fields=ITEM_ID,
-        ),
+        _read_route("/work/items", items, "List items that are not yet retired", listing,
+                    query={**FILTERS, "prefix": Field(ID, "A prefix of the item's id."), **PAGING}),
+        _read_route("/work/history", history, "List final items, newest first", listing, "rate_limited",
+                    query={**FILTERS, **PAGING}),
+        _read_route("/work/status", work_status, "Get queue statistics",
+                    Answer(200, "Counts and rates.", STATUS, STATUS_EXAMPLE)),
+        _read_route("/work/for-node/{node_id}", for_node, "List the items leased to a node", leased, path_fields=NODE),
+        _read_route("/work/node/{node_id}", for_node, "List the items leased to a node (legacy path)", leased,
+                    path_fields=NODE),
     ]  # fmt: skip

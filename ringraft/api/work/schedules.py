@@ -6,13 +6,13 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.api.server.bodies import item_object
-from ringraft.api.server.call import Call, Reply
 from ringraft.api.server.forward import Passed
-from ringraft.api.server.responses import ANY, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
+from ringraft.api.server.leader import submit
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
+from ringraft.api.server.responses import ANY, AT, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
 from ringraft.api.server.rfc3339 import text
-from ringraft.api.server.route import Answer, Consistency, Route
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb
-from ringraft.api.work.routes import PAGE_DEFAULT, PAGING
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.cron import BadTimes, check, next_after
@@ -70,9 +70,9 @@ class Schedules:
             },
             one_of=("cron", "every_s"),
         )
-        self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body), _never, _as_is)
+        self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body))
         self._steer = {
-            name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, _never, _as_is)
+            name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY)
             for name in ("pause", "resume", "run", "delete")
         }
 
@@ -109,16 +109,8 @@ class Schedules:
         return await self._decided(call, self._steer[name], op, Passed(call.route.method, call.request.path, {}, None))
 
     async def _decided(self, call: Call, verb: Verb, op: Op, passed: Passed) -> Reply:
-        outcome = await call.service.outcome(call, call.command(verb, op), passed, verb)
+        outcome = await submit(call, call.command(verb, op), passed, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
-
-
-def _never(*_: Any) -> Any:
-    raise AssertionError("a schedule's commands are made by its routes")
-
-
-def _as_is(value: Body, _items: object, _body: Body) -> Body:
-    return value
 
 
 def _next(call: Call, order: ScheduleOrder) -> int | None:
@@ -179,7 +171,6 @@ SCHEDULE = shape(
         "last_work_id": TEXT_OR_NULL, "counts": MAP, "why": TEXT, "item": MAP, "created_at": TIME,
     }
 )  # fmt: skip
-AT = "2026-01-31T12:00:00.000Z"
 EXAMPLE: Body = {
     "schedule_id": "nightly", "cron": "0 3 * * *", "every_s": None, "time_zone": "Europe/Berlin", "overlap": "skip",
     "catch_up_s": 3600, "is_paused": False, "next_at": AT, "last_at": None, "last_work_id": None,

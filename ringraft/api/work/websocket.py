@@ -15,33 +15,29 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import nullcontext
-from dataclasses import dataclass
 from itertools import groupby, islice
-from typing import Any, Protocol
+from typing import Any
 
 import msgpack
 from aiohttp import WSMsgType, web
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.call import Call
 from ringraft.api.server.fair_queue import OWN_PLACES, PLACE_BYTES, Turn
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
-from ringraft.api.server.service import DECIDED_LATER, WORTH_WAITING, Service, mint_key
+from ringraft.api.server.route import Call
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.websocket_pipe import pipe_to_cluster
+from ringraft.api.work.dispatch import DISPATCHER, FORGET, PROTOCOL, StreamCall, problem_answer
+from ringraft.api.work.websocket_proxy import pipe_to_cluster
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem, document, of_rejected, of_repeat
+from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Fault, shown
 from ringraft.base.timeslice import others_first
-from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.replica.replica import WaitersFull, may_wait
-from ringraft.state.model import Command, Done, Outcome, Rejected
+from ringraft.relay.wire import FRAME_BYTES_MAX
+from ringraft.state.model import Command
 from ringraft.telemetry import trace
 
 log = logging.getLogger(__name__)
 
-PROTOCOL = "ringraft.v1"
-FRAME_BYTES_MAX = 16 * 1024 * 1024
 PING_S = 20.0
 CALLS_PER_FRAME_MAX = 65_536
 LONG_BYTES = 64 * 1024
@@ -54,69 +50,11 @@ VERBS = frozenset(
     {"add", "add_batch", "claim", "start", "renew", "complete", "complete_batch", "fail", "release", "cancel"}
     | {"local_refused"}
 )
-FORGET = "forget"
-"""What a node says of a call that it has passed on and whose client is gone; it has no answer of its own."""
 HOP_WINDOW_FACTOR = 64
 """Another node's stream carries the calls of all its clients."""
 CLOSE_PROTOCOL = 1002
 CLOSE_GOING_AWAY = 1001
 _NAME_FITS = NAME.predicate()
-_DEADLINE_FLOOR_S = 0.01
-
-
-class Asker(Protocol):
-    """Where the answer of a call goes."""
-
-    claims: set[StreamCall]
-    """Its claims that may wait."""
-
-    def put(self, seq: int, status: int, body: dict[str, Any]) -> None: ...
-
-
-@dataclass(slots=True, eq=False)
-class StreamCall:
-    """One call until its answer."""
-
-    connection: Asker
-    seq: int
-    verb: Verb
-    body: dict[str, Any]
-    command: Command
-    principal: Principal
-    key: str | None
-    wait_s: float
-    end_s: float
-    is_hop: bool
-    was_sent: bool = False
-    """It went to another node, which has not answered."""
-    is_unknown: bool = False
-    """It went to a node that is gone and may have done it."""
-    waiting: asyncio.Task[Outcome] | None = None
-    """A claim that found nothing and waits for something."""
-    is_forgotten: bool = False
-    """Whoever asked is gone."""
-    span: trace.Span = trace.UNTOLD
-    """It has a place where it belongs to a trace."""
-    turn: Turn | None = None
-    """What a submitter has it in."""
-
-    def answer(self, status: int, body: dict[str, Any]) -> None:
-        if self.turn is not None:
-            self.turn.answered()
-        if self.wait_s > 0:
-            self.connection.claims.discard(self)
-        if self.span.place:
-            self.span.end({"http.response.status_code": status}, has_failed=status >= 500)
-            with trace.serving(self.span.place):
-                log.debug("call answered action=stream_call_answered verb=%s status=%d by=%s",
-                          self.verb.name, status, self.principal.name)  # fmt: skip
-        self.connection.put(self.seq, status, body)
-
-    def forget(self) -> None:
-        """Wait no longer: nobody would take what there may be."""
-        self.is_forgotten = True
-        if self.waiting is not None:
-            self.waiting.cancel()
 
 
 async def work_stream(call: Call) -> web.StreamResponse:
@@ -150,6 +88,7 @@ class Connection:
     def __init__(self, call: Call, socket: web.WebSocketResponse) -> None:
         self._call = call
         self._service = call.service
+        self._dispatcher = call.request.app[DISPATCHER]
         self._socket = socket
         self._window: int = call.node.settings.stream.window
         self._window *= HOP_WINDOW_FACTOR if call.is_hop else 1
@@ -178,7 +117,7 @@ class Connection:
                 turn.give_up()
             for claim in self.claims:
                 claim.forget()
-            self._service.upstream.forget(self.claims)
+            self._dispatcher.forget(self.claims)
             waiting = [claim.waiting for claim in self.claims if claim.waiting is not None]
             for task in (writer, stopper):
                 task.cancel()
@@ -293,7 +232,7 @@ class Connection:
             begun.turn = turn
             if begun.wait_s > 0:
                 self.claims.add(begun)
-            dispatch(self._service, begun)
+            self._dispatcher.dispatch(begun)
 
     def _forget(self, seq: int) -> None:
         for claim in [claim for claim in self.claims if claim.seq == seq]:
@@ -371,82 +310,6 @@ def _principal(asked_by: list[Any]) -> Principal:
     """For whom another node asks."""
     name, role, node_id = asked_by[:3]
     return Principal(name, Role(role), node_id)
-
-
-def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, Any]]:
-    """Status and body of a refusal."""
-    body = document(problem, instance=mint_key()[5:21], where=service.where())
-    return problem.kind.status, body
-
-
-def dispatch(service: Service, call: StreamCall) -> None:
-    """Have a call decided here when this node leads, else by who does."""
-    # Who leads is not asked before: the log refuses at once what it cannot take.
-    left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
-    future = service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
-    trace.tracer.follow("propose", future, within=call.span.place)
-    future.add_done_callback(lambda done: _tried(service, call, done))
-
-
-def _tried(service: Service, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
-    """A first try has ended: a claim that waits and got nothing goes on, in a task of its own."""
-    if call.wait_s <= 0 or done.cancelled() or done.exception() is not None or not may_wait(done.result()):
-        _decided(service, call, done)
-    elif not call.is_forgotten:
-        left_s = call.end_s - asyncio.get_running_loop().time()
-        claim = service.node.replica.claim_later(
-            call.command,
-            done.result(),
-            deadline_s=max(_DEADLINE_FLOOR_S, left_s - call.wait_s),
-            wait_s=min(call.wait_s, max(0.0, left_s)),
-        )
-        with trace.serving(call.span.place):
-            call.waiting = asyncio.create_task(claim, name="stream-claim")
-        call.waiting.add_done_callback(lambda later: _decided(service, call, later))
-
-
-def _decided(service: Service, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
-    if done.cancelled():
-        call.answer(*problem_answer(service, Problem("shutting_down", "this node is shutting down")))
-        return
-    error = done.exception()
-    if error is None:
-        outcome = done.result()
-        if isinstance(outcome, Done):
-            call.answer(200, call.verb.answer(outcome.value, service.node.replica.machine, call.body))
-        elif outcome.code in DECIDED_LATER:
-            _elsewhere(service, call)
-        else:
-            assert isinstance(outcome, Rejected)
-            problem = of_rejected(outcome)
-            is_repeat = call.is_unknown and not call.verb.is_keyed
-            call.answer(*problem_answer(service, of_repeat(problem) if is_repeat else problem))
-        return
-    match error:
-        case NotLeader():
-            _elsewhere(service, call)
-        case Unavailable(code=code) if code in WORTH_WAITING:
-            _elsewhere(service, call)
-        case Unavailable(code=code):
-            # A leader that is gone may have done it, even if this node did not.
-            code = "commit_unknown" if call.is_unknown else code
-            call.answer(*problem_answer(service, Problem(code, str(error))))
-        case Indeterminate():
-            call.answer(*problem_answer(service, Problem("commit_unknown", f"{error}; repeat with the same key")))
-        case WaitersFull():
-            call.answer(*problem_answer(service, Problem("rate_limited", str(error))))
-        case _:
-            log.error("stream call failed action=stream_call_failed verb=%s", call.verb.name, exc_info=error)
-            call.answer(*problem_answer(service, Problem("internal", "a fault of this program; its log says more")))
-
-
-def _elsewhere(service: Service, call: StreamCall) -> None:
-    if call.is_hop:
-        problem = service.no_leader() if service.status().leader_id is None else None
-        problem = problem or Problem("no_leader", f"{service.node_id} does not lead")
-        call.answer(*problem_answer(service, problem))
-        return
-    service.upstream.take(call)
 
 
 def _no_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -10,13 +10,13 @@ import pytest
 
 from ringraft.api.server import audit
 from ringraft.api.server.audit import is_audited
-from ringraft.api.server.call import Call, Reply
+from ringraft.api.server.route import Call, Reply
 from ringraft.consensus.base import Unavailable
 from ringraft.state.commands import Configure
 from ringraft.state.decide.audit import AUDIT_MAX, RESET_ITEMS
 from ringraft.state.model import Command
 from tests.api.fake_node import Asker, FakeCluster, one_node
-from tests.api.server.test_auth import path, routes
+from tests.api.route_table import path, routes
 
 
 async def actions(asker: Asker) -> list[str]:

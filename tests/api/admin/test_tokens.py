@@ -10,7 +10,7 @@ import pytest
 from ringraft.auth.principals import INCLUDES, Role
 from ringraft.client.tokens import digest_of, make_token
 from tests.api.fake_node import Asker, FakeCluster, one_node
-from tests.api.server.test_auth import path, routes
+from tests.api.route_table import path, routes
 
 ITEM = {"work_type": "selfplay"}
 

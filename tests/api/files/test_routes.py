@@ -23,13 +23,11 @@ from ringraft.data.download import Place
 from ringraft.data.files import Files
 from ringraft.data.store import Partial, Store
 from ringraft.data.transfer import Courier, NotCarried
+from tests.api.files.content import DATA, kept, sha256
 from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
 
-DATA = bytes(range(256)) * 64
 
 
-def sha256(data: bytes) -> str:
-    return hashlib.sha256(data).hexdigest()
 
 
 @pytest.fixture
@@ -65,9 +63,6 @@ def a_courier(files: Files, session: aiohttp.ClientSession, *urls: str, copies: 
     )
 
 
-async def kept(files: Files, folder: Path, data: bytes = DATA) -> str:
-    (folder / "made").write_bytes(data)
-    return (await files.keep(folder / "made")).sha256
 
 
 def content(node: FakeNode, data: bytes = DATA) -> bytes:

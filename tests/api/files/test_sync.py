@@ -25,7 +25,7 @@ from ringraft.duties.file_references import referenced
 from ringraft.state.commands import Add, Configure, PinFile
 from ringraft.state.model import Command, NewItem
 from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
-from tests.api.files.test_routes import DATA, kept, sha256
+from tests.api.files.content import DATA, kept, sha256
 
 SETTINGS = {"data.spare_bytes": 0, "data.sync_s": 10.0}
 OLD_S = 31 * 86_400.0

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import functools
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from ringraft.api.app import ROUTES
 from ringraft.api.server.rate_limit import PRINCIPALS_MAX, Allowance
-from ringraft.api.server.route import Route
 from ringraft.auth.node_signature import HOP_HEADER, HopSigner
 from ringraft.auth.principals import INCLUDES, Credentials, Principal, Role
 from ringraft.auth.problems import Problem
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
+from tests.api.route_table import path, routes
 from tests.breadth import sampled
 
 WEB = Path(__file__).resolve().parents[3] / "ringraft" / "web"
@@ -32,16 +30,6 @@ TOKENS = {
 async def node() -> AsyncIterator[FakeNode]:
     async with one_node(credentials=Credentials(SECRET, TOKENS)) as node:
         yield node
-
-
-def routes(node: FakeNode) -> list[Route]:
-    assert node.server is not None and node.server.app is not None
-    return node.server.app[ROUTES]
-
-
-def path(route: Route) -> str:
-    names = {"{id}": "x1", "{node_id}": "x1", "{sha256}": "0" * 64, "{type}": "sync", "{name}": "x1"}
-    return functools.reduce(lambda path, name: path.replace(name, names[name]), names, route.path)
 
 
 async def test_every_registered_path_is_in_the_table(node: FakeNode) -> None:

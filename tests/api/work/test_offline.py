@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from ringraft.api.work import offline as local
+from ringraft.api.work.offline import OFFLINE_ADDS
 from ringraft.base.atomic_file import write_durably
 from ringraft.consensus.base import Indeterminate
 from ringraft.replica import offline_adds
@@ -47,7 +48,7 @@ class Side:
         self.begin()
 
     def begin(self) -> None:
-        local = self.node.service.local
+        local = self.node.app[OFFLINE_ADDS]
         assert local is not None
         self.handing_in = asyncio.create_task(local.run())
 

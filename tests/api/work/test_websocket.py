@@ -481,7 +481,7 @@ async def test_without_a_leader_a_call_waits_and_then_is_503(cluster: FakeCluste
     caller = await dial.to(cluster.nodes["n2"])
     cluster.lead(None)
     await caller.send([1, "add", SELFPLAY])
-    await until(lambda: len(cluster.nodes["n2"].service.upstream))
+    await until(lambda: len(cluster.nodes["n2"].app[DISPATCHER]))
     cluster.lead("n3")
     assert (await caller.answers(1))[1][0] == 200
     cluster.lead(None)

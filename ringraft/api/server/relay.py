@@ -1,0 +1,103 @@
+"""This node's part in relaying: the connections that it holds, and the address by which to reach any other node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+import aiohttp
+from aiohttp import web
+
+from ringraft.api.server.route import Route
+from ringraft.api.server.service import Service
+from ringraft.auth.problems import Problem
+from ringraft.membership.base import Member, MemberState
+from ringraft.reach.book import bare
+from ringraft.relay.dial import Dial, NotDialled
+from ringraft.relay.holder import Holder
+from ringraft.relay.passing import pattern_fits, segments
+
+PREFIX: Final = "/relay/to/"
+
+PROBE_S: Final = 2.0
+"""How long a node may take to answer at the address it named before it counts as not reachable there."""
+
+
+class RelaySide:
+    """A node's part in relaying: the connections it holds, and the ways to everybody else."""
+
+    def __init__(self, service: Service, table: Sequence[Route]) -> None:
+        settings = service.node.settings
+        self._service = service
+        self._routes = [route for route in table if not route.is_passage]
+        self.config = settings.relay
+        self.holder = Holder(connections_max=settings.relay.connections_max)
+        own = [settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
+        self._dial = Dial(own, settings.relay.networks)
+
+    def route(self, method: str, path: str) -> Route:
+        """The route that a relayed request is for. Raises Problem for what is not relayed."""
+        parts = segments(path)
+        found = [] if parts is None else [route for route in self._routes if pattern_fits(route.path, parts)]
+        if not found:
+            raise Problem("not_found", "there is nothing at this path of a node; /openapi.json lists what there is")
+        fitting = [route for route in found if route.method == method]
+        if not fitting:
+            allowed = ", ".join(sorted({route.method for route in found}))
+            raise Problem(
+                "method_not_allowed", f"{method} is not allowed there, but {allowed}", headers={"Allow": allowed}
+            )
+        if fitting[0].upgrades:
+            raise Problem("conflict", f"{path} is a WebSocket, which is not relayed")
+        return fitting[0]
+
+    async def reaches(self, member: Member) -> bool:
+        """Whether this node gets through to another at an address that it named, and it is the one."""
+        for address in member.addresses:
+            try:
+                async with (
+                    asyncio.timeout(PROBE_S),
+                    self._service.node.client.get(
+                        self._service.node.channel.url(await self._dial.checked(address)) + "/livez",
+                        allow_redirects=False,
+                        **self._service.node.channel.towards(member.node_id),
+                    ) as answer,
+                ):
+                    if answer.headers.get("X-Ringraft-Node") == member.node_id:
+                        return True
+            except (aiohttp.ClientError, OSError, TimeoutError, NotDialled):
+                continue
+        return False
+
+    async def way(self, node_id: str) -> tuple[str, str, str]:
+        """``(id to sign for, host:port to connect to, path before the target)`` of a node not held here.
+
+        Raises Problem.
+        """
+        service = self._service
+        member = service.node.membership.members().get(node_id)
+        if node_id == service.node_id:
+            return node_id, bare(service.node.peer_url(node_id) or ""), ""
+        voters = service.node.voter_addresses()
+        if node_id in voters:
+            return node_id, bare(service.node.peer_url(node_id) or voters[node_id]), ""
+        if member is None or member.state is MemberState.LEFT:
+            raise Problem("not_found", f"no node {node_id} is known here; /peers lists those that are")
+        if member.relay and member.relay != service.node_id:
+            if member.relay not in voters:
+                raise Problem(
+                    "unreachable", f"{node_id} says that {member.relay} holds its connection, which is no voter"
+                )
+            at = service.node.peer_url(member.relay) or voters[member.relay]
+            return member.relay, bare(at), f"{PREFIX}{node_id}"
+        if member.relay or not member.addresses:
+            raise Problem("unreachable", f"{node_id} has no connection here at this moment")
+        url = service.node.peer_url(node_id)
+        try:
+            return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""
+        except NotDialled as fault:
+            raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
+
+
+RELAY = web.AppKey("relay", RelaySide)

@@ -1,0 +1,371 @@
+"""The one stream of a node to the leader, shared by all clients' streams that came to this node.
+
+A call that this node cannot decide waits here until somebody leads. It is sent with a key (minted
+when the client gave none) and sent again, with the same key, to every new leader until it is
+answered or its time is up; so it has one effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from collections.abc import Set
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import aiohttp
+import msgpack
+from aiohttp import web
+
+from ringraft.api.server.fair_queue import Turn
+from ringraft.api.server.forward import CONNECT_S_MAX, TRY_ELSEWHERE
+from ringraft.api.server.leader import DECIDED_LATER, WORTH_WAITING
+from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
+from ringraft.api.server.service import Service, mint_key
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.principals import ADMIN, Principal
+from ringraft.auth.problems import Problem, document, of_rejected, of_repeat, repeated
+from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
+from ringraft.reach.book import bare
+from ringraft.replica.replica import WaitersFull, may_wait
+from ringraft.state.model import Command, Done, Outcome, Rejected
+from ringraft.telemetry import trace
+
+log = logging.getLogger(__name__)
+
+PATH = "/work/stream"
+CALLS_MAX = 65_536
+"""Calls that wait here for an answer; beyond it a client is told to come back."""
+
+FRAME_CALLS_MAX = 4096
+SWEEP_S = 0.1
+PING_S = 2.0
+"""A leader that answers no ping for this long is taken for gone."""
+
+
+PROTOCOL = "ringraft.v1"
+
+FRAME_BYTES_MAX = 16 * 1024 * 1024
+
+FORGET = "forget"
+"""What a node says of a call that it has passed on and whose client is gone; it has no answer of its own."""
+
+_DEADLINE_FLOOR_S = 0.01
+
+
+class Asker(Protocol):
+    """Where the answer of a call goes."""
+
+    claims: set[StreamCall]
+    """Its claims that may wait."""
+
+    def put(self, seq: int, status: int, body: dict[str, Any]) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class StreamCall:
+    """One call until its answer."""
+
+    connection: Asker
+    seq: int
+    verb: Verb
+    body: dict[str, Any]
+    command: Command
+    principal: Principal
+    key: str | None
+    wait_s: float
+    end_s: float
+    is_hop: bool
+    was_sent: bool = False
+    """It went to another node, which has not answered."""
+    is_unknown: bool = False
+    """It went to a node that is gone and may have done it."""
+    waiting: asyncio.Task[Outcome] | None = None
+    """A claim that found nothing and waits for something."""
+    is_forgotten: bool = False
+    """Whoever asked is gone."""
+    span: trace.Span = trace.UNTOLD
+    """It has a place where it belongs to a trace."""
+    turn: Turn | None = None
+    """What a submitter has it in."""
+
+    def answer(self, status: int, body: dict[str, Any]) -> None:
+        if self.turn is not None:
+            self.turn.answered()
+        if self.wait_s > 0:
+            self.connection.claims.discard(self)
+        if self.span.place:
+            self.span.end({"http.response.status_code": status}, has_failed=status >= 500)
+            with trace.serving(self.span.place):
+                log.debug("call answered action=stream_call_answered verb=%s status=%d by=%s",
+                          self.verb.name, status, self.principal.name)  # fmt: skip
+        self.connection.put(self.seq, status, body)
+
+    def forget(self) -> None:
+        """Wait no longer: nobody would take what there may be."""
+        self.is_forgotten = True
+        if self.waiting is not None:
+            self.waiting.cancel()
+
+
+def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, Any]]:
+    """Status and body of a refusal."""
+    body = document(problem, instance=mint_key()[5:21], where=service.where())
+    return problem.kind.status, body
+
+
+class Upstream:
+    """Calls on their way to the leader and back."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._calls: dict[int, StreamCall] = {}
+        self._unsent: dict[int, None] = {}
+        self._forgotten: list[int] = []
+        """Calls the leader has and need not answer."""
+        self._numbers = itertools.count(1)
+        self._wanted = asyncio.Event()
+        service.leaders.heed(self._wanted.set)
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def __len__(self) -> int:
+        """How many calls have no answer yet."""
+        return len(self._calls)
+
+    def dispatch(self, call: StreamCall) -> None:
+        """Have a call decided here when this node leads, else by who does."""
+        # Who leads is not asked before: the log refuses at once what it cannot take.
+        left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
+        future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
+        trace.tracer.follow("propose", future, within=call.span.place)
+        future.add_done_callback(lambda done: self._tried(call, done))
+
+    def _tried(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
+        """A first try has ended: a claim that waits and got nothing goes on, in a task of its own."""
+        if call.wait_s <= 0 or done.cancelled() or done.exception() is not None or not may_wait(done.result()):
+            self._decided(call, done)
+        elif not call.is_forgotten:
+            left_s = call.end_s - asyncio.get_running_loop().time()
+            claim = self._service.node.replica.claim_later(
+                call.command,
+                done.result(),
+                deadline_s=max(_DEADLINE_FLOOR_S, left_s - call.wait_s),
+                wait_s=min(call.wait_s, max(0.0, left_s)),
+            )
+            with trace.serving(call.span.place):
+                call.waiting = asyncio.create_task(claim, name="stream-claim")
+            call.waiting.add_done_callback(lambda later: self._decided(call, later))
+
+    def _decided(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
+        if done.cancelled():
+            call.answer(*problem_answer(self._service, Problem("shutting_down", "this node is shutting down")))
+            return
+        error = done.exception()
+        if error is None:
+            outcome = done.result()
+            if isinstance(outcome, Done):
+                call.answer(200, call.verb.answer(outcome.value, self._service.node.replica.machine, call.body))
+            elif outcome.code in DECIDED_LATER:
+                self._elsewhere(call)
+            else:
+                assert isinstance(outcome, Rejected)
+                problem = of_rejected(outcome)
+                is_repeat = call.is_unknown and not call.verb.is_keyed
+                call.answer(*problem_answer(self._service, of_repeat(problem) if is_repeat else problem))
+            return
+        match error:
+            case NotLeader():
+                self._elsewhere(call)
+            case Unavailable(code=code) if code in WORTH_WAITING:
+                self._elsewhere(call)
+            case Unavailable(code=code):
+                # A leader that is gone may have done it, even if this node did not.
+                code = "commit_unknown" if call.is_unknown else code
+                call.answer(*problem_answer(self._service, Problem(code, str(error))))
+            case Indeterminate():
+                call.answer(
+                    *problem_answer(self._service, Problem("commit_unknown", f"{error}; repeat with the same key"))
+                )
+            case WaitersFull():
+                call.answer(*problem_answer(self._service, Problem("rate_limited", str(error))))
+            case _:
+                log.error("stream call failed action=stream_call_failed verb=%s", call.verb.name, exc_info=error)
+                call.answer(
+                    *problem_answer(self._service, Problem("internal", "a fault of this program; its log says more"))
+                )
+
+    def _elsewhere(self, call: StreamCall) -> None:
+        if call.is_hop:
+            problem = self._service.no_leader() if self._service.status().leader_id is None else None
+            problem = problem or Problem("no_leader", f"{self._service.node_id} does not lead")
+            call.answer(*problem_answer(self._service, problem))
+            return
+        self._enqueue(call)
+
+    def _enqueue(self, call: StreamCall) -> None:
+        """Carry ``call`` to whoever leads; its answer comes by ``call.answer``."""
+        if len(self._calls) >= CALLS_MAX:
+            problem = Problem("rate_limited", f"{CALLS_MAX} calls wait here for the leader already")
+            call.answer(*problem_answer(self._service, problem))
+            return
+        if call.key is None and call.verb.is_keyed:
+            call.key = mint_key()
+            call.command = type(call.command)(call.command.op, call.verb.key(call.principal, call.key, call.body))
+        number = next(self._numbers)
+        self._calls[number] = call
+        self._unsent[number] = None
+        self._wanted.set()
+        if not self._tasks:
+            self._tasks = [
+                asyncio.create_task(self._run(), name="upstream"),
+                asyncio.create_task(self._sweep(), name="upstream-sweep"),
+            ]
+
+    def forget(self, calls: Set[StreamCall]) -> None:
+        """Nobody waits for these any longer."""
+        for number in [number for number, call in self._calls.items() if call in calls]:
+            self._unsent.pop(number, None)
+            if self._calls.pop(number).was_sent:
+                self._forgotten.append(number)
+                self._wanted.set()
+
+    async def close(self) -> None:
+        """Give up on everything that has no answer."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        for number in list(self._calls):
+            self._give_up(number)
+
+    async def _run(self) -> None:
+        while True:
+            while not self._calls:
+                self._wanted.clear()
+                await self._wanted.wait()
+            since, status = self._service.leaders.changes, self._service.status()
+            leader = status.leader_id
+            url = self._service.leader_url(leader) if leader is not None else None
+            if leader == self._service.node_id:
+                self._take_home()
+            elif leader is not None and url is not None:
+                await self._serve(leader, url)
+                for number, call in self._calls.items():
+                    call.is_unknown = call.is_unknown or call.was_sent
+                    call.was_sent = False
+                    self._unsent[number] = None
+            if self._calls:
+                await self._service.leaders.chance(SWEEP_S, since=since)
+
+    def _take_home(self) -> None:
+        """This node leads now: decide here what waits."""
+        waiting = list(self._calls.values())
+        self._calls.clear()
+        self._unsent.clear()
+        for call in waiting:
+            self.dispatch(call)
+
+    async def _serve(self, leader: str, url: str) -> None:
+        """Send and receive until the connection ends or somebody else leads."""
+        signature = self._service.sign(ADMIN, leader, mint_key()[5:21], "GET", PATH)
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                socket = await self._service.node.client.ws_connect(
+                    url.rstrip("/") + PATH,
+                    protocols=(PROTOCOL,),
+                    headers={HOP_HEADER: signature, STREAM_INDEX_HEADER: "1"},
+                    max_msg_size=FRAME_BYTES_MAX,
+                    heartbeat=PING_S,
+                    compress=0,
+                    **self._service.node.channel.towards(leader),
+                )
+        except (aiohttp.ClientError, OSError, TimeoutError) as error:
+            self._service.node.book.failed(bare(url))
+            log.debug("leader not reached action=upstream_connect_failed leader=%s error=%r", leader, error)
+            return
+        self._service.node.book.succeeded(bare(url))
+        self._forgotten.clear()  # what another connection was told ended with that connection
+        log.info("stream to the leader opened action=upstream_open leader=%s", leader)
+        sender = asyncio.create_task(self._send(socket, leader), name="upstream-sender")
+        try:
+            async for message in socket:
+                if message.type is aiohttp.WSMsgType.TEXT:
+                    self._service.acknowledged.note(message.data)
+                elif message.type is aiohttp.WSMsgType.BINARY:
+                    self._receive(message.data)
+                else:
+                    break
+        finally:
+            sender.cancel()
+            await asyncio.gather(sender, return_exceptions=True)
+            await socket.close()
+        log.info("stream to the leader ended action=upstream_end leader=%s waiting=%d", leader, len(self._calls))
+
+    async def _send(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
+        pack = msgpack.Packer(use_bin_type=True).pack
+        try:
+            while self._service.status().leader_id in (leader, None):
+                if self._unsent or self._forgotten:
+                    if batch := self._next_batch():
+                        await socket.send_bytes(pack(batch))
+                    continue
+                self._wanted.clear()
+                with contextlib.suppress(TimeoutError):
+                    # Also woken when somebody comes to lead.
+                    await asyncio.wait_for(self._wanted.wait(), SWEEP_S)
+        except (aiohttp.ClientError, OSError) as error:
+            log.debug("leader went away action=upstream_broken leader=%s error=%r", leader, error)
+        # Ends the reader, which then looks for the leader again.
+        await socket.close()
+
+    def _next_batch(self) -> list[list[Any]]:
+        now_s = asyncio.get_running_loop().time()
+        batch: list[list[Any]] = [[number, FORGET, None] for number in self._forgotten]
+        self._forgotten.clear()
+        for number in list(self._unsent)[:FRAME_CALLS_MAX]:
+            del self._unsent[number]
+            call = self._calls.get(number)
+            if call is None:
+                continue
+            call.was_sent = True
+            body = call.body if call.key is None else {**call.body, "idempotency_key": call.key}
+            who = call.principal
+            left_s = max(0.05, call.end_s - now_s - call.wait_s)
+            asked_by = [who.name, str(who.role), who.node_id, call.span.place]
+            batch.append([number, call.verb.name, body, asked_by, left_s])
+        return batch
+
+    def _receive(self, data: bytes) -> None:
+        for number, status, body in msgpack.unpackb(data, raw=False):
+            call = self._calls.get(number)
+            if call is None:
+                continue
+            if status == 503 and body.get("code") in TRY_ELSEWHERE and body.get("outcome") == "not_applied":
+                # It does not lead any more; the next one is asked as soon as it is known.
+                call.was_sent = False
+                self._unsent[number] = None
+                continue
+            del self._calls[number]
+            call.answer(status, dict(repeated(body)) if call.is_unknown and not call.verb.is_keyed else body)
+
+    async def _sweep(self) -> None:
+        """Answer what ran out of time."""
+        while True:
+            await asyncio.sleep(SWEEP_S)
+            now_s = asyncio.get_running_loop().time()
+            for number in [n for n, call in self._calls.items() if call.end_s <= now_s]:
+                self._give_up(number)
+
+    def _give_up(self, number: int) -> None:
+        call = self._calls.pop(number)
+        self._unsent.pop(number, None)
+        if call.was_sent or call.is_unknown:
+            problem = Problem("commit_unknown", "the leader gave no answer in time; repeat with the same key")
+        else:
+            problem = self._service.no_leader()
+        call.answer(*problem_answer(self._service, problem))
+
+
+DISPATCHER = web.AppKey("dispatcher", Upstream)

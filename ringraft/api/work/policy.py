@@ -1,0 +1,346 @@
+"""What a user says about work that waits: types held back, and shares."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.api.server import rfc3339
+from ringraft.api.server.bodies import WORK_TYPE_ALIASES
+from ringraft.api.server.forward import Passed
+from ringraft.api.server.leader import submit, submit_verb
+from ringraft.api.server.responses import AT, COUNT, COUNTS, FLAG, TEXT, TIME_OR_NULL, listed, shape, word
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.server.verbs import Verb
+from ringraft.auth.principals import Principal, Role
+from ringraft.base.schema import ID, NAME, NODE_ID, Array, Checker, Field, Integer, Map, Nullable, Object
+from ringraft.state.commands import LiftQuarantine, Op, PauseType, ResumeType, SetNodeLimits, SetShares, SetWeights
+from ringraft.state.decide.control import WEIGHT_MAX, WEIGHTS_MAX
+from ringraft.state.decide.node_limit import NODE_LIMIT_MAX
+from ringraft.state.decide.share import BOUNDS
+from ringraft.state.records import ShareRecord
+from ringraft.state.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR, WEIGHT_DEFAULT, share_of
+
+TYPE = {"type": Field(ID, "A work type, or another name of one.")}
+_NAMED = Checker(Object({"work_type": Field(ID, required=True)}))
+
+WEIGHT = Nullable(Integer(1, WEIGHT_MAX))
+WEIGHTS = Object(
+    {
+        "types": Field(Map(WEIGHT, WEIGHTS_MAX, ID), f"By work type; null for the usual {WEIGHT_DEFAULT}."),
+        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "By config, such as `hex8_2p`."),
+    }
+)
+
+Body = dict[str, Any]
+
+
+def _pause(body: Body, _principal: Principal) -> Op:
+    return PauseType(body["work_type"])
+
+
+def _resume(body: Body, _principal: Principal) -> Op:
+    return ResumeType(body["work_type"])
+
+
+def _weights(body: Body, _principal: Principal) -> Op:
+    types = {WORK_TYPE_ALIASES.get(name, name): weight for name, weight in body.get("types", {}).items()}
+    return SetWeights(tuple(types.items()), tuple(body.get("configs", {}).items()))
+
+
+VERBS = {
+    name: Verb(f"types/{name}", Role.SUBMITTER, True, False, _NAMED, build)
+    for name, build in (("pause", _pause), ("resume", _resume))
+}
+
+
+SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS), _weights)
+
+
+async def set_weights(call: Call) -> Reply:
+    """Change the weights that are named."""
+    return await submit_verb(call, SET_WEIGHTS, call.command(SET_WEIGHTS, _weights(call.body, call.principal)))
+
+
+async def weights(call: Call) -> Reply:
+    """Every weight other than the usual one."""
+    found: dict[str, dict[str, int]] = {"type": {}, "config": {}}
+    for record in call.node.replica.machine.tables.weights.values():
+        found[record.of][record.name] = record.weight
+    types, configs = (dict(sorted(of.items())) for of in found.values())
+    return Reply({"types": types, "configs": configs, "default": WEIGHT_DEFAULT})
+
+
+async def hold_back(call: Call) -> Reply:
+    """Pause or resume a work type."""
+    assert call.route is not None
+    verb, work_type = VERBS[call.route.path.rpartition("/")[2]], call.params["type"]
+    # The path says all there is; the key of a repeat stands for this body.
+    call.body = {"work_type": WORK_TYPE_ALIASES.get(work_type, work_type)}
+    command = call.command(verb, verb.build(call.body, call.principal))
+    outcome = await submit(call, command, Passed("POST", call.request.path, {}, None), verb)
+    return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
+
+
+def _type_routes() -> list[Route]:
+    """The rows of what is said about waiting work."""
+
+    def one(name: str, status: str, summary: str, doc: str) -> Route:
+        return Route("POST", f"/work/types/{{type}}/{name}", hold_back, (Role.SUBMITTER,), summary, "work",
+                     answers=[Answer(200, "It is so.", shape({"status": word(status), "work_type": TEXT}),
+                                     {"status": status, "work_type": "selfplay"})],
+                     problems=("idempotency_mismatch", "conflict", "queue_full"), path_fields=TYPE, writes=True,
+                     doc=doc)  # fmt: skip
+
+    return [
+        one("pause", "paused", "Hold a work type back",
+            "Nothing of it is granted until it is resumed; what is leased goes on. `/work/why` says `QueuePaused`, "
+            "`/work/status` lists it in `paused_types`. A repeat changes nothing."),
+        one("resume", "resumed", "Grant a work type again", "A type that is not paused stays so."),
+        Route("POST", "/work/weights", set_weights, (Role.ADMIN,), "Share grants otherwise", "work",
+              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+                              {"status": "set", "count": 1})],
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=WEIGHTS,
+              body_example={"types": {"training": 40}},
+              doc="A (type, config) class has the product of both weights and a share of the grants in proportion. "
+                  "What is not named stays. While a class of weight w has work for those who claim, another one of "
+                  "weight v is granted at most v/w + 1 items before it."),
+        Route("GET", "/work/weights", weights, (Role.READER,), "How grants are shared", "work",
+              answers=[Answer(200, "Weights other than the usual one.",
+                              shape({"types": COUNTS, "configs": COUNTS, "default": COUNT}),
+                              {"types": {"training": 40}, "configs": {}, "default": WEIGHT_DEFAULT})],
+              consistency=Consistency.STALE),
+    ]  # fmt: skip
+
+
+CHANGES_MAX = 100
+"""Limits set by one request."""
+
+LIMITS = Object(
+    {
+        "limits": Field(
+            Array(
+                Object(
+                    {
+                        "node_id": Field(Nullable(NODE_ID), "Each node without a limit of its own when left out."),
+                        "work_type": Field(ID, required=True),
+                        "limit": Field(Nullable(Integer(0, NODE_LIMIT_MAX)), "Held at once; null: any.", required=True),
+                    }
+                ),
+                CHANGES_MAX,
+                1,
+            ),
+            required=True,
+        )
+    }
+)
+LIFT = Object(
+    {
+        "work_type": Field(ID, required=True),
+        "config": Field(NAME, "Such as `hex8_2p`.", required=True),
+    }
+)
+
+
+def _limits(body: Body, _principal: Principal) -> Op:
+    return SetNodeLimits(
+        tuple(
+            (
+                EVERY_NODE if one.get("node_id") is None else one["node_id"].lower(),
+                WORK_TYPE_ALIASES.get(one["work_type"], one["work_type"]),
+                one["limit"],
+            )
+            for one in body["limits"]
+        )
+    )
+
+
+def _lift(body: Body, _principal: Principal) -> Op:
+    return LiftQuarantine(WORK_TYPE_ALIASES.get(body["work_type"], body["work_type"]), body["config"])
+
+
+SET_LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(LIMITS), _limits)
+LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT), _lift)
+
+
+async def set_limits(call: Call) -> Reply:
+    """Change the limits that are named."""
+    return await submit_verb(call, SET_LIMITS, call.command(SET_LIMITS, _limits(call.body, call.principal)))
+
+
+async def lift(call: Call) -> Reply:
+    """Grant a config again."""
+    return await submit_verb(call, LIFT_ONE, call.command(LIFT_ONE, _lift(call.body, call.principal)))
+
+
+async def limits(call: Call) -> Reply:
+    """Every limit, and who holds how much of what it limits."""
+    tables = call.node.replica.machine.tables
+    held = tables.indexes.held_types
+    items = [
+        {
+            "node_id": None if name == EVERY_NODE else name,
+            "work_type": work_type,
+            "limit": record.limit,
+            "held": {of: count for (of, kind), count in sorted(held.items()) if kind == work_type}
+            if name == EVERY_NODE
+            else {name: held.get((name, work_type), 0)},
+        }
+        for (name, work_type), record in sorted(tables.node_limits.items())
+    ]
+    return Reply({"items": items})
+
+
+async def quarantine(call: Call) -> Reply:
+    """Configs that fail fast."""
+    found = call.node.replica.machine.tables.faults
+    items = [
+        {
+            "work_type": record.work_type,
+            "config": record.class_key,
+            "is_held": record.since_wall_ms is not None,
+            "since": None if record.since_wall_ms is None else rfc3339.text(record.since_wall_ms),
+            "failures": record.failures,
+            "nodes": list(record.nodes),
+            "error": record.error,
+        }
+        for _, record in sorted(found.items())
+    ]
+    return Reply({"items": items})
+
+
+LIMIT_SHAPE = shape({"node_id": {"type": ["string", "null"]}, "work_type": TEXT, "limit": COUNT, "held": {}})
+LIMIT_EXAMPLE = {"node_id": None, "work_type": "selfplay", "limit": 4, "held": {"w1": 2}}
+FAULT_SHAPE = shape(
+    {
+        **{"work_type": TEXT, "config": TEXT, "is_held": FLAG, "since": TIME_OR_NULL, "failures": COUNT},
+        **{"nodes": listed(TEXT), "error": TEXT},
+    }
+)
+FAULT_EXAMPLE = {
+    **{"work_type": "selfplay", "config": "hex8_2p", "is_held": True, "since": AT, "failures": 5},
+    **{"nodes": ["w1", "w2", "w3"], "error": "cannot load the model"},
+}
+WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
+
+
+def _limit_routes() -> list[Route]:
+    """The rows of what holds work back by rule."""
+    return [
+        Route("POST", "/work/limits", set_limits, (Role.ADMIN,), "Limit what a node holds at once", "work",
+              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+                              {"status": "set", "count": 1})],
+              problems=WRITTEN, writes=True, body=LIMITS,
+              body_example={"limits": [{"work_type": "selfplay", "limit": 4}]},
+              doc="Counted by leases in the log, not by what a node reports. A node's own limit goes before the one "
+                  "for every node; 0 keeps the type away from it. What is held already goes on."),
+        Route("GET", "/work/limits", limits, (Role.READER,), "What a node may hold at once", "work",
+              answers=[Answer(200, "All limits.", shape({"items": listed(LIMIT_SHAPE)}), {"items": [LIMIT_EXAMPLE]})],
+              consistency=Consistency.STALE),
+        Route("GET", "/work/quarantine", quarantine, (Role.READER,), "Configs that fail fast", "work",
+              answers=[Answer(200, "Those in quarantine (`is_held`), and those suspected.",
+                              shape({"items": listed(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
+              consistency=Consistency.STALE,
+              doc="`quarantine_failures` failures in a row, each within `quarantine_fast_s` of its start, on "
+                  "`quarantine_nodes` nodes, put a (type, config) class into quarantine: nothing of it is granted "
+                  "until it is lifted. A completion ends a mere suspicion."),
+        Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Grant a config again", "work",
+              answers=[Answer(200, "It is granted again.",
+                              shape({"status": word("lifted"), "work_type": TEXT, "config": TEXT}),
+                              {"status": "lifted", "work_type": "selfplay", "config": "hex8_2p"})],
+              problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True, body=LIFT,
+              body_example={"work_type": "selfplay", "config": "hex8_2p"}),
+    ]  # fmt: skip
+
+
+SHARES = Object(
+    {
+        "shares": Field(
+            Array(
+                Object(
+                    {
+                        "submitter": Field(
+                            NAME, f"Such as `submitter:alice`; `{EVERYBODY}`: each without an own value.", required=True
+                        ),
+                        "weight": Field(Nullable(Integer(*BOUNDS["weight"])), f"{WEIGHT_DEFAULT} when null."),
+                        "items": Field(Nullable(Integer(*BOUNDS["items"])), "Live items at once; null: any."),
+                        "leases": Field(Nullable(Integer(*BOUNDS["leases"])), "Leased at once; null: any."),
+                    }
+                ),
+                CHANGES_MAX,
+                1,
+            ),
+            required=True,
+        )
+    }
+)
+
+
+def _shares(body: Body, _principal: Principal) -> Op:
+    said = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
+    return SetShares(tuple(said))
+
+
+SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)
+
+
+async def set_shares(call: Call) -> Reply:
+    """Change what is named of the submitters that are named."""
+    return await submit_verb(call, SET_SHARES, call.command(SET_SHARES, _shares(call.body, call.principal)))
+
+
+async def shares(call: Call) -> Reply:
+    """Every submitter with live items or a share of its own."""
+    tables = call.node.replica.machine.tables
+    live, leased = tables.indexes.live_of, tables.indexes.leased_of
+    items = [
+        {
+            "submitter": name or OPERATOR,
+            "weight": share_of(tables, name, "weight") or WEIGHT_DEFAULT,
+            "items_max": share_of(tables, name, "items"),
+            "leases_max": share_of(tables, name, "leases"),
+            "items": live.get(name, 0),
+            "leases": leased.get(name, 0),
+        }
+        for name in sorted((live.keys() | tables.shares.keys()) - {EVERYBODY})
+    ]
+    every = tables.shares.get(EVERYBODY) or ShareRecord(EVERYBODY)
+    usual = {"weight": every.weight or WEIGHT_DEFAULT, "items_max": every.items, "leases_max": every.leases}
+    return Reply({"items": items, "default": usual})
+
+
+MOST = {"type": ["integer", "null"]}
+USUAL_SHAPE = shape({"weight": COUNT, "items_max": MOST, "leases_max": MOST})
+SHARE_SHAPE = shape(
+    {"submitter": TEXT, "weight": COUNT, "items_max": MOST, "leases_max": MOST, "items": COUNT, "leases": COUNT}
+)
+EXAMPLE = {
+    "items": [
+        {**{"submitter": "submitter:alice", "weight": 20, "items_max": 50_000, "leases_max": None}, "items": 812,
+         "leases": 9}
+    ],
+    "default": {"weight": WEIGHT_DEFAULT, "items_max": None, "leases_max": None},
+}  # fmt: skip
+
+
+def _share_routes() -> list[Route]:
+    """The rows of what submitters may have."""
+    return [
+        Route("POST", "/work/shares", set_shares, (Role.ADMIN,), "Give a submitter another share or quota", "work",
+              answers=[Answer(200, "Of how many submitters something changed.",
+                              shape({"status": word("set"), "count": COUNT}), {"status": "set", "count": 1})],
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=SHARES,
+              body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
+              doc="Submitters take turns before their classes do: while one of weight w has work for those who claim, "
+                  "another one of weight v is granted at most v/w + 1 items before it, whatever it submits. A "
+                  "submitter is the role and name of its token; campaigns, schedules and the cluster's secret are "
+                  f"`{OPERATOR}`. Beyond `items` an add is refused (429), beyond `leases` items wait "
+                  "(`QuotaExceeded`). What is not named stays."),
+        Route("GET", "/work/shares", shares, (Role.READER,), "What submitters have and may have", "work",
+              answers=[Answer(200, "Those with live items or a share of their own.",
+                              shape({"items": listed(SHARE_SHAPE), "default": USUAL_SHAPE}), EXAMPLE)],
+              consistency=Consistency.STALE),
+    ]  # fmt: skip
+
+
+def routes() -> list[Route]:
+    return [*_type_routes(), *_limit_routes(), *_share_routes()]
