@@ -12,7 +12,7 @@ from ringraft.api.app import route_table
 from ringraft.api.server import strictjson
 from ringraft.api.server.verbs import Submission
 from ringraft.auth.principals import ADMIN
-from ringraft.auth.problems import Problem, Where, document, of_faults
+from ringraft.auth.problems import LeaderHint, Problem, document, of_faults
 from ringraft.base.schema import Checker
 from ringraft.consensus.core import messages
 from ringraft.gossip import wire as gossip
@@ -25,7 +25,7 @@ from ringraft.state.model import Command, Done, Entry, Epoch, Limits, Rejected
 DEPTH_MAX = 32
 INPUTS_PER_MACHINE = 5000
 """Then a state machine begins anew, so that it stays small."""
-NOBODY_LEADS = Where(None, 0)
+NOBODY_LEADS = LeaderHint(None, 0)
 WORK = "/work/"
 
 

@@ -8,14 +8,14 @@ from aiohttp import web
 
 from ringraft.api.admin import archive_sync, audit, backup, config, tokens
 from ringraft.api.admin import node as admin
-from ringraft.api.admin.archive_sync import FILL_DEADLINE_S, FILL_S, ArchiveFill
+from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
 from ringraft.api.cluster import dashboard, election, events, gossip, health, members, metrics, nodes, raft, relay
 from ringraft.api.files import routes as data
 from ringraft.api.files import sync
 from ringraft.api.server import openapi
 from ringraft.api.server.context import ServedNode
-from ringraft.api.server.middleware import Gate, WebHandler, stamp
-from ringraft.api.server.relay import RELAY, RelaySide
+from ringraft.api.server.middleware import Middleware, WebHandler, add_headers
+from ringraft.api.server.relay import RELAY, Relay
 from ringraft.api.server.responses import MAP
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
@@ -24,8 +24,8 @@ from ringraft.api.training import elo, games, models, plans, priorities
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
 from ringraft.api.work import campaigns, locks, offline, policy, schedules
 from ringraft.api.work import routes as work
-from ringraft.api.work.dispatch import DISPATCHER, Upstream
-from ringraft.api.work.offline import OFFLINE_ADDS, LocalSide
+from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
+from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
 from ringraft.auth.principals import Credentials, Role
 from ringraft.base.loops import Loops
 from ringraft.replica.replica import Replica
@@ -89,34 +89,34 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     ``credentials`` replaces the node's own, which know the cluster secret only.
     """
     service = Service(node, credentials)
-    gate = Gate(service)
+    pipeline = Middleware(service)
 
     @web.middleware
     async def middleware(request: web.Request, handler: WebHandler) -> web.StreamResponse:
-        return await gate.serve(request, handler)
+        return await pipeline.serve(request, handler)
 
     app = web.Application(middlewares=[middleware], client_max_size=node.settings.http.batch_body_bytes_max)
     table = route_table(service.submission, timeout_s_max=node.settings.http.request_timeout_max_s)
     app[ROUTES] = table
     app[SERVICE] = service
-    app[RELAY] = RelaySide(service, table)
-    app[DISPATCHER] = Upstream(service)
+    app[RELAY] = Relay(service, table)
+    app[DISPATCHER] = Dispatcher(service)
     app[ELO_SYNC] = EloSync(service)
     if node.local_adds is not None:
-        app[OFFLINE_ADDS] = LocalSide(service, app[DISPATCHER], node.local_adds)
+        app[OFFLINE_ADDS] = OfflineAdds(service, app[DISPATCHER], node.local_adds)
     for route in table:
-        handler = gate.handler(route)
+        handler = pipeline.handler(route)
         app.router.add_route(route.method, route.pattern, handler)
         if route.path in HEAD_PATHS:
             app.router.add_route("HEAD", route.path, handler)
     if node.replica is not None:
-        limits = _Limits(service, gate, node.replica)
-        limits.look()
-        node.replica.listen(lambda _applied: limits.look())
+        limits = _LimitsWatcher(service, pipeline, node.replica)
+        limits.refresh()
+        node.replica.listen(lambda _applied: limits.refresh())
     else:
         # What a worker lets pass is judged by the voter that it goes to.
         service.has_limits.set()
-    app.on_response_prepare.append(stamp)
+    app.on_response_prepare.append(add_headers)
     app.on_shutdown.append(_stop)
     return app
 
@@ -127,20 +127,20 @@ def begin_loops(app: web.Application, loops: Loops) -> None:
     loops.standing("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.standing("local_adds", app[OFFLINE_ADDS].run)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
-    loops.every("archive_fill", FILL_S, ArchiveFill(service).run, deadline_s=FILL_DEADLINE_S)
+    loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 
 
-class _Limits:
+class _LimitsWatcher:
     """Has the log's limits hold as soon as this node knows them: before, its own settings do."""
 
-    def __init__(self, service: Service, gate: Gate, replica: Replica) -> None:
+    def __init__(self, service: Service, pipeline: Middleware, replica: Replica) -> None:
         self._service = service
-        self._gate = gate
+        self._pipeline = pipeline
         self._replica = replica
         self._seen: Limits | None = None
         self._renewing: asyncio.Task[None] | None = None
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """See whether the log names others than before."""
         machine = self._replica.machine
         if machine.limits is self._seen or not machine.is_configured:
@@ -161,7 +161,7 @@ class _Limits:
             submission = await asyncio.to_thread(Submission, limits, self._service.tables)
             table = await asyncio.to_thread(route_table, submission, timeout_s_max=timeout_s_max)
             for route in table:
-                self._gate.update(route)
+                self._pipeline.update(route)
             self._service.submission = submission
         self._renewing = None
         self._service.has_limits.set()

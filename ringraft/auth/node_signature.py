@@ -6,7 +6,7 @@ told a key when it registers, derived from the secret and its id. It can check w
 could sign itself no other node takes. A request that carries the header goes no further: one hop.
 
 While the secret is changed there are two: the first signs, each is taken, and an addressee without the secret
-gets a MAC for each. What only administrators may ask is taken once and while it is fresh (``Fresh``): otherwise
+gets a MAC for each. What only administrators may ask is taken once and while it is fresh (``ReplayGuard``): otherwise
 who recorded it could have it done again, also after the credential behind it was revoked.
 """
 
@@ -24,17 +24,17 @@ from dataclasses import dataclass
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 
-HOP_HEADER = "X-Ringraft-Hop"
-HOP_CHARS_MAX = 2048
+SIGNATURE_HEADER = "X-Ringraft-Hop"
+HEADER_CHARS_MAX = 2048
 NONCE_BYTES = 12
 AGE_S_MAX = 300.0
 """How old a request for administrators may be when it comes, by the wall clocks of two nodes."""
-TAKEN_MAX = 10_000
+NONCES_MAX = 10_000
 """Such requests within that time; beyond it none is taken, since none could be told from a repeat."""
 
 
 @dataclass(frozen=True, slots=True)
-class Hop:
+class NodeSignature:
     """A checked hop header. ``body_sha256`` must still be held against the body."""
 
     sender: str
@@ -51,7 +51,7 @@ class Hop:
             raise Problem("forbidden", f"the body is not the one that {self.sender} signed")
 
 
-class Fresh:
+class ReplayGuard:
     """Remembers the hops that were taken, for as long as a repeat would not be too old anyway."""
 
     def __init__(self, wall_s: Callable[[], float] = time.time) -> None:
@@ -59,32 +59,36 @@ class Fresh:
         self._taken: dict[str, float] = {}
         """By nonce, when it may be forgotten; the oldest first."""
 
-    def take(self, hop: Hop) -> None:
+    def take(self, signature: NodeSignature) -> None:
         """Refuse (403) one that was taken before, or that is too old to tell."""
-        if hop.at_s is None:
+        if signature.at_s is None:
             raise Problem(
                 "forbidden",
-                f"{hop.sender} runs an earlier version, which does not say when it signed, and this request needs the "
-                f"role admin; ask this node itself until {hop.sender} is updated",
+                f"{signature.sender} runs an earlier version, which does not say when it signed, and this request "
+                "needs the "
+                f"role admin; ask this node itself until {signature.sender} is updated",
             )
         now_s = self._wall_s()
         # Written so that a time that is no number is refused too.
-        if not abs(now_s - hop.at_s) <= AGE_S_MAX:
+        if not abs(now_s - signature.at_s) <= AGE_S_MAX:
             raise Problem(
                 "forbidden",
-                f"{hop.sender} signed this request more than {AGE_S_MAX:g} s ago or ahead, by both nodes' clocks, and "
+                f"{signature.sender} signed this request more than {AGE_S_MAX:g} s ago or ahead, by both nodes' "
+                "clocks, and "
                 "it needs the role admin; ask this node itself, and see ringraft doctor about the clocks",
             )
         while self._taken and next(iter(self._taken.values())) < now_s:
             del self._taken[next(iter(self._taken))]
-        if hop.nonce in self._taken:
-            raise Problem("forbidden", f"this request of {hop.sender} was taken already")
-        if len(self._taken) >= TAKEN_MAX:
-            raise Problem("rate_limited", f"{TAKEN_MAX} requests for administrators were passed on to this node lately")
-        self._taken[hop.nonce] = now_s + 2 * AGE_S_MAX
+        if signature.nonce in self._taken:
+            raise Problem("forbidden", f"this request of {signature.sender} was taken already")
+        if len(self._taken) >= NONCES_MAX:
+            raise Problem(
+                "rate_limited", f"{NONCES_MAX} requests for administrators were passed on to this node lately"
+            )
+        self._taken[signature.nonce] = now_s + 2 * AGE_S_MAX
 
 
-class HopSigner:
+class NodeSigner:
     """Signs and checks hop headers. The first of several secrets signs, each is taken."""
 
     def __init__(self, *secrets_taken: str | None) -> None:
@@ -93,7 +97,7 @@ class HopSigner:
         self._has_key = True
 
     @classmethod
-    def guest(cls) -> HopSigner:
+    def guest(cls) -> NodeSigner:
         """For a node without the secret: it signs for nobody, and takes nothing until it knows its own key."""
         made = cls(secrets.token_hex(32))
         made.is_guest, made._has_key = True, False
@@ -112,7 +116,7 @@ class HopSigner:
         self, principal: Principal, *, sender: str, to: str, request_id: str, method: str, target: str, body: bytes
     ) -> str:
         """The header's value for a request to node ``to``; ``target`` is path and query as sent."""
-        said = {
+        reported = {
             "from": sender,
             "to": to,
             "name": principal.name,
@@ -123,14 +127,14 @@ class HopSigner:
             "at": time.time(),
             "nonce": secrets.token_hex(NONCE_BYTES),
         }
-        text = base64.urlsafe_b64encode(json.dumps(said, separators=(",", ":")).encode()).decode()
+        text = base64.urlsafe_b64encode(json.dumps(reported, separators=(",", ":")).encode()).decode()
         # What a guest signs is good at its own port only.
         own = self._keys[0]
         keys = (own, own) if self.is_guest else (own, *(_guest_key(key, to) for key in self._keys))
         macs = (_mac(key, text, method, target) for key in keys)
         return f"v2.{text}.{'.'.join(macs)}"
 
-    def check(self, value: str, *, to: str, method: str, target: str) -> Hop:
+    def check(self, value: str, *, to: str, method: str, target: str) -> NodeSignature:
         """The hop that ``value`` vouches for.
 
         Raises Problem: 403 for anything but a good signature, 503 while this guest cannot tell.
@@ -139,26 +143,27 @@ class HopSigner:
             raise Problem("starting", f"{to} has not registered yet, so it cannot tell who signed this; repeat it")
         version, _, rest = value.partition(".")
         text, *macs = rest.split(".")
-        good = len(macs) >= 2 and len(value) <= HOP_CHARS_MAX and version == "v2" and value.isascii()
+        good = len(macs) >= 2 and len(value) <= HEADER_CHARS_MAX and version == "v2" and value.isascii()
         shown = macs[1:] if self.is_guest else macs[:1]
         taken = [_mac(key, text, method, target) for key in self._keys]
         if not good or not any(hmac.compare_digest(mac, one) for mac in shown for one in taken):
             raise Problem(
                 "forbidden",
-                f"the {HOP_HEADER} header is not signed for this request with a secret that {to} knows; compare the "
+                f"the {SIGNATURE_HEADER} header is not signed for this request with a secret that {to} knows; compare "
+                "the "
                 "cluster secrets of both nodes",
             )
         try:
-            said = json.loads(base64.urlsafe_b64decode(text))
-            principal = Principal(said["name"], Role(said["role"]), said["node"])
-            at_s, nonce = float(said["at"]) if "at" in said else None, str(said.get("nonce", ""))
-            hop = Hop(said["from"], principal, said["id"], said["body"], at_s, nonce)
-            addressee = said["to"]
+            reported = json.loads(base64.urlsafe_b64decode(text))
+            principal = Principal(reported["name"], Role(reported["role"]), reported["node"])
+            at_s, nonce = float(reported["at"]) if "at" in reported else None, str(reported.get("nonce", ""))
+            signature = NodeSignature(reported["from"], principal, reported["id"], reported["body"], at_s, nonce)
+            addressee = reported["to"]
         except (ValueError, KeyError, TypeError):
-            raise Problem("forbidden", f"the {HOP_HEADER} header is malformed") from None
+            raise Problem("forbidden", f"the {SIGNATURE_HEADER} header is malformed") from None
         if addressee != to:
-            raise Problem("forbidden", f"the {HOP_HEADER} header was made for node {addressee}")
-        return hop
+            raise Problem("forbidden", f"the {SIGNATURE_HEADER} header was made for node {addressee}")
+        return signature
 
 
 def _guest_key(key: bytes, node_id: str) -> bytes:

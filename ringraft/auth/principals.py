@@ -73,7 +73,7 @@ ANYBODY = Principal("anybody", Role.ADMIN)
 ADMIN = Principal("admin", Role.ADMIN)
 
 
-class Logged(Protocol):
+class TokenSource(Protocol):
     """The tokens that the log knows, as of now."""
 
     def token(self, token_id: str) -> TokenRecord | None: ...
@@ -91,7 +91,7 @@ class Credentials:
         secret: str | None,
         tokens: Mapping[str, Principal] | None = None,
         *,
-        logged: Logged | None = None,
+        logged: TokenSource | None = None,
         is_open: bool | None = None,
     ) -> None:
         """``is_open``: nobody needs a credential; when left out, where none is known."""

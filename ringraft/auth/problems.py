@@ -83,7 +83,7 @@ class Problem(Exception):
         self.members = dict(members or {})
         self.headers = dict(headers or {})
         self.outcome: str | None = None
-        """Where it is another than its code's: see ``of_repeat``."""
+        """Where it is another than its code's: see ``mark_unknown``."""
         self.closes = closes
         """The connection cannot be used further: part of the request was left unread."""
 
@@ -93,7 +93,7 @@ class Problem(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Where:
+class LeaderHint:
     """What every problem document says of the cluster."""
 
     leader: Mapping[str, str] | None = None
@@ -101,7 +101,7 @@ class Where:
     retry_after_s: int = field(default=RETRY_AFTER_S)
 
 
-def document(problem: Problem, *, instance: str, where: Where) -> dict[str, Any]:
+def document(problem: Problem, *, instance: str, where: LeaderHint) -> dict[str, Any]:
     """The problem document."""
     kind = problem.kind
     out: dict[str, Any] = {
@@ -127,14 +127,14 @@ MAY_BE_OWN_EFFECT = frozenset({"already_final", "stale_token", "wrong_state"})
 """Refusals of a repeat that a first try may have brought about itself, where no key tells the two apart."""
 
 
-def of_repeat(problem: Problem) -> Problem:
+def mark_unknown(problem: Problem) -> Problem:
     """The refusal of a call whose first try may have been done: that it is refused is no proof that it was not."""
     if problem.code in MAY_BE_OWN_EFFECT:
         problem.outcome = "unknown"
     return problem
 
 
-def repeated(body: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_unknown_outcome(body: Mapping[str, Any]) -> Mapping[str, Any]:
     """The same for a document that another node made."""
     return {**body, "outcome": "unknown"} if body.get("code") in MAY_BE_OWN_EFFECT else body
 

@@ -234,7 +234,7 @@ class Node:
     @property
     def connections(self) -> int:
         """The number of open incoming connections."""
-        return len(self._front.doors) if self._front is not None else 0
+        return len(self._front.limiter) if self._front is not None else 0
 
     # Starting and stopping.
 

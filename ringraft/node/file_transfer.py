@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import split_address
 from ringraft.client import Client
@@ -62,7 +62,7 @@ def _build_courier(node: Node) -> Courier:
     settings, own_id = node.settings, node.identity.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
     trusted = {node.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
-    signer = HopSigner(*settings.auth.keys())
+    signer = NodeSigner(*settings.auth.keys())
 
     def credential(place: Place, method: str, target: str, body: bytes) -> Mapping[str, str]:
         # An address that a node advertises is not trusted. Credentials are sent only to configured addresses.
@@ -77,7 +77,7 @@ def _build_courier(node: Node) -> Courier:
                 target=urlsplit(place.url).path + target,
                 body=body,
             )
-            return {HOP_HEADER: signature}
+            return {SIGNATURE_HEADER: signature}
         token = settings.auth.token
         shown = secret or (token.reveal() if token is not None else None)
         return {"Authorization": f"Bearer {shown}"} if shown is not None and origin(place.url) in trusted else {}

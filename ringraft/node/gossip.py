@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import aiohttp
 import psutil
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import split_address
 from ringraft.base.atomic_file import write_durably
@@ -58,7 +58,7 @@ class HttpGossip:
     ) -> None:
         auth = settings.auth
         self._node_id: str = settings.node.node_id
-        self._signer = HopSigner(*auth.keys())
+        self._signer = NodeSigner(*auth.keys())
         self._token = auth.token if auth.secret is None else None
         self._trusted = frozenset((*settings.cluster.join, *settings.cluster.voters.values()))
         self._bytes_max = settings.http.body_bytes_max
@@ -105,7 +105,7 @@ class HttpGossip:
             target=PATH,
             body=raw,
         )
-        return {HOP_HEADER: signature}
+        return {SIGNATURE_HEADER: signature}
 
 
 class PeersFile:

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import ANY_HOSTS, split_address
 from ringraft.membership.base import MemberState
@@ -45,7 +45,7 @@ def cluster_addresses(node: Node) -> Sequence[str]:
     return [url for url in dict.fromkeys(known) if url is not None and url != node.url]
 
 
-def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing | None:
+def build_outgoing(node: Node, signer: NodeSigner, listens_at: str) -> Outgoing | None:
     """Build the relay connection. Return None on a voter, or if relaying is off.
 
     ``signer`` is the signer of this node's HTTP server, and ``listens_at`` is that server's ``host:port``.
@@ -61,7 +61,7 @@ def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing |
         value = signer.sign(
             principal, sender=own_id, to=to, request_id=request_id, method=method, target=target, body=body
         )
-        return {HOP_HEADER: value}
+        return {SIGNATURE_HEADER: value}
 
     def credential(door: Door, target: str) -> Mapping[str, str]:
         if token is not None and secret is None:
@@ -72,7 +72,7 @@ def build_outgoing(node: Node, signer: HopSigner, listens_at: str) -> Outgoing |
         # This node's own server checks the relaying voter's signature. Without the cluster secret it cannot, so it
         # trusts the connection that it opened to that voter and signs the request itself.
         if secret is not None:
-            return {HOP_HEADER: str(head["headers"].get(HOP_HEADER, ""))}
+            return {SIGNATURE_HEADER: str(head["headers"].get(SIGNATURE_HEADER, ""))}
         name, role, node_id = head["principal"]
         return sign(Principal(name, Role(role), node_id), own_id, head["method"], head["target"], body)
 

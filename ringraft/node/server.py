@@ -8,7 +8,7 @@ import socket
 from aiohttp import web
 
 from ringraft.api.app import SERVICE
-from ringraft.api.server.connection import Doors, listen
+from ringraft.api.server.connection import ConnectionLimiter, listen
 from ringraft.node.listener import BACKLOG
 from ringraft.node.process import connections_allowed
 from ringraft.settings.tree import HttpSettings
@@ -24,10 +24,10 @@ LINGER_S = 2.0
 class Front:
     """Serves the aiohttp application on the node's socket."""
 
-    def __init__(self, runner: web.AppRunner, listener: asyncio.Server, doors: Doors) -> None:
+    def __init__(self, runner: web.AppRunner, listener: asyncio.Server, limiter: ConnectionLimiter) -> None:
         self._runner = runner
         self._listener = listener
-        self.doors = doors
+        self.limiter = limiter
 
     @classmethod
     async def open(
@@ -45,18 +45,18 @@ class Front:
         await runner.setup()
         assert runner.server is not None
         allowed = connections_allowed(http.connections_max + http.connections_reserve)
-        doors = Doors(http, app[SERVICE], connections_max=max(1, allowed - http.connections_reserve))
+        limiter = ConnectionLimiter(http, app[SERVICE], connections_max=max(1, allowed - http.connections_reserve))
         listener = await listen(
             runner.server,
             bound,
-            doors,
+            limiter,
             contexts,
             backlog=BACKLOG,
             access_log=None,
             keepalive_timeout=http.idle_timeout_s,
             lingering_time=LINGER_S,
         )
-        return cls(runner, listener, doors)
+        return cls(runner, listener, limiter)
 
     async def close(self) -> None:
         """Stop accepting connections, and end the requests in flight within ``CLOSE_REQUESTS_S``."""

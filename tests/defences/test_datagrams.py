@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from tests.defences.fort import SECRET, Fort
 from tests.integration.cluster import call, eventually
@@ -22,10 +22,10 @@ MADE_UP = 2**40
 
 def signed(to: str, raw: bytes, secret: str = SECRET) -> dict[str, str]:
     """The header with which a node that knows ``secret`` vouches for gossip to ``to``."""
-    said = HopSigner(secret).sign(
+    said = NodeSigner(secret).sign(
         Principal("n2", Role.PEER, "n2"), sender="n2", to=to, request_id="r", method="POST", target="/gossip", body=raw
     )
-    return {HOP_HEADER: said, "Content-Type": "application/json"}
+    return {SIGNATURE_HEADER: said, "Content-Type": "application/json"}
 
 
 def poison(**more: Any) -> bytes:
@@ -42,10 +42,10 @@ def test_forged_gossip_is_not_heard(fort: Fort, fault: str) -> None:
         "n3" if fault == "node" else "n1", raw, "another secret of some length" if fault == "key" else SECRET
     )
     if fault == "no key":
-        del headers[HOP_HEADER]
+        del headers[SIGNATURE_HEADER]
     if fault == "bit":
-        version, text, mac, *rest = headers[HOP_HEADER].split(".")
-        headers[HOP_HEADER] = ".".join((version, text, mac[:-1] + ("1" if mac[-1] == "0" else "0"), *rest))
+        version, text, mac, *rest = headers[SIGNATURE_HEADER].split(".")
+        headers[SIGNATURE_HEADER] = ".".join((version, text, mac[:-1] + ("1" if mac[-1] == "0" else "0"), *rest))
     sent = raw.replace(b"203.0.113.9", b"203.0.113.8") if fault == "body" else raw
     answer = call(fort.cluster.nodes["n1"].url, "POST", "/gossip", raw=sent, headers=headers)
     assert answer.status == (401 if fault == "no key" else 403)

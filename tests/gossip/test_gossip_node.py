@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.base.clock import TurnableClock
 from ringraft.gossip.core import Gossip
@@ -122,7 +122,7 @@ async def test_another_cluster_is_not_heard() -> None:
 @pytest.mark.parametrize("fault", ["key", "body", "node", "bit"])
 async def test_a_forged_message_changes_nothing(fault: str) -> None:
     raw = json.dumps({**OWN, "entries": [{**ENTRY, "models": {"m": "evil"}}]}).encode()
-    signer = HopSigner("another secret of this length here" if fault == "key" else SECRET)
+    signer = NodeSigner("another secret of this length here" if fault == "key" else SECRET)
     to = "n7" if fault == "node" else "n1"
     signed = signer.sign(Principal("n2", Role.PEER, "n2"), sender="n2", to=to, request_id="r", method="POST",
                          target="/gossip", body=raw)  # fmt: skip
@@ -132,7 +132,7 @@ async def test_a_forged_message_changes_nothing(fault: str) -> None:
     async with one_node() as node, Asker(node, None) as asker:
         meet(node, "n2")
         sent = raw.replace(b"evil", b"EVIL") if fault == "body" else raw
-        headers = {HOP_HEADER: signed, "Content-Type": "application/json"}
+        headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
         status, _, _ = await asker.ask("POST", "/gossip", data=sent, headers=headers)
         assert status == 403
         assert node.gossip.content("n2") == {}

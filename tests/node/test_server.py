@@ -68,6 +68,6 @@ async def test_what_outlives_its_connection_has_ended_when_the_port_has(closing_
         asked = asyncio.create_task(session.get(url))
         await began.wait()
         asked.cancel()
-        await until(lambda: not len(port.doors))
+        await until(lambda: not len(port.limiter))
         await port.close()
     assert ended.is_set()

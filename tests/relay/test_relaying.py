@@ -13,7 +13,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.api.server.relay import RELAY
+from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Credentials, Principal, Role
 from ringraft.membership.base import Member, MemberState
 from ringraft.reach.book import Book
@@ -72,7 +73,7 @@ def dialler(node: FakeNode, doors: Callable[[], list[Door]], serve: Serve | None
     answering = Answering(
         node.client,
         own_url=node.url,
-        vouch=lambda head, body: {HOP_HEADER: head["headers"][HOP_HEADER]},
+        vouch=lambda head, body: {SIGNATURE_HEADER: head["headers"][SIGNATURE_HEADER]},
         body_bytes_max=8 * 1024 * 1024,
         idle_s=5.0,
         request_s=20.0,
@@ -134,7 +135,7 @@ async def test_a_relay_that_would_grant_more_is_refused_by_the_node_itself() -> 
         assert link is not None
         for who in (READER, ADMIN):
             signed = n1.service.sign(READER, "w1", "id", "POST", "/admin/shutdown", b"{}")
-            headers = {"Content-Type": "application/json", HOP_HEADER: signed}
+            headers = {"Content-Type": "application/json", SIGNATURE_HEADER: signed}
             head = {"method": "POST", "target": "/admin/shutdown", "headers": headers,
                     "principal": [who.name, str(who.role), None]}  # fmt: skip
             stream = link.open(head)

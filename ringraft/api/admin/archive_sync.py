@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import aiohttp
 
-from ringraft.api.server.peer_call import NotTold, ask_voter
+from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.responses import ANY, COUNT, FLAG, listed, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
@@ -26,16 +26,16 @@ from ringraft.base.schema import Field, Integer
 
 log = logging.getLogger(__name__)
 
-FILL_S: Final = 60.0
+ARCHIVE_SYNC_S: Final = 60.0
 """How often the others are asked while something is lacking; a voter whose archive is whole asks nobody."""
-FILL_DEADLINE_S: Final = 900.0
+ARCHIVE_SYNC_DEADLINE_S: Final = 900.0
 """What was read stays when it is broken off, and the next run goes on behind it."""
 PAGE_ROWS: Final = 500
 PAGE_BYTES: Final = 1024 * 1024
 """Bodies of a page; one alone may be longer."""
 
 
-class ArchiveFill:
+class ArchiveSync:
     """Of one voter."""
 
     def __init__(self, service: Service) -> None:
@@ -54,7 +54,7 @@ class ArchiveFill:
                 if await self._read(node_id):
                     unread.clear()
                     break
-            except (NotTold, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
+            except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
                 log.info("an archive was not read to its end action=archive_unread from=%s fault=%r", node_id, fault)
                 unread.append(node_id)
         if others and not unread:
@@ -65,14 +65,14 @@ class ArchiveFill:
         """Take in what a voter has; whether it lacks nothing itself."""
         while True:
             after = self._places.get(node_id, 0)
-            said = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
-            rows, last = rows_of(said), said.get("last")
+            reported = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
+            rows, last = rows_of(reported), reported.get("last")
             if type(last) is not int or last < after:
-                raise NotTold(f"{node_id} sends pages that lead nowhere")
+                raise PeerError(f"{node_id} sends pages that lead nowhere")
             await self._service.node.archive.add(rows)
             self._places[node_id] = last
             if last == after:
-                return said.get("is_whole") is True
+                return reported.get("is_whole") is True
 
 
 async def page(call: Call) -> Reply:
@@ -87,18 +87,18 @@ async def page(call: Call) -> Reply:
     return Reply({"rows": items, "last": last, "is_whole": not archive.is_lacking})
 
 
-def rows_of(said: dict[str, Any]) -> list[Sealed]:
+def rows_of(reported: dict[str, Any]) -> list[Sealed]:
     """The rows of a page. Raises NotTold."""
     found = []
     try:
-        for key, state, work_type, group, node_id, finished_wall_ms, body in said["rows"]:
+        for key, state, work_type, group, node_id, finished_wall_ms, body in reported["rows"]:
             texts = (key, state, work_type, group or "", node_id or "", body)
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
-                raise NotTold("a row of an archive has another form")
+                raise PeerError("a row of an archive has another form")
             packed = base64.b64decode(body, validate=True)
             found.append(Sealed(key, state, work_type, group, node_id, finished_wall_ms, packed))
     except (KeyError, TypeError, ValueError, binascii.Error) as fault:
-        raise NotTold(f"a page of an archive cannot be read: {fault!r}") from None
+        raise PeerError(f"a page of an archive cannot be read: {fault!r}") from None
     return found
 
 

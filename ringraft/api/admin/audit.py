@@ -25,11 +25,11 @@ NOTE = Object(
 
 async def audit(call: Call) -> Reply:
     """A page of what was asked for, the newest first."""
-    kept = call.node.replica.machine.tables.audit
+    stored = call.node.replica.machine.tables.audit
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     if cursor is not None and not (cursor.isascii() and cursor.isdigit()):
         raise Problem("invalid_field", f"{cursor!r} is no cursor: take next_cursor of the page before")
-    numbers = [number for number in reversed(kept) if cursor is None or number < int(cursor)]
+    numbers = [number for number in reversed(stored) if cursor is None or number < int(cursor)]
     rows = [
         {
             "number": one.number,
@@ -40,7 +40,7 @@ async def audit(call: Call) -> Reply:
             "node_id": one.node_id,
             "request_id": one.request_id,
         }
-        for one in map(kept.__getitem__, numbers[:limit])
+        for one in map(stored.__getitem__, numbers[:limit])
     ]
     return Reply({"items": rows, "next_cursor": str(numbers[limit - 1]) if len(numbers) > limit else None})
 

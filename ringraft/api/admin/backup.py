@@ -36,7 +36,7 @@ PAGE_ROWS = 100
 async def backup(call: Call) -> Reply | web.StreamResponse:
     """The state at one index, then the archive as it was before."""
     service = call.service
-    if not service.is_member:
+    if not service.has_log:
         voter = next(iter(call.node.cluster_addresses), None)
         if voter is None:
             raise Problem("no_leader", "this node keeps no log and knows no voter yet")
@@ -64,7 +64,7 @@ async def _catch_up(call: Call) -> None:
             if call.left_s() <= 0:
                 code = error.code if isinstance(error, Unavailable) else "no_leader"
                 raise call.service.no_leader(code) from None
-        await leaders.chance(call.left_s(), since=since)
+        await leaders.wait(call.left_s(), since=since)
 
 
 async def _stream(call: Call) -> web.StreamResponse:
@@ -72,13 +72,13 @@ async def _stream(call: Call) -> web.StreamResponse:
     began_s = time.monotonic()
     sent = 0
     try:
-        async with asyncio.timeout(STALL_S) as patience, aclosing(_frames(call)) as frames:
+        async with asyncio.timeout(STALL_S) as stall_timeout, aclosing(_frames(call)) as frames:
             # The image is taken with the first frame, before anybody is told that there is one.
             first = await anext(frames)
             await response.prepare(call.request)
             await response.write(first)
             async for frame in frames:
-                patience.reschedule(asyncio.get_running_loop().time() + STALL_S)
+                stall_timeout.reschedule(asyncio.get_running_loop().time() + STALL_S)
                 await response.write(frame)
                 sent += len(frame)
     except (TimeoutError, ArchiveBusy, sqlite3.Error) as error:

@@ -7,7 +7,7 @@ import logging
 import re
 from typing import Annotated, Any, get_args, get_origin
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import TEXT, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 MODE = "consensus.mode"
 MEMBERSHIP = "membership.mode"
-AGAIN_S = 0.05
+RETRY_S = 0.05
 """Between two tries of a change that another one went before."""
 
 Body = dict[str, Any]
@@ -96,7 +96,7 @@ LIMITS = Verb("limits", Role.ADMIN, True, False, Checker(CHANGE), _changed_limit
 async def _change_limits(call: Call) -> Reply:
     command = call.command(LIMITS, _changed_limits(call.body, call.principal))
     try:
-        outcome = await submit(call, command, Passed("POST", "/admin/config", {}, call.body), LIMITS)
+        outcome = await submit(call, command, Forwarded("POST", "/admin/config", {}, call.body), LIMITS)
     except Problem as problem:
         raise _in_settings(problem) from None
     if isinstance(outcome, Reply):
@@ -123,16 +123,16 @@ def _in_settings(problem: Problem) -> Problem:
 
 async def _change_mode(call: Call, name: str) -> Reply:
     mode = call.body[name]
-    passed = Passed("POST", "/admin/config", {}, call.body)
+    forwarded = Forwarded("POST", "/admin/config", {}, call.body)
     while True:
         before = _mode(call, name)
         change = SetMode(mode, before) if name == MODE else SetMembership(mode, before)
         try:
-            outcome = await submit(call, Command(change), passed)
+            outcome = await submit(call, Command(change), forwarded)
         except Problem as problem:
-            if not problem.members.pop("try_again", False) or call.left_s() <= AGAIN_S:
+            if not problem.members.pop("try_again", False) or call.left_s() <= RETRY_S:
                 raise
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
             continue
         if isinstance(outcome, Reply):
             return outcome

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from typing import Any
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.partition import reached_voters, voter_ids
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, shape, word
@@ -20,7 +20,7 @@ from ringraft.state.model import Command
 log = logging.getLogger(__name__)
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
-ANSWER_FIRST_S = 0.05
+SHUTDOWN_DELAY_S = 0.05
 """The answer leaves before the node begins to stop."""
 
 
@@ -28,7 +28,7 @@ async def shutdown(call: Call) -> Reply:
     """End this node."""
     graceful = call.body.get("graceful", True)
     log.info("shutdown asked for action=shutdown graceful=%s by=%s", graceful, call.principal.name)
-    asyncio.get_running_loop().call_later(ANSWER_FIRST_S, lambda: call.node.request_shutdown(graceful=graceful))
+    asyncio.get_running_loop().call_later(SHUTDOWN_DELAY_S, lambda: call.node.request_shutdown(graceful=graceful))
     return Reply({"status": "shutting_down", "node_id": call.service.node_id, "graceful": graceful})
 
 
@@ -75,13 +75,13 @@ async def reset(call: Call) -> Reply:
 
 
 async def _reset_queue(call: Call) -> Reply:
-    if not call.service.is_member:
-        return await forward_to_cluster(call, Passed("POST", "/admin/reset", {}, call.body))
+    if not call.service.has_log:
+        return await forward_to_cluster(call, Forwarded("POST", "/admin/reset", {}, call.body))
     count, after_seq = 0, -1
     while True:
         # A stretch at a time. Each is one entry, and a repeat of the whole finds less to do.
-        passed = Passed("POST", "/admin/reset", {}, call.body)
-        outcome = await submit(call, Command(ResetQueue(after_seq)), passed)
+        forwarded = Forwarded("POST", "/admin/reset", {}, call.body)
+        outcome = await submit(call, Command(ResetQueue(after_seq)), forwarded)
         if isinstance(outcome, Reply):
             return outcome
         count += outcome.value["count"]
@@ -103,14 +103,14 @@ async def _reset_node(call: Call) -> Reply:
 
 
 def _voter_faults(call: Call) -> list[str]:
-    if not call.service.is_member:
+    if not call.service.has_log:
         return []
     faults, status = [], call.service.status()
     others = reached_voters(status, call.node.membership.members()) - {status.node_id}
     voters = voter_ids(status)
     if status.standing == "member" and (not status.has_quorum or 2 * len(others) <= len(voters)):
-        told = f"{len(others)} of the {len(voters)} voters would be left, which is no majority"
-        faults.append(f"without it {told}")
+        message = f"{len(others)} of the {len(voters)} voters would be left, which is no majority"
+        faults.append(f"without it {message}")
     if call.node.local_adds is not None and len(call.node.local_adds):
         faults.append("it keeps adds that no majority has taken yet (/work/local)")
     return faults
@@ -119,12 +119,12 @@ def _voter_faults(call: Call) -> list[str]:
 def _worker_faults(node: Any) -> list[str]:
     if node.worker is None:
         return []
-    said = node.worker.status()
+    reported = node.worker.status()
     faults = []
-    if said["running"]:
-        faults.append(f"it runs {len(said['running'])} items: drain it first")
-    if said["spooled"]:
-        faults.append(f"{said['spooled']} results are not handed in")
+    if reported["running"]:
+        faults.append(f"it runs {len(reported['running'])} items: drain it first")
+    if reported["spooled"]:
+        faults.append(f"{reported['spooled']} results are not handed in")
     return faults
 
 

@@ -7,7 +7,7 @@ import secrets
 from heapq import nsmallest
 from typing import Any
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import AT, FLAG, TEXT, TEXT_OR_NULL, page, shape, word
@@ -40,11 +40,11 @@ CREATE = Object(
                         "Of a token `rrt_ID_…` that was made elsewhere: then nobody but its maker ever has it."),
     }
 )  # fmt: skip
-_WHOSE: tuple[Body, ...] = (
+_BY_ROLE: tuple[Body, ...] = (
     {"required": ["node_id"], "properties": {"role": {"const": "worker"}}},
     {"required": [], "properties": {"role": {"enum": [one for one in ROLES if one != "worker"]}, "node_id": False}},
 )
-_MADE: tuple[Body, ...] = (
+_BY_ORIGIN: tuple[Body, ...] = (
     {"required": [], "properties": {"token_id": False, "sha256": False}},
     {"required": ["token_id", "sha256"], "properties": {}},
 )
@@ -53,8 +53,8 @@ FORMS = tuple(
         "required": ["role", *whose["required"], *made["required"]],
         "properties": whose["properties"] | made["properties"],
     }
-    for whose in _WHOSE
-    for made in _MADE
+    for whose in _BY_ROLE
+    for made in _BY_ORIGIN
 )
 """A worker's token names its node, no other does; a token is made here or elsewhere."""
 REVOKE = Object({"token_id": Field(TOKEN_ID, "As the list shows it.", required=True)})
@@ -98,15 +98,15 @@ async def create(call: Call) -> Reply:
     # A repeat asks for the same, however its token was made.
     keyed = {name: value for name, value in asked.items() if name not in ("token_id", "sha256")}
     command = call.command(CREATED, _create(body, call.principal), keyed)
-    outcome = await submit(call, command, Passed("POST", "/admin/tokens", {}, body), CREATED)
+    outcome = await submit(call, command, Forwarded("POST", "/admin/tokens", {}, body), CREATED)
     if isinstance(outcome, Reply):
-        if outcome.status != 200 or call.is_hop:
+        if outcome.status != 200 or call.is_forwarded:
             return outcome
-        told = json.loads(outcome.body)
+        fields = json.loads(outcome.body)
     else:
         value = outcome.value
         expires_at = value["expires_at_wall_ms"]
-        told = {
+        fields = {
             "token_id": value["token_id"],
             "token": None,
             "sha256": value["sha256"].hex(),
@@ -115,26 +115,26 @@ async def create(call: Call) -> Reply:
             "expires_at": None if expires_at is None else rfc3339(expires_at),
         }
     # A repeat is told of the first one, and what was told once is told to nobody again.
-    is_first = told["sha256"] == body["sha256"]
-    if not is_first and token is None and not call.is_hop:
+    is_first = fields["sha256"] == body["sha256"]
+    if not is_first and token is None and not call.is_forwarded:
         raise Problem("idempotency_mismatch", "the key was used for another token: use a new one")
     headers = outcome.headers if isinstance(outcome, Reply) else {}
-    return Reply({**told, "token": token if is_first else None}, headers=headers)
+    return Reply({**fields, "token": token if is_first else None}, headers=headers)
 
 
 async def revoke(call: Call) -> Reply:
     """End a token on every node."""
-    passed = Passed("POST", "/admin/tokens/revoke", {}, call.body)
-    outcome = await submit(call, call.command(REVOKED, _revoke(call.body, call.principal)), passed, REVOKED)
+    forwarded = Forwarded("POST", "/admin/tokens/revoke", {}, call.body)
+    outcome = await submit(call, call.command(REVOKED, _revoke(call.body, call.principal)), forwarded, REVOKED)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
 async def tokens(call: Call) -> Reply:
     """A page of the tokens, by id."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
-    kept = call.node.replica.machine.tables.tokens
-    found = nsmallest(limit + 1, (one for one in kept if cursor is None or one > cursor))
-    rows = [_view(call, kept[one]) for one in found[:limit]]
+    stored = call.node.replica.machine.tables.tokens
+    found = nsmallest(limit + 1, (one for one in stored if cursor is None or one > cursor))
+    rows = [_view(call, stored[one]) for one in found[:limit]]
     return Reply({"items": rows, "next_cursor": found[limit - 1] if len(found) > limit else None})
 
 

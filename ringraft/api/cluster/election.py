@@ -7,7 +7,7 @@ from typing import Any
 
 from ringraft.api.cluster.health import local_leader, voters
 from ringraft.api.server import responses
-from ringraft.api.server.forward import NoAnswer, NotSent, Passed, forward_to_node
+from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.responses import AT, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -57,10 +57,12 @@ async def election_status(call: Call) -> Reply:
 
 async def vote(call: Call) -> Reply:
     """This voter's grant for a candidate."""
-    said = await ask_leader_lease(call, "request")
-    if not said["granted"]:
-        raise Problem("lease_held", f"{said['holder'] or 'nobody else'} has this voter's grant", members=dict(said))
-    return Reply(said)
+    reported = await ask_leader_lease(call, "request")
+    if not reported["granted"]:
+        raise Problem(
+            "lease_held", f"{reported['holder'] or 'nobody else'} has this voter's grant", members=dict(reported)
+        )
+    return Reply(reported)
 
 
 async def coordinator(call: Call) -> Reply:
@@ -96,10 +98,10 @@ async def election_start(call: Call) -> Reply:
         log.info("election asked for action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
     url = service.leader_url(leader)
-    if call.is_hop or url is None:
+    if call.is_forwarded or url is None:
         raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile")
     try:
-        return await forward_to_node(call, leader, url, Passed("POST", "/election/start", {}, call.body))
+        return await forward_to_node(call, leader, url, Forwarded("POST", "/election/start", {}, call.body))
     except (NotSent, NoAnswer):
         raise Problem("conflict", f"the leader {leader} did not answer; an election starts by itself") from None
 
@@ -109,9 +111,9 @@ async def election_transfer(call: Call) -> Reply:
     service, to = call.service, call.body["to"]
     to = next((voter for voter in voter_ids(service.status()) if voter.lower() == to.lower()), to)
     while (leader := service.status().acting_leader_id) is None:
-        if call.is_hop or call.left_s() <= 0:
+        if call.is_forwarded or call.left_s() <= 0:
             raise service.no_leader()
-        await service.leaders.chance(call.left_s(), since=service.leaders.changes)
+        await service.leaders.wait(call.left_s(), since=service.leaders.changes)
     if call.node.replica.is_drained(to):
         raise Problem("conflict", f"{to} is drained and would hand leadership on: undrain it first")
     if leader == to:
@@ -133,22 +135,22 @@ async def election_transfer(call: Call) -> Reply:
 async def _transfer_by(call: Call, leader: str) -> Reply:
     """Have the leader hand over."""
     url = call.service.leader_url(leader)
-    if call.is_hop or url is None:
+    if call.is_forwarded or url is None:
         raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile: ask again")
     try:
-        return await forward_to_node(call, leader, url, Passed("POST", "/election/transfer", {}, call.body))
+        return await forward_to_node(call, leader, url, Forwarded("POST", "/election/transfer", {}, call.body))
     except NotSent as error:
         raise Problem("conflict", f"the leader {leader} takes no request now: {error}") from None
     except NoAnswer:
-        told = f"the leader {leader} did not answer; GET /election/status says who leads"
-        raise Problem("commit_unknown", told) from None
+        message = f"the leader {leader} did not answer; GET /election/status says who leads"
+        raise Problem("commit_unknown", message) from None
 
 
-def between_voters() -> list[Route]:
+def _lease_routes() -> list[Route]:
     """The rows of elections by leases. Voters use the log's links for the same."""
-    said = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
+    reported = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
                  optional={"accepted": FLAG})  # fmt: skip
-    heard = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
+    contacts = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
     grant = shape({"granted": FLAG, "holder": TEXT, "epoch": COUNT, "expires_in_s": NUMBER, "voter_id": TEXT})
     granted = {"granted": True, "holder": "n2", "epoch": 4, "expires_in_s": 10.0, "voter_id": "n1"}
     sender = Field(NODE_ID, "The sender.", required=True)
@@ -166,9 +168,9 @@ def between_voters() -> list[Route]:
             Answer(200, "Granted.", grant, granted)),
         row("coordinator", coordinator, "Say that one holds the leader's lease",
             {"holder": sender, **own, "epoch": epoch},
-            Answer(200, "Heard; `accepted` false: a newer epoch is known.", said, {"accepted": True, **heard})),
+            Answer(200, "Heard; `accepted` false: a newer epoch is known.", reported, {"accepted": True, **contacts})),
         row("heartbeat", heartbeat, "Say that one is there", {"node_id": sender, **own},
-            Answer(200, "What this voter says in turn.", said, heard)),
+            Answer(200, "What this voter says in turn.", reported, contacts)),
     ]  # fmt: skip
 
 
@@ -210,7 +212,7 @@ def routes() -> list[Route]:
         "last_elections": [{"at": AT, "reason": "no_leader", "duration_s": 0.412, "winner": "n1"}],
     }
     return [
-        *between_voters(),
+        *_lease_routes(),
         Route("GET", "/election/status", election_status, (Role.READER,), "Who leads and who could", "election",
               answers=[Answer(200, "The view.", status, example)], consistency=Consistency.LINEARIZABLE),
         Route("POST", "/election/start", election_start, (Role.ADMIN,), "Ask for another leader", "election",

@@ -21,7 +21,7 @@ from ringraft.state.model import Event
 
 SSE_TYPE = "text/event-stream"
 KEEPALIVE_S = 15.0
-LOOK_S = 1.0
+POLL_S = 1.0
 """How soon a reader without news notices that this node stops."""
 
 WITHOUT_MAX = 16
@@ -84,7 +84,7 @@ async def _stream(call: Call) -> web.StreamResponse:
                 written_s = loop.time()
                 await response.write(b": still here\n\n")
             if not found.events:
-                await ring.wait(seq, LOOK_S)
+                await ring.wait(seq, POLL_S)
     finally:
         service.event_readers -= 1
     await response.write_eof()

@@ -136,7 +136,7 @@ def _swim_routes() -> list[Route]:
             "counters": MAP,
         }
     )
-    said = {
+    reported = {
         "enabled": True,
         "mode": "swim",
         "members": counts,
@@ -151,7 +151,7 @@ def _swim_routes() -> list[Route]:
     listing = shape({"items": listed(row), "next_cursor": TEXT_OR_NULL})
     return [
         Route("GET", "/swim/status", swim_status, (Role.READER,), "How SWIM fares here", "membership",
-              answers=[Answer(200, "Counters are the protocol's own.", overview, said)], is_local=True),
+              answers=[Answer(200, "Counters are the protocol's own.", overview, reported)], is_local=True),
         Route("GET", "/swim/members", swim_members, (Role.READER,), "Whom SWIM met", "membership",
               answers=[Answer(200, "Sorted by id, whole.", listing, {"items": [example], "next_cursor": None})],
               is_local=True),

@@ -48,7 +48,7 @@ def checks(call: Call) -> list[Check]:
     service = call.service
     is_up = not service.stopping.is_set()
     out.append(("process", is_up, "runs" if is_up else "is shutting down"))
-    if service.is_member:
+    if service.has_log:
         status = service.status()
         out.append(("log", True, f"applied {status.applied_index} of {status.last_index}"))
         if status.acting_leader_id is not None:
@@ -66,8 +66,8 @@ def checks(call: Call) -> list[Check]:
         out.append(("disk", disk < DISK_PERCENT_MAX, f"{disk:.0f} % used"))
     if call.node.worker is not None:
         worker = call.node.worker.status()
-        ills, wrong, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
-        out.append(("machine", not ills, "; ".join(ills) or "well enough for work"))
+        unhealthy, wrong, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
+        out.append(("machine", not unhealthy, "; ".join(unhealthy) or "well enough for work"))
         if wrong or notes:
             out.append(("gpus", not wrong, "; ".join([*wrong, *notes])))
     faults = call.node.loops.faults()
@@ -91,12 +91,12 @@ async def health(call: Call) -> Reply:
     """For load balancers: 503 only when this node can do nothing for anyone."""
     found = checks(call)
     is_unavailable = not found[0][1]
-    is_well = all(ok for _, ok, _ in found)
+    is_healthy = all(ok for _, ok, _ in found)
     resources = call.node.resources()
-    status = "unavailable" if is_unavailable else "ok" if is_well else "degraded"
+    status = "unavailable" if is_unavailable else "ok" if is_healthy else "degraded"
     body: dict[str, Any] = {
         "status": status,
-        "healthy": is_well,
+        "healthy": is_healthy,
         "node_id": call.service.node_id,
         **_leadership(call),
         "at": rfc3339(round(time.time() * 1000)),
@@ -112,7 +112,7 @@ async def health(call: Call) -> Reply:
 
 
 def _leadership(call: Call) -> dict[str, Any]:
-    if not call.service.is_member:
+    if not call.service.has_log:
         return {"role": "worker", "leader_id": None, "local_leader_id": None, "has_quorum": False} | {
             name: value for name, value in call.node.status_fields().items() if name in ("leader_id", "has_quorum")
         }
@@ -129,8 +129,8 @@ def shown_role(call: Call) -> LogRole:
     """This node's role. Whoever leads no majority is about to step down, and a leader to nobody; on a side
     without one all are followers, since standing for election gets nobody anywhere there."""
     status = call.service.status()
-    is_vain = status.role is LogRole.LEADER and not status.has_quorum
-    return LogRole.FOLLOWER if is_vain or is_cut_off(status, call.node.membership.members()) else status.role
+    lacks_quorum = status.role is LogRole.LEADER and not status.has_quorum
+    return LogRole.FOLLOWER if lacks_quorum or is_cut_off(status, call.node.membership.members()) else status.role
 
 
 def local_leader(call: Call) -> str | None:
@@ -154,14 +154,14 @@ async def readyz(call: Call) -> Reply:
 
 def _lines(found: list[Check]) -> Reply:
     text = "".join(f"[{'+' if ok else '-'}]{name} {'ok' if ok else detail}\n" for name, ok, detail in found)
-    is_well = all(ok for _, ok, _ in found)
-    headers = {} if is_well else {"Retry-After": str(RETRY_AFTER_S)}
-    return Reply(text.encode(), 200 if is_well else 503, "text/plain; charset=utf-8", headers)
+    is_healthy = all(ok for _, ok, _ in found)
+    headers = {} if is_healthy else {"Retry-After": str(RETRY_AFTER_S)}
+    return Reply(text.encode(), 200 if is_healthy else 503, "text/plain; charset=utf-8", headers)
 
 
 async def status(call: Call) -> Reply:
     """Everything an operator asks first."""
-    if call.service.is_member:
+    if call.service.has_log:
         await in_slices(call.node.replica.machine.hash_slowly(), call.node.clock, SLICE_MS)
     return Reply(cluster_status(call))
 
@@ -199,7 +199,7 @@ def cluster_status(call: Call) -> dict[str, Any]:
         "version": ringraft.__version__,
         "config_version": 0,
     }
-    if service.is_member:
+    if service.has_log:
         body |= _log_fields(call)
     return body | dict(node.status_fields())
 
@@ -284,8 +284,8 @@ def _progress(status: Status, voter: VoterStatus | None, member: Member | None, 
 
 def last_contact_s(voter: VoterStatus | None, member: Member | None) -> float | None:
     """By the log or by a heartbeat: followers hear each other by the log in elections only."""
-    heard = (voter.last_contact_s if voter is not None else None, member.last_seen_s if member is not None else None)
-    latest_s = min((age_s for age_s in heard if age_s is not None), default=None)
+    contacts = (voter.last_contact_s if voter is not None else None, member.last_seen_s if member is not None else None)
+    latest_s = min((age_s for age_s in contacts if age_s is not None), default=None)
     return None if latest_s is None else round(latest_s, 3)
 
 
@@ -304,12 +304,12 @@ async def peers(call: Call) -> Reply:
 
 def _peer(call: Call, member: Member) -> dict[str, Any]:
     """A member as the membership has it; its load from gossip where the membership was not told any."""
-    view, said = member.view(), call.node.gossip.content(member.node_id)
+    view, reported = member.view(), call.node.gossip.content(member.node_id)
     for name in ("resources", "gpus", "addresses"):
-        if not view[name] and name in said:
-            view[name] = said[name]
+        if not view[name] and name in reported:
+            view[name] = reported[name]
     # A node without a log knows nobody's.
-    view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.is_member else None
+    view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.has_log else None
     return view
 
 
@@ -447,8 +447,8 @@ STATUS_EXAMPLE = {
     "version": "0.1.0",
     "config_version": 4,
 }
-LINES_WELL = Answer(200, "All is well, a line each.", TEXT, "[+]log ok\n", "text/plain")
-LINES_ILL = Answer(503, "Something is not, a line each.", TEXT, "[-]leader none for 3.1 s\n", "text/plain")
+LINES_OK = Answer(200, "All is well, a line each.", TEXT, "[+]log ok\n", "text/plain")
+LINES_FAILED = Answer(503, "Something is not, a line each.", TEXT, "[-]leader none for 3.1 s\n", "text/plain")
 
 
 def routes() -> list[Route]:
@@ -460,9 +460,9 @@ def routes() -> list[Route]:
                        Answer(503, "It can do nothing for anyone.", HEALTH, {**HEALTH_EXAMPLE, "status": "unavailable",
                                                                              "healthy": False})]),
         Route("GET", "/livez", livez, open_to_all, "Whether the process should go on", "health", is_local=True,
-              answers=[LINES_WELL, LINES_ILL]),
+              answers=[LINES_OK, LINES_FAILED]),
         Route("GET", "/readyz", readyz, open_to_all, "Whether requests should come here", "health", is_local=True,
-              answers=[LINES_WELL, LINES_ILL]),
+              answers=[LINES_OK, LINES_FAILED]),
         Route("GET", "/status", status, (Role.READER,), "The cluster as this node sees it", "health", is_local=True,
               answers=[Answer(200, "The view.", STATUS, STATUS_EXAMPLE)], consistency=Consistency.STALE,
               doc="`config_version`: the log entry that changed the settings of the whole cluster last; it rises with "

@@ -9,7 +9,7 @@ from typing import Any
 
 from ringraft.api.cluster.health import progress_of
 from ringraft.api.server import responses
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, listed, shape, word
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -26,7 +26,7 @@ from ringraft.state.records import VoterRecord
 log = logging.getLogger(__name__)
 
 WAIT_S_MAX = 60
-AGAIN_S = 0.05
+RETRY_S = 0.05
 """Between two tries while another change of the voters is under way."""
 ADDRESS_CHARS_MAX = 261
 """The longest host name, a colon and a port."""
@@ -72,10 +72,10 @@ async def add(call: Call) -> Reply:
     """Let a node keep the log: it is sent it as a learner, and votes once it has caught up."""
     node_id, wait_s = call.params["id"], call.wait_s
     query = {"wait_s": wait_s} if wait_s else {}
-    passed = Passed("POST", f"/raft/members/{node_id}", query, call.body, wait_s)
+    forwarded = Forwarded("POST", f"/raft/members/{node_id}", query, call.body, wait_s)
     # The wait is for the admission; the entry itself is due without it.
     call.wait_s = 0.0
-    outcome = await _change(call, lambda basis: AddLearner(node_id, call.body["address"], basis), passed)
+    outcome = await _change(call, lambda basis: AddLearner(node_id, call.body["address"], basis), forwarded)
     if isinstance(outcome, Reply):
         return outcome
     log.info("a node was added action=member_add node=%s by=%s", node_id, call.principal.name)
@@ -86,16 +86,16 @@ async def add(call: Call) -> Reply:
     return Reply(member(call, record), 200 if record.is_voter else 202)
 
 
-async def _change(call: Call, make: Callable[[int], Op], passed: Passed) -> Done | Reply:
+async def _change(call: Call, make: Callable[[int], Op], forwarded: Forwarded) -> Done | Reply:
     """Have the log decide a change on its voters as they are now, again while another one goes first."""
     while True:
         basis = call.node.replica.voter_table.changed_index
         try:
-            return await submit(call, Command(make(basis)), passed)
+            return await submit(call, Command(make(basis)), forwarded)
         except Problem as problem:
-            if not problem.members.pop("try_again", False) or call.left_s() <= AGAIN_S:
+            if not problem.members.pop("try_again", False) or call.left_s() <= RETRY_S:
                 raise
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
 async def _wait_admitted(call: Call, node_id: str, wait_s: float) -> None:
@@ -120,7 +120,7 @@ async def remove(call: Call) -> Reply:
     confirm, cluster_id = call.query.get("confirm"), call.node.identity.cluster_id
     if confirm is not None and confirm != cluster_id:
         raise Problem("conflict", f"confirm is {confirm}, and this cluster is {cluster_id}: nothing was done")
-    passed = Passed("DELETE", f"/raft/members/{node_id}", {}, None)
+    forwarded = Forwarded("DELETE", f"/raft/members/{node_id}", {}, None)
     status = service.status()
     voters = [one for one in call.node.replica.voter_table.voters.values() if one.is_voter]
     if node_id.lower() == service.node_id.lower() and status.role is LogRole.LEADER and len(voters) > 1:
@@ -131,7 +131,7 @@ async def remove(call: Call) -> Reply:
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"{node_id} leads and could not hand over: {error}") from None
         log.info("handed over before leaving action=member_hand_over node=%s to=%s", node_id, following)
-    outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), passed)
+    outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), forwarded)
     if isinstance(outcome, Reply):
         return outcome
     log.info("a node was removed action=member_remove node=%s by=%s", node_id, call.principal.name)

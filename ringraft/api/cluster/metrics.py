@@ -25,7 +25,7 @@ async def history(call: Call) -> Reply:
 def routes() -> list[Route]:
     """The rows of the metrics."""
     row = [1_767_225_600.0, 12, 3, 40, 0, 9.5, 2, 7, 4711, True, 0.001]
-    kept = {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": [row]}
+    stored = {"every_s": SAMPLE_S, "fields": list(FIELDS), "rows": [row]}
     form = shape({"every_s": NUMBER, "fields": {"type": "array"}, "rows": {"type": "array"}})
     return [
         Route("GET", "/metrics", metrics, (Role.READER,), "Numbers for Prometheus", "health", is_local=True,
@@ -33,5 +33,5 @@ def routes() -> list[Route]:
         Route("GET", "/metrics/history", history, (Role.READER,), "This node's figures of the last hours", "health",
               is_local=True, query={"span_s": Field(Integer(1, SPAN_MAX_S), f"How far back; {SPAN_S} when left out.")},
               answers=[Answer(200, "A row every ten seconds, the oldest first, values in the order of `fields`.", form,
-                              kept)]),
+                              stored)]),
     ]  # fmt: skip

@@ -6,8 +6,8 @@ from typing import Any
 
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import REGISTRATION, WORK_TYPE_ALIASES
-from ringraft.api.server.context import founding_of
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.context import founding_id_of
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, TEXT, TEXT_OR_NULL, shape, word
 from ringraft.api.server.route import Answer, Call, Reply, Route
@@ -94,12 +94,12 @@ async def register(call: Call) -> Reply:
         version=body.get("version") or "",
         games=games_offer(body.get("games"), allow_code=bool(body.get("allow_code"))),
     )
-    outcome = await submit(call, Command(op), Passed("POST", "/nodes/register", {}, body))
+    outcome = await submit(call, Command(op), Forwarded("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):
         return outcome
     is_worker = call.principal.role is Role.WORKER
-    told = {"hop_key": call.service.signer.guest_key(body["node_id"]).hex()} if is_worker else {}
-    return Reply({**outcome.value, **told})
+    fields = {"hop_key": call.service.signer.guest_key(body["node_id"]).hex()} if is_worker else {}
+    return Reply({**outcome.value, **fields})
 
 
 async def heartbeat(call: Call) -> Reply:
@@ -112,7 +112,7 @@ async def heartbeat(call: Call) -> Reply:
         answer = call.node.membership.heartbeat(call.body)
     except BadHeartbeat as error:
         raise Problem("invalid_field", str(error)) from None
-    return Reply({**answer, "founding_id": founding_of(call.node)})
+    return Reply({**answer, "founding_id": founding_id_of(call.node)})
 
 
 def _membership_routes() -> list[Route]:
@@ -189,8 +189,8 @@ async def set_drained(call: Call) -> Reply:
     """Drain or undrain a node."""
     assert call.route is not None
     verb = VERBS[call.route.path.rpartition("/")[2]]
-    passed = Passed("POST", call.route.path, {}, call.body)
-    outcome = await submit(call, call.command(verb, verb.build(call.body, call.principal)), passed, verb)
+    forwarded = Forwarded("POST", call.route.path, {}, call.body)
+    outcome = await submit(call, call.command(verb, verb.build(call.body, call.principal)), forwarded, verb)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 

@@ -9,13 +9,13 @@ from typing import Any, Final
 from aiohttp import web
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.audit import enter, is_audited
-from ringraft.api.server.middleware import authorise, check_fresh
+from ringraft.api.server.audit import audit_request, is_audited
+from ringraft.api.server.middleware import authorise, check_replay
 from ringraft.api.server.relay import PREFIX, RELAY
 from ringraft.api.server.responses import ANY, COUNT, FLAG, NUMBER, TEXT, TEXT_OR_NULL, listed, shape, word
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
-from ringraft.api.server.stream_proxy import Onward, ask_node
+from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
@@ -36,27 +36,27 @@ PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="a path in ASCII")
 async def connect(call: Call) -> Reply | web.StreamResponse:
     """Hold a connection of a node that this one cannot reach."""
     service, query = call.service, call.query
-    node_id, side = query["node_id"], call.request.app[RELAY]
+    node_id, relay = query["node_id"], call.request.app[RELAY]
     call.principal.check_node(node_id)
-    if not service.is_member:
+    if not service.has_log:
         raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; ask a voter")
     member = service.node.membership.members().get(node_id)
     if member is None or "voter" in member.roles:
         raise Problem("not_found", f"no node {node_id} without a log is known here: it has to be heard first")
     try:
-        side.holder.check(node_id, query["incarnation"])
+        relay.holder.check(node_id, query["incarnation"])
     except Refused as fault:
         raise Problem(fault.code, str(fault)) from None
-    if not query.get("always") and await side.reaches(member):
+    if not query.get("always") and await relay.reaches(member):
         return Reply({"node_id": node_id, "reachable_via": "direct"})
     if call.request.headers.get("Upgrade", "").lower() != "websocket":
         raise Problem("bad_json", "this is a WebSocket: connect with Upgrade: websocket")
-    socket = web.WebSocketResponse(heartbeat=side.config.ping_s, max_msg_size=FRAME_BYTES_MAX, compress=False)
+    socket = web.WebSocketResponse(heartbeat=relay.config.ping_s, max_msg_size=FRAME_BYTES_MAX, compress=False)
     await socket.prepare(call.request)
-    link = Link(socket, streams_max=side.config.streams_max)
+    link = Link(socket, streams_max=relay.config.streams_max)
     stopping = asyncio.create_task(_close_at_end(service, link), name="relay-stopping")
     try:
-        await side.holder.hold(node_id, query["incarnation"], link)
+        await relay.holder.hold(node_id, query["incarnation"], link)
     except Refused as fault:
         await link.close(message=str(fault).encode()[:120])
     finally:
@@ -73,29 +73,31 @@ async def _close_at_end(service: Service, link: Link) -> None:
 async def to(call: Call) -> web.StreamResponse:
     """Pass a request on to a node, and its answer back as it comes."""
     service, request = call.service, call.request
-    node_id, side = call.params["node_id"], call.request.app[RELAY]
-    if not service.is_member:
+    node_id, relay = call.params["node_id"], call.request.app[RELAY]
+    if not service.has_log:
         raise Problem("conflict", f"{service.node_id} keeps no log and relays nothing; ask a voter")
     target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
     # A query that is empty is none: the same request has to be spelled the same everywhere it is signed.
     target = f"/{target}".removesuffix("?")
-    route = side.route(request.method, target.partition("?")[0])
+    route = relay.route(request.method, target.partition("?")[0])
     # The target decides; what it would refuse need not travel.
     authorise(call, route)
-    check_fresh(call, route)
-    if Role.ADMIN in route.roles and not call.is_hop:
+    check_replay(call, route)
+    if Role.ADMIN in route.roles and not call.is_forwarded:
         service.host_rule.check(request.headers, writes=True)
     if len(target) > TARGET_CHARS_MAX:
         raise Problem("too_large", f"the path and query have more than {TARGET_CHARS_MAX} characters")
-    if is_audited(route) and not call.is_hop:
+    if is_audited(route) and not call.is_forwarded:
         # The node itself sees a request that another one vouches for, and takes it as entered.
-        await enter(call, route, target.partition("?")[0], _document(call.body), node_id)
+        await audit_request(call, route, target.partition("?")[0], _document(call.body), node_id)
     headers = only(request.headers, REQUEST_HEADERS)
     try:
-        async with asyncio.timeout(side.config.request_s):
-            return await ask_node(call, answering := Onward(call, node_id), target, headers, idle_s=side.config.idle_s)
+        async with asyncio.timeout(relay.config.request_s):
+            return await ask_node(
+                call, proxy := StreamProxy(call, node_id), target, headers, idle_s=relay.config.idle_s
+            )
     except TimeoutError:
-        raise answering.broken(f"{node_id} took longer than {side.config.request_s:g} s (relay.request_s)") from None
+        raise proxy.broken(f"{node_id} took longer than {relay.config.request_s:g} s (relay.request_s)") from None
 
 
 def _document(raw: bytes) -> Any:
@@ -116,7 +118,7 @@ async def status(call: Call) -> Reply:
             "node_id": service.node_id,
             "holds": call.request.app[RELAY].holder.rows(),
             "own": outgoing.status() if outgoing is not None else via,
-            "is_holder": service.is_member,
+            "is_holder": service.has_log,
             "connections_max": config.connections_max,
             "streams_max": config.streams_max,
         }
@@ -128,7 +130,7 @@ def routes() -> list[Route]:
     held = shape({"node_id": TEXT, "incarnation": COUNT, "age_s": NUMBER, "requests": COUNT, "under_way": COUNT})
     own = shape({"reachable_via": word("unknown", "direct", "relay"), "holder": TEXT_OR_NULL, "requests": COUNT,
                  "under_way": COUNT, "last_fault": TEXT_OR_NULL})  # fmt: skip
-    told = shape({"node_id": TEXT, "holds": listed(held), "own": own, "is_holder": FLAG, "connections_max": COUNT,
+    fields = shape({"node_id": TEXT, "holds": listed(held), "own": own, "is_holder": FLAG, "connections_max": COUNT,
                   "streams_max": COUNT})  # fmt: skip
     example: dict[str, Any] = {
         "node_id": "n1",
@@ -138,13 +140,13 @@ def routes() -> list[Route]:
         "connections_max": 256,
         "streams_max": 32,
     }
-    passed = Route(
+    forwarded = Route(
         "GET", PREFIX + "{node_id}/{path}", to, (Role.READER,), "Ask another node through this one", "relay",
         answers=[Answer(200, "What the node answered, with its own status.", ANY, {"status": "ok"})],
         problems=("not_found", "method_not_allowed", "conflict", "too_large", "rate_limited", "unreachable"),
         path_fields={"node_id": Field(NODE_ID, "Whom to ask."),
                      "path": Field(PATH, "A path of that node.")},
-        takes_bytes=True, is_passage=True, is_local=True,
+        takes_bytes=True, is_proxy=True, is_local=True,
         doc="The node decides by the caller's own role. Paths that no node has, WebSockets and further relays are "
             "refused. `X-Ringraft-Served-By` names who answered; 503 when it cannot be reached now.",
     )  # fmt: skip
@@ -156,7 +158,7 @@ def routes() -> list[Route]:
                      "incarnation": Field(Integer(), "In which of its lives.", required=True),
                      "always": Field(Boolean(), "Hold it even if the node can be reached.")}),
         Route("GET", "/relay/status", status, (Role.READER,), "What goes through this node", "relay", is_local=True,
-              answers=[Answer(200, "Connections held, and its own.", told, example)]),
-        *(replace(passed, method=method, problems=(*passed.problems, *(writes if method != "GET" else ())))
+              answers=[Answer(200, "Connections held, and its own.", fields, example)]),
+        *(replace(forwarded, method=method, problems=(*forwarded.problems, *(writes if method != "GET" else ())))
           for method in sorted(METHODS)),
     ]  # fmt: skip

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.partition import voter_ids
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
@@ -109,7 +109,7 @@ async def replicate(call: Call) -> Reply:
     sha256, node = call.body["sha256"], call.node
     if not await node.files.use(sha256):
         raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
-    needs_other = not call.service.is_member or len(voter_ids(call.service.status())) > 1
+    needs_other = not call.service.has_log or len(voter_ids(call.service.status())) > 1
     name = FileName.of(call.body.get("name") or "", renames=True)
     try:
         async with asyncio.timeout(REPLICATE_S):
@@ -127,12 +127,12 @@ async def write(call: Call) -> Reply:
     """Take the file, or the next piece of it."""
     sha256, body = call.params["sha256"], call.body
     first, size = 0, len(body)
-    said = call.request.headers.get("Content-Range")
-    if said is not None:
-        found = CONTENT_RANGE.match(said)
+    reported = call.request.headers.get("Content-Range")
+    if reported is not None:
+        found = CONTENT_RANGE.match(reported)
         if found is None or int(found[2]) - int(found[1]) + 1 != len(body) or int(found[2]) >= int(found[3]):
-            told = f"Content-Range {said[:80]!r} does not say where these {len(body)} bytes belong"
-            raise Problem("conflict", f"{told}; it is bytes FIRST-LAST/SIZE")
+            message = f"Content-Range {reported[:80]!r} does not say where these {len(body)} bytes belong"
+            raise Problem("conflict", f"{message}; it is bytes FIRST-LAST/SIZE")
         first, size = int(found[1]), int(found[3])
     try:
         taken = await call.node.files.append(
@@ -221,8 +221,8 @@ async def pin_or_unpin(call: Call) -> Reply:
     """Pin or unpin a file."""
     assert call.route is not None
     verb = VERBS[call.route.path.rpartition("/")[2]]
-    passed = Passed("POST", call.route.path, {}, call.body)
-    outcome = await submit(call, call.command(verb, verb.build(call.body, call.principal)), passed, verb)
+    forwarded = Forwarded("POST", call.route.path, {}, call.body)
+    outcome = await submit(call, call.command(verb, verb.build(call.body, call.principal)), forwarded, verb)
     if isinstance(outcome, Reply):
         return outcome
     return Reply({"status": outcome.value["status"], "sha256": call.body["sha256"]})
@@ -232,10 +232,15 @@ async def pins(call: Call) -> Reply:
     """A page of the pins, by file."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     after = b"" if cursor is None else bytes.fromhex(cursor)
-    kept = call.node.replica.machine.tables.pins
-    found = nsmallest(limit + 1, (sha256 for sha256 in kept if sha256 > after))
+    stored = call.node.replica.machine.tables.pins
+    found = nsmallest(limit + 1, (sha256 for sha256 in stored if sha256 > after))
     rows = [
-        {"sha256": one.hex(), "note": kept[one].note or None, "by": kept[one].by, "at": rfc3339(kept[one].at_wall_ms)}
+        {
+            "sha256": one.hex(),
+            "note": stored[one].note or None,
+            "by": stored[one].by,
+            "at": rfc3339(stored[one].at_wall_ms),
+        }
         for one in found[:limit]
     ]
     return Reply({"items": rows, "next_cursor": rows[-1]["sha256"] if len(found) > limit else None})

@@ -18,7 +18,7 @@ SHOWN_MAX = 1000
 """Copies and removals listed of a plan; they are all counted."""
 AGE_S_MAX = 100 * 366 * 86_400
 
-LYING = Object(
+STORED_FILE = Object(
     {
         "sha256": Field(SHA256.type, required=True),
         "size_bytes": Field(Integer(0), required=True),
@@ -39,7 +39,7 @@ ANNOUNCEMENT = Object(
         ),
         "is_all": Field(Boolean(), "Every file there is has been told of now.", required=True),
         "room_bytes": Field(Integer(0), "What the node would still take.", required=True),
-        "files": Field(Array(LYING, FILES_PER_WORD), "Files that came."),
+        "files": Field(Array(STORED_FILE, FILES_PER_WORD), "Files that came."),
         "gone": Field(Array(SHA256.type, FILES_PER_WORD), "Files that were told of and are no longer there."),
         "faults": Field(Array(FAULT, FAULTS_TOLD_MAX), "Copies that could not be made."),
     }
@@ -67,8 +67,8 @@ async def where(call: Call) -> Reply:
     if found is None:
         raise Problem("not_found", f"no node has told of a file {sha256}")
     pins = call.node.replica.machine.tables.pins
-    told = {"sha256": sha256, "size_bytes": found[0], "nodes": sorted(found[1])}
-    return Reply({**told, "is_pinned": bytes.fromhex(sha256) in pins})
+    fields = {"sha256": sha256, "size_bytes": found[0], "nodes": sorted(found[1])}
+    return Reply({**fields, "is_pinned": bytes.fromhex(sha256) in pins})
 
 
 async def preview(call: Call) -> Reply:
@@ -116,7 +116,7 @@ def routes() -> list[Route]:
     node = shape({"node_id": TEXT, "files": COUNT, "size_bytes": COUNT, "room_bytes": COUNT, "is_short": FLAG,
                   "is_up": FLAG, "is_all": FLAG, "is_trainer": FLAG, "told_s": NUMBER})  # fmt: skip
     fault = shape({"node_id": TEXT, "sha256": TEXT, "detail": TEXT})
-    stands = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
+    status_shape = shape({"is_settled": FLAG, "files": COUNT, "by_copies": COUNTS, "copies": COUNT, "lacking": COUNT,
                     "waiting": COUNT, "coming": COUNT, "planned_s": NUMBER_OR_NULL, "nodes": listed(node),
                     "faults": listed(fault)})  # fmt: skip
     status_example = {"is_settled": True, "files": 120, "by_copies": {"2": 1, "3": 119}, "copies": 3, "lacking": 1,
@@ -149,7 +149,7 @@ def routes() -> list[Route]:
               doc="The leader does so by itself: copies every `data.sync_s`, removals every ten minutes."),
         Route("GET", "/sync/status", status, (Role.READER,), "How it stands with copies", "data",
               answers=[Answer(200, "`lacking`: files with too few copies; `waiting`: those of them that nothing can be "
-                                   "done for now. A new leader knows of no file until `is_settled`.", stands,
+                                   "done for now. A new leader knows of no file until `is_settled`.", status_shape,
                               status_example)],
               problems=("conflict",), consistency=at_leader),
     ]  # fmt: skip

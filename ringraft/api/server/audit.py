@@ -8,7 +8,7 @@ import logging
 from dataclasses import replace
 from typing import Any
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import forward_to_cluster, submit
 from ringraft.api.server.route import Call, Reply, Route
 from ringraft.auth.principals import Role
@@ -32,17 +32,17 @@ def is_audited(route: Route) -> bool:
     return route.is_privileged and route.method not in ("GET", "HEAD") and route.path != PATH
 
 
-async def enter(call: Call, route: Route, path: str, body: Any, node_id: str) -> None:
+async def audit_request(call: Call, route: Route, path: str, body: Any, node_id: str) -> None:
     """Put into the log who asks ``node_id`` for what, before it is done. Raises Problem: then it is not done.
 
     ``path`` and ``body`` are those for ``route``, which the call itself has only where it is not relayed.
     """
-    if not call.service.is_member and not call.principal.may((Role.ADMIN,)):
+    if not call.service.has_log and not call.principal.may((Role.ADMIN,)):
         # A worker passes the request on with the developer's own token, and the voter that takes it enters it.
         return
     body = {
         "action": f"{route.method} {path}"[:128],
-        "detail": _told(body) if route.body is not None else "",
+        "detail": _summary(body) if route.body is not None else "",
         "node_id": node_id,
     }
     now_s = asyncio.get_running_loop().time()
@@ -57,8 +57,8 @@ async def enter(call: Call, route: Route, path: str, body: Any, node_id: str) ->
     except Problem as problem:
         if needs_log:
             raise
-        told = "not in the audit log: %s action=audit_missed by=%s asked=%s"
-        log.warning(told, problem.detail, call.principal.name, body["action"])
+        message = "not in the audit log: %s action=audit_missed by=%s asked=%s"
+        log.warning(message, problem.detail, call.principal.name, body["action"])
     log.info("asked by an administrator action=audit by=%s asked=%s detail=%s", call.principal.name, body["action"],
              body["detail"])  # fmt: skip
 
@@ -68,24 +68,24 @@ def _check(answer: Reply) -> None:
     if answer.status < 400:
         return
     try:
-        said: dict[str, Any] = json.loads(answer.body) if isinstance(answer.body, bytes) else dict(answer.body)
+        reported: dict[str, Any] = json.loads(answer.body) if isinstance(answer.body, bytes) else dict(answer.body)
     except ValueError:
-        said = {}
-    code = str(said.get("code"))
-    detail = f"it could not be audited: {said.get('detail', answer.status)}"
+        reported = {}
+    code = str(reported.get("code"))
+    detail = f"it could not be audited: {reported.get('detail', answer.status)}"
     raise Problem(code if code in KINDS else "no_leader", detail)
 
 
 async def append_entry(call: Call) -> Reply:
-    body, passed = call.body, Passed("POST", PATH, {}, call.body)
-    if not call.service.is_member:
-        return await forward_to_cluster(call, passed)
+    body, forwarded = call.body, Forwarded("POST", PATH, {}, call.body)
+    if not call.service.has_log:
+        return await forward_to_cluster(call, forwarded)
     node_id = body.get("node_id") or call.service.node_id
     op = Audit(call.principal.name, body["action"], body.get("detail") or "", node_id, call.request_id)
-    outcome = await submit(call, Command(op), passed)
+    outcome = await submit(call, Command(op), forwarded)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
-def _told(body: Any) -> str:
+def _summary(body: Any) -> str:
     shown = {name: "…" if name in HIDDEN else value for name, value in body.items()} if isinstance(body, dict) else {}
     return json.dumps(shown, ensure_ascii=True)[:DETAIL_CHARS_MAX] if shown else ""

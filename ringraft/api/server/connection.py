@@ -27,11 +27,11 @@ from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, documen
 from ringraft.settings.tree import HttpSettings
 from ringraft.tls.contexts import Contexts
 
-FAREWELL_S: Final = 1.0
+TLS_SHUTDOWN_S: Final = 1.0
 """How long the other side may take to say goodbye; a connection is closed then without."""
 
 
-class _Early(asyncio.Protocol):
+class _EarlyData(asyncio.Protocol):
     """What came together with the end of the handshake, until there is somebody to read it."""
 
     def __init__(self) -> None:
@@ -44,43 +44,43 @@ class _Early(asyncio.Protocol):
 class Handshake(asyncio.Protocol):
     """Turns a connection that shakes hands in time into one of those that ``make`` makes, and closes every other."""
 
-    def __init__(self, make: Callable[[], asyncio.Protocol], doors: Doors, contexts: Contexts) -> None:
+    def __init__(self, make: Callable[[], asyncio.Protocol], limiter: ConnectionLimiter, contexts: Contexts) -> None:
         self._make = make
-        self._doors = doors
+        self._limiter = limiter
         self._contexts = contexts
-        self._shaking: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         transport.pause_reading()
         peer = transport.get_extra_info("peername")
         address = peer[0] if isinstance(peer, tuple) else ""
-        is_reserved = self._doors.enter(address)
+        is_reserved = self._limiter.acquire(address)
         if is_reserved is None:
-            self._doors.count("full")
+            self._limiter.count("full")
             transport.abort()
             return
-        self._shaking = asyncio.get_running_loop().create_task(self._shake(transport, address, is_reserved))
+        self._task = asyncio.get_running_loop().create_task(self._handshake(transport, address, is_reserved))
 
-    async def _shake(self, transport: asyncio.Transport, address: str, is_reserved: bool) -> None:
-        early = _Early()
+    async def _handshake(self, transport: asyncio.Transport, address: str, is_reserved: bool) -> None:
+        early = _EarlyData()
         try:
             secured = await asyncio.get_running_loop().start_tls(
                 transport,
                 early,
                 self._contexts.server,
                 server_side=True,
-                ssl_handshake_timeout=self._doors.header_timeout_s,
-                ssl_shutdown_timeout=FAREWELL_S,
+                ssl_handshake_timeout=self._limiter.header_timeout_s,
+                ssl_shutdown_timeout=TLS_SHUTDOWN_S,
             )
         except OSError as fault:
-            self._doors.count("handshake")
+            self._limiter.count("handshake")
             # One that only went away was a load balancer's, or a scanner's.
             level = logging.INFO if isinstance(fault, ssl.SSLError) else logging.DEBUG
             log.log(level, "connection refused action=tls_refused from=%s: %s", address, fault or type(fault).__name__)
             return
         finally:
-            self._doors.leave(address, reserved=is_reserved)
+            self._limiter.release(address, reserved=is_reserved)
         if secured is None:  # It ended in the same moment.
             return
         connection = self._make()
@@ -92,7 +92,7 @@ class Handshake(asyncio.Protocol):
 
 log = logging.getLogger(__name__)
 
-ALWAYS_ANSWERED = (
+RESERVED_REQUESTS = (
     b"GET /health ", b"HEAD /health ", b"GET /livez ", b"HEAD /livez ", b"GET /readyz ", b"HEAD /readyz ",
     b"GET /raft/connect", b"POST /nodes/heartbeat ",
 )  # fmt: skip
@@ -101,7 +101,7 @@ ALWAYS_ANSWERED = (
 DETAIL_CHARS_MAX = 200
 
 
-class Doors:
+class ConnectionLimiter:
     """Counts the connections of one node and decides who gets in."""
 
     def __init__(self, settings: HttpSettings, service: Service, *, connections_max: int) -> None:
@@ -117,7 +117,7 @@ class Doors:
     def __len__(self) -> int:
         return self._open.total()
 
-    def enter(self, address: str) -> bool | None:
+    def acquire(self, address: str) -> bool | None:
         """Take a place: False an ordinary one, True one of the reserve, None when there is none."""
         settings = self._settings
         is_over = (
@@ -130,7 +130,7 @@ class Doors:
         self._reserved += is_over
         return is_over
 
-    def leave(self, address: str, *, reserved: bool) -> None:
+    def release(self, address: str, *, reserved: bool) -> None:
         """Give the place back."""
         self._open[address] -= 1
         if not self._open[address]:
@@ -171,11 +171,11 @@ class Doors:
 class Connection(web.RequestHandler):
     """One client's connection."""
 
-    __slots__ = ("_address", "_deadline", "_doors", "_is_reserved", "_left_bytes", "_serving")
+    __slots__ = ("_address", "_deadline", "_is_reserved", "_left_bytes", "_limiter", "_serving")
 
-    def __init__(self, server: web.Server, doors: Doors, **options: Any) -> None:
+    def __init__(self, server: web.Server, limiter: ConnectionLimiter, **options: Any) -> None:
         super().__init__(server, **options)
-        self._doors = doors
+        self._limiter = limiter
         self._address = ""
         self._is_reserved: bool | None = None
         self._deadline: asyncio.TimerHandle | None = None
@@ -183,7 +183,7 @@ class Connection(web.RequestHandler):
         self._serving: asyncio.Task[None] | None = None
         """Reads requests and answers them; goes on for a moment when the connection is lost."""
 
-    def take_at_most(self, bytes_max: int | None) -> None:
+    def limit_incoming(self, bytes_max: int | None) -> None:
         """End the connection when more than ``bytes_max`` come from now on; None: as many come as will."""
         self._left_bytes = bytes_max
 
@@ -194,16 +194,16 @@ class Connection(web.RequestHandler):
             self._serving.add_done_callback(self._served)
         peer = transport.get_extra_info("peername")
         self._address = peer[0] if isinstance(peer, tuple) else ""
-        self._is_reserved = self._doors.enter(self._address)
+        self._is_reserved = self._limiter.acquire(self._address)
         if self._is_reserved is None:
-            self._turn_away()
+            self._reject()
         else:
             self._await_head()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._forget_deadline()
         if self._is_reserved is not None:
-            self._doors.leave(self._address, reserved=self._is_reserved)
+            self._limiter.release(self._address, reserved=self._is_reserved)
             self._is_reserved = None
         super().connection_lost(exc)
 
@@ -225,11 +225,11 @@ class Connection(web.RequestHandler):
         if self._left_bytes is not None:
             self._left_bytes -= len(data)
             if self._left_bytes < 0:
-                self._doors.count("too_much")
+                self._limiter.count("too_much")
                 self.force_close()
                 return
-        if self._is_reserved and self._is_between_requests and not data.startswith(ALWAYS_ANSWERED):
-            self._turn_away()
+        if self._is_reserved and self._is_between_requests and not data.startswith(RESERVED_REQUESTS):
+            self._reject()
             return
         super().data_received(data)
         if not self._is_between_requests:
@@ -249,12 +249,12 @@ class Connection(web.RequestHandler):
             raise ConnectionResetError("a part of another answer was sent already")
         if isinstance(exc, HttpProcessingError):
             log.debug("not HTTP action=bad_request from=%s error=%r", request.remote, exc)
-            said = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")
-            problem = Problem("bad_json", f"this is no HTTP request: {said[:DETAIL_CHARS_MAX]}")
+            reported = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")
+            problem = Problem("bad_json", f"this is no HTTP request: {reported[:DETAIL_CHARS_MAX]}")
         else:
             log.error("request failed action=request_failed from=%s", request.remote, exc_info=exc)
             problem = Problem("internal", "a fault of this program; its log says more")
-        body, headers = self._doors.problem(problem)
+        body, headers = self._limiter.problem(problem)
         response = web.Response(body=body, status=problem.kind.status, headers=headers)
         response.force_close()
         return response
@@ -269,19 +269,19 @@ class Connection(web.RequestHandler):
 
     def _await_head(self) -> None:
         loop = asyncio.get_running_loop()
-        self._deadline = loop.call_later(self._doors.header_timeout_s, self._too_slow)
+        self._deadline = loop.call_later(self._limiter.header_timeout_s, self._too_slow)
 
     def _too_slow(self) -> None:
         self._deadline = None
         if self._is_between_requests:
-            self._doors.count("slow_head")
+            self._limiter.count("slow_head")
             self.force_close()
 
-    def _turn_away(self) -> None:
+    def _reject(self) -> None:
         self._forget_deadline()
-        self._doors.count("full")
+        self._limiter.count("full")
         if isinstance(self.transport, asyncio.WriteTransport) and not self.transport.is_closing():
-            self.transport.write(self._doors.full())
+            self.transport.write(self._limiter.full())
         self.force_close()
 
     def _forget_deadline(self) -> None:
@@ -291,13 +291,19 @@ class Connection(web.RequestHandler):
 
 
 async def listen(
-    server: web.Server, bound: socket.socket, doors: Doors, contexts: Contexts | None, *, backlog: int, **options: Any
+    server: web.Server,
+    bound: socket.socket,
+    limiter: ConnectionLimiter,
+    contexts: Contexts | None,
+    *,
+    backlog: int,
+    **options: Any,
 ) -> asyncio.Server:
     """Serve what comes in at ``bound``, by TLS with ``contexts``; ``options`` are those of aiohttp's connections."""
     loop = asyncio.get_running_loop()
 
     def make() -> Connection:
-        return Connection(server, doors, loop=loop, **options)
+        return Connection(server, limiter, loop=loop, **options)
 
-    first: Callable[[], asyncio.Protocol] = make if contexts is None else lambda: Handshake(make, doors, contexts)
+    first: Callable[[], asyncio.Protocol] = make if contexts is None else lambda: Handshake(make, limiter, contexts)
     return await loop.create_server(first, sock=bound, backlog=backlog)

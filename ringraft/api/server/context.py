@@ -52,7 +52,7 @@ class LeaderLease(Protocol):
         ...
 
 
-def founding_of(node: ServedNode) -> str | None:
+def founding_id_of(node: ServedNode) -> str | None:
     """Which of the clusters of its id this node belongs to; None while it does not know."""
     if node.replica is None:
         return node.identity.founding_id

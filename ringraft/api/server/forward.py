@@ -17,7 +17,7 @@ from yarl import URL
 from ringraft.api.server import strictjson
 from ringraft.api.server.read_your_writes import MIN_INDEX_HEADER
 from ringraft.api.server.route import JSON_TYPE, Call, Reply
-from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
 from ringraft.reach.book import bare
 from ringraft.telemetry.trace import passed_on
@@ -30,7 +30,7 @@ CONNECT_S_MAX = 1.0
 ANSWER_MARGIN_S = 0.5
 """How much longer than its own deadline the other node has for the answer to arrive."""
 
-TRY_ELSEWHERE = frozenset({"no_leader", "no_quorum", "shutting_down", "starting"})
+LEADERLESS_CODES = frozenset({"no_leader", "no_quorum", "shutting_down", "starting"})
 """What the other node says when it did nothing and a new leader may."""
 
 WHOLE_BYTES_MAX = 512 * 1024
@@ -48,7 +48,7 @@ class NoAnswer(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Passed:
+class Forwarded:
     """A request as it is passed on."""
 
     method: str
@@ -68,21 +68,23 @@ class Passed:
         return b"" if self.body is None else strictjson.canonical(self.body).encode()
 
 
-async def forward_to_node(call: Call, node_id: str, url: str, passed: Passed) -> Reply:
+async def forward_to_node(call: Call, node_id: str, url: str, forwarded: Forwarded) -> Reply:
     """Ask ``node_id`` at ``url`` on behalf of the caller. Raises NotSent, NoAnswer."""
-    raw = passed.raw
-    headers = _headers(call, passed)
-    headers[HOP_HEADER] = call.service.sign(call.principal, node_id, call.request_id, passed.method, passed.target, raw)
-    return await _send(call, url, passed, raw, headers, node_id)
+    raw = forwarded.raw
+    headers = _headers(call, forwarded)
+    headers[SIGNATURE_HEADER] = call.service.sign(
+        call.principal, node_id, call.request_id, forwarded.method, forwarded.target, raw
+    )
+    return await _send(call, url, forwarded, raw, headers, node_id)
 
 
-async def forward_to_any(call: Call, urls: Sequence[str], passed: Passed) -> Reply:
+async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) -> Reply:
     """Ask one of the cluster's nodes as the caller, with the caller's own credential.
 
     The first of ``urls`` is asked first, unless it is known to be silent; who is silent is asked last.
     """
-    raw = passed.raw
-    headers = _headers(call, passed) | passed_on(call.request_id)
+    raw = forwarded.raw
+    headers = _headers(call, forwarded) | passed_on(call.request_id)
     authorization = call.request.headers.get("Authorization")
     if authorization is not None:
         headers["Authorization"] = authorization
@@ -94,17 +96,17 @@ async def forward_to_any(call: Call, urls: Sequence[str], passed: Passed) -> Rep
     for address in call.node.book.order(by_address, first=leader):
         url = by_address[address]
         try:
-            return _as_answer_to(call, await _send(call, url, passed, raw, headers))
+            return _as_answer_to(call, await _send(call, url, forwarded, raw, headers))
         except (NotSent, NoAnswer) as error:
             failure = failure if isinstance(failure, NoAnswer) else error
     raise failure
 
 
-def _headers(call: Call, passed: Passed) -> dict[str, str]:
-    left_s = max(0.05, call.left_s() - passed.wait_s)
+def _headers(call: Call, forwarded: Forwarded) -> dict[str, str]:
+    left_s = max(0.05, call.left_s() - forwarded.wait_s)
     left_s = min(left_s, call.node.settings.http.request_timeout_max_s)
     headers = {"X-Ringraft-Timeout": f"{left_s:.3f}", "Accept": JSON_TYPE}
-    if passed.body is not None:
+    if forwarded.body is not None:
         headers["Content-Type"] = JSON_TYPE
     if call.key is not None:
         headers["Idempotency-Key"] = call.key
@@ -112,7 +114,7 @@ def _headers(call: Call, passed: Passed) -> dict[str, str]:
 
 
 async def _send(
-    call: Call, url: str, passed: Passed, raw: bytes, headers: Mapping[str, str], node_id: str | None = None
+    call: Call, url: str, forwarded: Forwarded, raw: bytes, headers: Mapping[str, str], node_id: str | None = None
 ) -> Reply:
     timeout = aiohttp.ClientTimeout(
         total=call.left_s() + ANSWER_MARGIN_S, sock_connect=min(CONNECT_S_MAX, call.left_s() + ANSWER_MARGIN_S)
@@ -120,8 +122,8 @@ async def _send(
     book, address, begun_s = call.node.book, bare(url), time.monotonic()
     try:
         async with call.node.client.request(
-            passed.method,
-            URL(url.rstrip("/") + passed.target, encoded=True),
+            forwarded.method,
+            URL(url.rstrip("/") + forwarded.target, encoded=True),
             data=_payload(raw),
             headers=headers,
             timeout=timeout,
@@ -129,7 +131,7 @@ async def _send(
             **call.node.channel.towards(node_id),
         ) as answer:
             body = await answer.read()
-            if not passed.wait_s:
+            if not forwarded.wait_s:
                 book.succeeded(address, time.monotonic() - begun_s)
             return _reply(answer, body)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
@@ -137,7 +139,7 @@ async def _send(
         log.debug("node not reached action=forward_not_sent url=%s error=%r", url, error)
         raise NotSent(f"{url} takes no connection") from error
     except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError, OSError) as error:
-        if not isinstance(error, TimeoutError) or time.monotonic() - begun_s >= CONNECT_S_MAX + passed.wait_s:
+        if not isinstance(error, TimeoutError) or time.monotonic() - begun_s >= CONNECT_S_MAX + forwarded.wait_s:
             # A caller in a hurry says nothing about the node.
             book.failed(address)
         log.info("no answer to a forwarded request action=forward_no_answer url=%s error=%r", url, error)
@@ -153,7 +155,7 @@ def _reply(answer: aiohttp.ClientResponse, body: bytes) -> Reply:
     kind = answer.content_type
     if answer.status == 503 and kind == PROBLEM_TYPE:
         problem = strictjson.parse(body, depth_max=64)
-        if problem.get("code") in TRY_ELSEWHERE and problem.get("outcome") == "not_applied":
+        if problem.get("code") in LEADERLESS_CODES and problem.get("outcome") == "not_applied":
             raise NotSent(str(problem.get("detail")))
     headers = {name: answer.headers[name] for name in RELAYED_HEADERS if name in answer.headers}
     served_by = answer.headers.get("X-Ringraft-Served-By") or answer.headers.get("X-Ringraft-Node")

@@ -29,7 +29,7 @@ _is_built_in_agent = Checker(AGENT).accepts
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class GameInfo:
     """A game as requests are checked against it."""
 
     name: str
@@ -46,22 +46,22 @@ class Known:
 def description(manifest: Manifest) -> bytes:
     """What the log keeps of a game.yaml for ``registered``."""
     tune = manifest.stages.get("tune")
-    said = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
-    packed: bytes = msgpack.packb(said | {"weights": None if tune is None else tune.weights})
+    reported = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
+    packed: bytes = msgpack.packb(reported | {"weights": None if tune is None else tune.weights})
     return packed
 
 
 @lru_cache(maxsize=256)
-def registered(record: GameRecord) -> Known:
+def registered(record: GameRecord) -> GameInfo:
     """A registered game."""
-    said = msgpack.unpackb(record.description)
-    weights = tuple(said["weights"]) if said["weights"] else None
-    players, stages = tuple(said["players"]), tuple(said["stages"])
-    return Known(record.name, BUNDLE, players, stages, record.agents, said["params"], weights)
+    reported = msgpack.unpackb(record.description)
+    weights = tuple(reported["weights"]) if reported["weights"] else None
+    players, stages = tuple(reported["players"]), tuple(reported["stages"])
+    return GameInfo(record.name, BUNDLE, players, stages, record.agents, reported["params"], weights)
 
 
 @cache
-def built_in() -> Mapping[str, Known]:
+def built_in() -> Mapping[str, GameInfo]:
     """The games of a worker with the extra ``selfplay``, by name."""
     facts: dict[str, tuple[tuple[int, ...], Mapping[str, Any]]] = {
         **{name: ((each.players,), {}) for name, each in BOARDS.items()},
@@ -69,19 +69,21 @@ def built_in() -> Mapping[str, Known]:
     }
     stages = ("selfplay", "train", "match")
     return {
-        name: Known(name, BUILT_IN, players, (*stages, "tune") if name == BUILT_IN_GAME else stages, BASELINES, params)
+        name: GameInfo(
+            name, BUILT_IN, players, (*stages, "tune") if name == BUILT_IN_GAME else stages, BASELINES, params
+        )
         for name, (players, params) in facts.items()
     }
 
 
-def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> Known | None:
+def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> GameInfo | None:
     """The game of this name: the registered one, else that of a worker's own executor for one of ``work_types``, else
     the built-in one. A worker's own executor does not hide the reserved names."""
     record = tables.games.get(name)
     if record is not None:
         return registered(record)
     if name not in RESERVED and any(has_own_executor(tables, work_type, name) for work_type in work_types):
-        return Known(name, EXECUTOR)
+        return GameInfo(name, EXECUTOR)
     return built_in().get(name)
 
 
@@ -110,7 +112,7 @@ def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[st
     return config, class_key(config, is_registered=record is not None)
 
 
-def faults_of(game: Known, config: Mapping[str, Any], work_types: Iterable[str], at: str = "") -> list[Fault]:
+def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[str], at: str = "") -> list[Fault]:
     """What in a config, whose fields have the right types, does not fit its game. ``at`` is the config's pointer."""
     if game.source == EXECUTOR:
         return []
@@ -130,15 +132,15 @@ def faults_of(game: Known, config: Mapping[str, Any], work_types: Iterable[str],
             hint = _hint(name, game.params, "declare it under params in game.yaml")
             faults.append(Fault(f"{at}/params", f"{game.name} has no parameter {shown(name)}; {hint}"))
     for member in ("candidate", "opponent", "opponents", "agents", "seats"):
-        said = config.get(member)
-        for agent in said if isinstance(said, list) else [said]:
+        reported = config.get(member)
+        for agent in reported if isinstance(reported, list) else [reported]:
             if isinstance(agent, str) and not _plays(game, agent):
                 hint = _hint(agent, game.agents, f"name a whole SHA-256, or one of {', '.join(game.agents)}")
                 faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is no agent of {game.name}; {hint}"))
     return faults
 
 
-def _plays(game: Known, agent: str) -> bool:
+def _plays(game: GameInfo, agent: str) -> bool:
     if game.source == BUILT_IN:
         return _is_built_in_agent(agent)
     return agent in game.agents or MODEL.fullmatch(agent) is not None

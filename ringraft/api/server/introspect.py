@@ -24,10 +24,10 @@ KNOWN_MAX = 1024
 ASKED_MAX = 32
 """Questions under way: whoever sends credentials of his own making must not make this node ask without end."""
 
-ASK_S = 2.0
+REQUEST_S = 2.0
 
 
-class Asking:
+class Introspector:
     """Asks, and believes the answer for a while."""
 
     def __init__(self, node: ServedNode) -> None:
@@ -62,7 +62,7 @@ class Asking:
                 async with self._node.client.get(
                     f"{urls[address].rstrip('/')}/whoami",
                     headers={"Authorization": authorization},
-                    timeout=aiohttp.ClientTimeout(total=ASK_S),
+                    timeout=aiohttp.ClientTimeout(total=REQUEST_S),
                     allow_redirects=False,
                     **self._node.channel.towards(),
                 ) as answer:
@@ -75,9 +75,9 @@ class Asking:
         raise Problem("no_leader", "no node of the cluster could say whose credential this is")
 
 
-def _principal(said: Any) -> Principal:
+def _principal(reported: Any) -> Principal:
     """Raises ValueError for an answer that names nobody."""
-    if not isinstance(said, dict) or not isinstance(said.get("name"), str):
+    if not isinstance(reported, dict) or not isinstance(reported.get("name"), str):
         raise ValueError("not an answer of /whoami")
-    node_id = said.get("node_id")
-    return Principal(said["name"], Role(str(said.get("role"))), node_id if isinstance(node_id, str) else None)
+    node_id = reported.get("node_id")
+    return Principal(reported["name"], Role(str(reported.get("role"))), node_id if isinstance(node_id, str) else None)

@@ -53,7 +53,7 @@ def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: 
         faults = [Fault("/config/board_type", hint, "unsatisfiable")]
     if faults or waits or work_type == "selfplay":
         return faults
-    return _of_material(tables, work_type, config, game_catalog.with_players(tables, dict(config))[1])
+    return _missing_inputs(tables, work_type, config, game_catalog.with_players(tables, dict(config))[1])
 
 
 def missing_extra_hint(tables: Tables, work_type: str, name: str) -> str | None:
@@ -84,8 +84,8 @@ def _of_type(tables: Tables, work_type: str) -> list[Fault]:
     if offered is None or work_type in offered:
         return []
     near = TYPE_OF_STAGE.get(work_type) or _nearest_type(work_type, offered)
-    told = f"no worker offers the work type {work_type!r}; did you mean {near!r}?"
-    return [Fault("/work_type", told, "unsatisfiable")] if near else []
+    message = f"no worker offers the work type {work_type!r}; did you mean {near!r}?"
+    return [Fault("/work_type", message, "unsatisfiable")] if near else []
 
 
 @lru_cache(maxsize=1024)
@@ -99,7 +99,7 @@ def _checker(work_type: str, is_registered: bool) -> Checker:
     return Checker(stage.bundle_arguments if is_registered else stage.arguments)
 
 
-def _of_material(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
+def _missing_inputs(tables: Tables, work_type: str, config: Mapping[str, Any], key: str) -> list[Fault]:
     """An item that names no files or players needs games or models of its config."""
     known = tables.configs.get(key)
     if work_type == "training" and "files" not in config and not (known and known.files):

@@ -8,21 +8,21 @@ from contextlib import suppress
 from dataclasses import replace
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.forward import NoAnswer, NotSent, Passed, forward_to_any, forward_to_node
+from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_any, forward_to_node
 from ringraft.api.server.partition import is_cut_off
 from ringraft.api.server.read_your_writes import CATCH_UP_S, INDEX_HEADER, parse_index
 from ringraft.api.server.route import Call, Consistency, Reply
 from ringraft.api.server.service import mint_key
 from ringraft.api.server.verbs import Verb
-from ringraft.auth.problems import Problem, of_rejected, of_repeat, repeated
+from ringraft.auth.problems import Problem, mark_unknown, of_rejected, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Role, Unavailable
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import Command, Done, Outcome, Rejected
 
-DECIDED_LATER = frozenset({"stale_epoch", "starting"})
+RETRY_OUTCOMES = frozenset({"stale_epoch", "starting"})
 """Refusals of the log itself that say nothing about the command: another leader, or a cluster that is being formed."""
 
-WORTH_WAITING = frozenset({"no_leader", "no_quorum", "starting"})
+RETRY_ERRORS = frozenset({"no_leader", "no_quorum", "starting"})
 """Refusals that a new leader ends; the others stay until somebody does something."""
 
 ASK_LEADER_S = 1.0
@@ -40,15 +40,15 @@ async def submit_verb(call: Call, verb: Verb, command: Command) -> Reply:
 
     Raises Problem: a refusal, 503 when nobody could take it in time, 504 when it may have been done.
     """
-    passed = Passed("POST", f"/work/{verb.name}", {}, call.body, call.wait_s)
-    outcome = await submit(call, command, passed, verb)
+    forwarded = Forwarded("POST", f"/work/{verb.name}", {}, call.body, call.wait_s)
+    outcome = await submit(call, command, forwarded, verb)
     if isinstance(outcome, Reply):
         return outcome
     return Reply(verb.answer(outcome.value, call.node.replica.machine, call.body))
 
 
-async def submit(call: Call, command: Command, passed: Passed, verb: Verb | None = None) -> Done | Reply:
-    """The outcome of a command decided here, or the leader's answer to ``passed``.
+async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb | None = None) -> Done | Reply:
+    """The outcome of a command decided here, or the leader's answer to ``forwarded``.
 
     ``verb`` makes the command's key once the call has one; None where no key is needed.
     """
@@ -60,8 +60,10 @@ async def submit(call: Call, command: Command, passed: Passed, verb: Verb | None
         except NotLeader as error:
             leader = error.leader_id
         except Unavailable as error:
-            if error.code not in WORTH_WAITING:
-                raise _too_late(call, True, error.code) if is_unknown else Problem(error.code, str(error)) from None
+            if error.code not in RETRY_ERRORS:
+                raise (
+                    _timeout_problem(call, True, error.code) if is_unknown else Problem(error.code, str(error))
+                ) from None
             code = error.code
         except Indeterminate as error:
             raise Problem("commit_unknown", f"{error}; repeat with the same key") from None
@@ -69,19 +71,19 @@ async def submit(call: Call, command: Command, passed: Passed, verb: Verb | None
             raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
         else:
             if isinstance(outcome, Done):
-                if call.is_hop:
+                if call.is_forwarded:
                     call.node.consensus.send_commit()  # The follower that forwarded it waits for the commit.
                 return outcome
-            if outcome.code not in DECIDED_LATER:
+            if outcome.code not in RETRY_OUTCOMES:
                 problem = of_rejected(outcome)
-                raise of_repeat(problem) if is_unknown and not _is_keyed(verb) else problem
+                raise mark_unknown(problem) if is_unknown and not _is_keyed(verb) else problem
             code = "starting" if outcome.code == "starting" else code
-        if call.is_hop:
+        if call.is_forwarded:
             raise Problem(code, f"{call.service.node_id} does not lead")
         if leader is not None and leader != call.service.node_id:
             try:
-                reply = await _write_at_leader(call, leader, passed)
-                return _of_repeat(reply) if is_unknown and not _is_keyed(verb) else reply
+                reply = await _write_at_leader(call, leader, forwarded)
+                return _with_unknown_outcome(reply) if is_unknown and not _is_keyed(verb) else reply
             except NoAnswer:
                 is_unknown = True
                 if verb is not None:
@@ -90,11 +92,11 @@ async def submit(call: Call, command: Command, passed: Passed, verb: Verb | None
             except NotSent:
                 pass
         if call.left_s() <= 0:
-            raise _too_late(call, is_unknown, code)
-        await call.service.leaders.chance(call.left_s(), since=since)
+            raise _timeout_problem(call, is_unknown, code)
+        await call.service.leaders.wait(call.left_s(), since=since)
 
 
-async def ensure_fresh(call: Call, consistency: Consistency, passed: Passed) -> Reply | None:
+async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarded) -> Reply | None:
     """For a read that is not stale: make this node's copy fresh enough, or get the leader's answer instead."""
     while True:
         leader: str | None = None
@@ -110,36 +112,36 @@ async def ensure_fresh(call: Call, consistency: Consistency, passed: Passed) -> 
         except NotLeader as error:
             leader = error.leader_id
         except Unavailable as error:
-            if error.code not in WORTH_WAITING:
+            if error.code not in RETRY_ERRORS:
                 raise Problem(error.code, str(error)) from None
             code = error.code
         except Indeterminate:
             code = "no_quorum"
-        if call.is_hop:
+        if call.is_forwarded:
             raise Problem(code, f"{call.service.node_id} does not lead")
         if leader is not None and leader != call.service.node_id:
             try:
-                return await _ask_leader(call, leader, passed)
+                return await _ask_leader(call, leader, forwarded)
             except (NotSent, NoAnswer):
                 pass
         if call.left_s() <= 0:
-            raise _too_late(call, False, code)
-        await call.service.leaders.chance(call.left_s(), since=since)
+            raise _timeout_problem(call, False, code)
+        await call.service.leaders.wait(call.left_s(), since=since)
 
 
-async def read_own_writes(call: Call, passed: Passed, *, may_be_old: bool) -> Reply | None:
+async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool) -> Reply | None:
     """None once this node's copy may answer a stale read; the leader's answer if this node lags. Raises Problem.
 
-    ``passed`` is the same read as a linearizable one. ``may_be_old``: the caller asked for ``consistency=stale``, and
+    ``forwarded`` is the linearizable form of the read. ``may_be_old``: the caller asked for ``consistency=stale``, and
     gets this node's copy when no leader answers.
     """
     service = call.service
     index = service.acknowledged.needed_by(call.request.headers)
-    while not await service.acknowledged.wait_applied(index) and passed.path not in OWN_VIEWS:
+    while not await service.acknowledged.wait_applied(index) and forwarded.path not in OWN_VIEWS:
         if not is_cut_off(service.status(), call.node.membership.members()):
             with suppress(TimeoutError, Problem):
                 async with asyncio.timeout(ASK_LEADER_S):
-                    return await ensure_fresh(call, Consistency.LINEARIZABLE, passed)
+                    return await ensure_fresh(call, Consistency.LINEARIZABLE, forwarded)
             if not may_be_old and call.left_s() > CATCH_UP_S:
                 await asyncio.sleep(CATCH_UP_S)
                 continue
@@ -155,15 +157,15 @@ async def read_own_writes(call: Call, passed: Passed, *, may_be_old: bool) -> Re
     return None
 
 
-async def forward_to_cluster(call: Call, passed: Passed) -> Reply:
+async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
     """At a node without a log: any node of the cluster answers."""
-    ensure_key(call, passed)
+    ensure_key(call, forwarded)
     is_unknown = False
     while True:
         try:
-            reply = await forward_to_any(call, call.node.cluster_addresses, passed)
+            reply = await forward_to_any(call, call.node.cluster_addresses, forwarded)
         except NoAnswer:
-            is_unknown = passed.method != "GET"
+            is_unknown = forwarded.method != "GET"
         except NotSent:
             pass
         else:
@@ -188,27 +190,27 @@ async def _propose(call: Call, command: Command) -> Outcome:
     return outcome
 
 
-async def _write_at_leader(call: Call, leader: str, passed: Passed) -> Reply:
+async def _write_at_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
     """The leader's answer to a write, once the write is applied here too, unless this node lags."""
-    reply = await _ask_leader(call, leader, passed)
+    reply = await _ask_leader(call, leader, forwarded)
     call.service.acknowledged.note(reply.headers.get(INDEX_HEADER))
     if reply.status < 300:
         await call.service.acknowledged.wait_applied(parse_index(reply.headers.get(INDEX_HEADER)))
     return reply
 
 
-async def _ask_leader(call: Call, leader: str, passed: Passed) -> Reply:
+async def _ask_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
     url = call.service.leader_url(leader)
     if url is None:
         raise NotSent(f"no address of {leader} is known")
     if call.query.get("redirect"):
         return Reply(b"", 307, headers={"Location": url.rstrip("/") + redirect_target(call)})
-    ensure_key(call, passed)
+    ensure_key(call, forwarded)
     call.node.metrics.forwarded()
-    return await forward_to_node(call, leader, url, passed)
+    return await forward_to_node(call, leader, url, forwarded)
 
 
-def _too_late(call: Call, is_unknown: bool, code: str) -> Problem:
+def _timeout_problem(call: Call, is_unknown: bool, code: str) -> Problem:
     if is_unknown:
         return Problem("commit_unknown", "the leader gave no answer in time; repeat with the same key")
     return call.service.no_leader(code)
@@ -219,23 +221,23 @@ def _is_keyed(verb: Verb | None) -> bool:
     return verb is None or verb.is_keyed
 
 
-def _of_repeat(reply: Reply) -> Reply:
+def _with_unknown_outcome(reply: Reply) -> Reply:
     """Another node's answer to a call whose first try may have been done."""
     if reply.status != 409 or not isinstance(reply.body, bytes):
         return reply
-    return replace(reply, body=strictjson.dump(repeated(json.loads(reply.body))))
+    return replace(reply, body=strictjson.dump(with_unknown_outcome(json.loads(reply.body))))
 
 
-def ensure_key(call: Call, passed: Passed) -> None:
+def ensure_key(call: Call, forwarded: Forwarded) -> None:
     """A write that is passed on has a key, the caller's or one of ours, and the caller is told it."""
     # What may be kept locally is known by the caller's key or the items' ids: a key of ours would hide that
     # it has none.
-    if call.key is None and passed.method == "POST" and not passed.query.get("local"):
+    if call.key is None and forwarded.method == "POST" and not forwarded.query.get("local"):
         call.key = mint_key()
         call.headers["Idempotency-Key"] = call.key
 
 
 def redirect_target(call: Call) -> str:
     """The path and query of the call without what was answered here."""
-    passed = Passed("GET", call.request.path, {k: v for k, v in call.query.items() if k != "redirect"}, None)
-    return passed.target
+    forwarded = Forwarded("GET", call.request.path, {k: v for k, v in call.query.items() if k != "redirect"}, None)
+    return forwarded.target

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable
 
 from ringraft.consensus.base import Leadership
 
-LOOK_S = 0.02
+POLL_S = 0.02
 """The pause between two tries at the same leader, and how often the consensus is looked at while nobody tells."""
 
 
@@ -20,7 +20,7 @@ class LeaderWait:
         self._leads = leads
         self._waiting: list[asyncio.Future[None]] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._heeding: list[Callable[[], None]] = []
+        self._subscribers: list[Callable[[], None]] = []
 
     def __len__(self) -> int:
         """How many requests wait."""
@@ -32,14 +32,14 @@ class LeaderWait:
             if leadership.leader_id is not None:
                 self.changes += 1
                 self._wake()
-                for heed in self._heeding:
-                    heed()
+                for subscribe in self._subscribers:
+                    subscribe()
 
-    def heed(self, changed: Callable[[], None]) -> None:
+    def subscribe(self, changed: Callable[[], None]) -> None:
         """Call ``changed`` whenever ``follow`` hears that somebody came to lead."""
-        self._heeding.append(changed)
+        self._subscribers.append(changed)
 
-    async def chance(self, wait_s: float, *, since: int) -> None:
+    async def wait(self, wait_s: float, *, since: int) -> None:
         """Return when there is a leader to try, or when ``wait_s`` is over.
 
         ``since`` is what ``changes`` was before the last try: who came to lead after it is tried at once, and
@@ -51,7 +51,7 @@ class LeaderWait:
         woken: asyncio.Future[None] = loop.create_future()
         self._waiting.append(woken)
         if self._timer is None:
-            self._timer = loop.call_later(LOOK_S, self._look)
+            self._timer = loop.call_later(POLL_S, self._poll)
         try:
             await asyncio.wait({woken}, timeout=wait_s)
         finally:
@@ -64,7 +64,7 @@ class LeaderWait:
                 woken.set_result(None)
         self._waiting.clear()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._timer = None
         self._waiting = [w for w in self._waiting if not w.done()]
         if not self._waiting:
@@ -72,4 +72,4 @@ class LeaderWait:
         if self._leads():
             self._wake()
         else:
-            self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll)

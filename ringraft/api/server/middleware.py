@@ -15,15 +15,15 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.audit import enter, is_audited
-from ringraft.api.server.context import founding_of
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.audit import audit_request, is_audited
+from ringraft.api.server.context import founding_id_of
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, forward_to_cluster, read_own_writes
 from ringraft.api.server.query import parse_query, parse_text
 from ringraft.api.server.route import CALL, JSON_TYPE, Bound, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.stream_proxy import from_cluster
-from ringraft.auth.node_signature import HOP_HEADER, Hop
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.auth.problems import PROBLEM_TYPE, RETRY_AFTER_S, Problem, document, of_faults
 from ringraft.base.schema import NAME, Checker, Number, Object, shown
@@ -50,7 +50,7 @@ class _Endpoint:
     checker: Checker | None
 
 
-class Gate:
+class Middleware:
     """Serves requests by the route table."""
 
     def __init__(self, service: Service) -> None:
@@ -99,11 +99,11 @@ class Gate:
 
     async def _authenticate(self, call: Call, route: Route | None) -> None:
         self._check_origin(call.request, route)
-        if (hop := self._hop(call)) is not None:
-            call.principal = hop.principal
+        if (signature := self._verify_signature(call)) is not None:
+            call.principal = signature.principal
             return
         call.principal = await self._principal(call.request, route is not None and route.is_open)
-        self._service.allowance.take(call.principal)
+        self._service.rate_limiter.take(call.principal)
 
     async def _handle(self, call: Call, endpoint: _Endpoint) -> web.StreamResponse:
         route, checker = endpoint.route, endpoint.checker
@@ -111,39 +111,39 @@ class Gate:
         call.route = route
         authorise(call, route)
         begin_span(call, route)
-        check_fresh(call, route)
+        check_replay(call, route)
         check_cluster(call)
         self._read_query(call, route, endpoint.query)
-        raw = await self._read_body(call, route, checker, call.hop)
-        if not route.takes_turns:
+        raw = await self._read_body(call, route, checker, call.signature)
+        if not route.is_fair_queued:
             return await self._decide(call, route, checker, raw)
-        async with self._service.turns.turn(call.principal.account, len(raw or b""), end_s=call.end_s):
+        async with self._service.fair_queue.ticket(call.principal.account, len(raw or b""), end_s=call.end_s):
             return await self._decide(call, route, checker, raw)
 
     async def _decide(self, call: Call, route: Route, checker: Checker | None, raw: bytes | None) -> web.StreamResponse:
         if raw is not None:
             call.body = self._parse(raw)
         if checker is not None and not checker.accepts(call.body):
-            await self._check_anew(call, route, checker)
+            await self._recheck(call, route, checker)
         call.wait_s = float(call.query.get("wait_s") or (isinstance(call.body, dict) and call.body.get("wait_s")) or 0)
         call.end_s += call.wait_s
-        if is_audited(route) and not call.is_hop:
-            await enter(call, route, call.request.path, call.body, self._service.node_id)
+        if is_audited(route) and not call.is_forwarded:
+            await audit_request(call, route, call.request.path, call.body, self._service.node_id)
         reply = await self._answer(call, route)
         return reply if isinstance(reply, web.StreamResponse) else self._response(call, reply)
 
-    def _hop(self, call: Call) -> Hop | None:
+    def _verify_signature(self, call: Call) -> NodeSignature | None:
         request = call.request
-        value = request.headers.get(HOP_HEADER)
+        value = request.headers.get(SIGNATURE_HEADER)
         if value is None:
             return None
-        hop = self._service.signer.check(
+        signature = self._service.signer.check(
             value, to=self._service.node_id, method=request.method, target=request.raw_path
         )
-        call.hop = hop
-        call.request_id = hop.request_id[:REQUEST_ID_CHARS_MAX]
+        call.signature = signature
+        call.request_id = signature.request_id[:REQUEST_ID_CHARS_MAX]
         trace.serve(call.request_id)
-        return hop
+        return signature
 
     async def _principal(self, request: web.Request, is_open: bool) -> Principal:
         values = request.headers.getall("Authorization", [])
@@ -155,7 +155,7 @@ class Gate:
 
     def _check_origin(self, request: web.Request, route: Route | None) -> None:
         """Where no credential is needed any page in a browser on this machine could ask everything."""
-        is_admin = route is not None and Role.ADMIN in route.roles and HOP_HEADER not in request.headers
+        is_admin = route is not None and Role.ADMIN in route.roles and SIGNATURE_HEADER not in request.headers
         if is_admin or self._service.credentials.is_open:
             writes = is_admin or request.method not in ("GET", "HEAD") or (route is not None and route.writes)
             self._service.host_rule.check(request.headers, writes=writes)
@@ -171,7 +171,7 @@ class Gate:
 
     def _read_query(self, call: Call, route: Route, query: Object) -> None:
         request, http = call.request, call.node.settings.http
-        call.query, faults = ({}, []) if route.is_passage else parse_query(query, request.query.items())
+        call.query, faults = ({}, []) if route.is_proxy else parse_query(query, request.query.items())
         for name, known in route.path_fields.items():
             known.type.explain(parse_text(known.type, call.params[name]), f"path:{name}", faults)
         timeout_s = call.query.pop("timeout_s", None)
@@ -187,7 +187,9 @@ class Gate:
             raise of_faults(faults)
         call.end_s = asyncio.get_running_loop().time() + (timeout_s or http.request_timeout_s)
 
-    async def _read_body(self, call: Call, route: Route, checker: Checker | None, hop: Hop | None) -> bytes | None:
+    async def _read_body(
+        self, call: Call, route: Route, checker: Checker | None, signature: NodeSignature | None
+    ) -> bytes | None:
         """JSON that is still to be read; None where the call has its body already."""
         request, http = call.request, call.node.settings.http
         raw: bytes | None = None
@@ -202,11 +204,11 @@ class Gate:
             self._check_media_type(request)
             limit = http.batch_body_bytes_max if route.body_bound is Bound.BATCH else http.body_bytes_max
             raw = await _read(request, limit, http.body_timeout_s)
-        if hop is not None:
-            hop.check_body(call.body if route.takes_bytes else raw or b"")
+        if signature is not None:
+            signature.check_body(call.body if route.takes_bytes else raw or b"")
         return raw
 
-    async def _check_anew(self, call: Call, route: Route, checker: Checker) -> None:
+    async def _recheck(self, call: Call, route: Route, checker: Checker) -> None:
         """Refuse a body (422) that does not fit by the log's limits, which it waits for where it must."""
         if not self._service.has_limits.is_set():
             await self._service.wait_limits(call.end_s)
@@ -234,33 +236,33 @@ class Gate:
 
     async def _answer(self, call: Call, route: Route) -> Reply | web.StreamResponse:
         service = self._service
-        if not service.is_member and not route.is_local and not route.upgrades:
-            if call.is_hop:
+        if not service.has_log and not route.is_local and not route.upgrades:
+            if call.is_forwarded:
                 raise Problem("conflict", f"{service.node_id} keeps no log: ask a node that does, and without a relay")
-            passed = self._passed(call, route)
+            forwarded = self._passed(call, route)
             if route.method == "GET" and EVENT_STREAM in call.request.headers.get("Accept", ""):
-                return await from_cluster(call, passed)
-            return await forward_to_cluster(call, passed)
-        if route.consistency is not None and service.is_member:
+                return await from_cluster(call, forwarded)
+            return await forward_to_cluster(call, forwarded)
+        if route.consistency is not None and service.has_log:
             asked = call.query.pop("consistency", None)
             consistency = Consistency(asked or route.consistency)
             if consistency is Consistency.STALE:
-                passed = self._passed(call, route, Consistency.LINEARIZABLE)
-                reply = await read_own_writes(call, passed, may_be_old=asked is not None)
+                forwarded = self._passed(call, route, Consistency.LINEARIZABLE)
+                reply = await read_own_writes(call, forwarded, may_be_old=asked is not None)
             else:
                 reply = await ensure_fresh(call, consistency, self._passed(call, route, consistency))
             if reply is not None:
                 return reply
-        elif service.is_member and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
+        elif service.has_log and route.method == "GET" and not (route.writes or route.is_open or route.upgrades):
             await service.acknowledged.wait_applied(service.acknowledged.needed_by(call.request.headers))
         return await route.handler(call)
 
-    def _passed(self, call: Call, route: Route, consistency: Consistency | None = None) -> Passed:
+    def _passed(self, call: Call, route: Route, consistency: Consistency | None = None) -> Forwarded:
         query = {name: value for name, value in call.query.items() if name != "redirect"}
         if consistency is not None:
             query["consistency"] = str(consistency)
         body = call.body if route.body is not None else None
-        return Passed(route.method, call.request.path, query, body, call.wait_s)
+        return Forwarded(route.method, call.request.path, query, body, call.wait_s)
 
     def _response(self, call: Call, reply: Reply) -> web.Response:
         call.headers.update(reply.headers)
@@ -304,35 +306,37 @@ def authorise(call: Call, route: Route) -> None:
 def begin_span(call: Call, route: Route) -> None:
     """From here on the request is a part of its caller's trace, or begins one."""
     header = call.request.headers.get(trace.TRACE_HEADER)
-    within = trace.traced_request() if call.is_hop else trace.place_of(header)
+    within = trace.traced_request() if call.is_forwarded else trace.place_of(header)
     if not within and route.is_routine:
         return
     facts = {"http.request.method": route.method, "http.route": route.path}
     name = f"{route.method} {route.path}"
     call.span = trace.tracer.begin(name, "SERVER", facts, within=within, place=call.request_id)
     trace.serve(call.span.place)
-    if not call.is_hop:
+    if not call.is_forwarded:
         call.request_id = call.span.place
 
 
-def check_fresh(call: Call, route: Route) -> None:
+def check_replay(call: Call, route: Route) -> None:
     """Refuse (403) a recorded request to a route that only administrators may use."""
-    if call.hop is not None and route.is_privileged:
-        call.service.fresh_hops.take(call.hop)
+    if call.signature is not None and route.is_privileged:
+        call.service.replay_guard.take(call.signature)
 
 
 def check_cluster(call: Call) -> None:
     """Refuse (403) what is meant for another cluster: its ids and tokens may be those of other work here."""
     meant, own = call.request.headers.get(CLUSTER_HEADER), call.node.identity.cluster_id
     if meant is not None and own is not None and meant != own:
-        told = f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(meant)}"
-        raise Problem("forbidden", told)
-    founding, founded = call.request.headers.get(FOUNDING_HEADER), founding_of(call.node)
-    if founding is not None and founded is None and call.service.is_member:
+        message = f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(meant)}"
+        raise Problem("forbidden", message)
+    founding, founded = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
+    if founding is not None and founded is None and call.service.has_log:
         raise Problem("starting", f"{call.service.node_id} does not know yet whether its cluster is the one meant")
     if founding is not None and founded is not None and founding != founded:
-        told = f"foreign_cluster: this one of {own} was founded as {founded}, and this request is for {shown(founding)}"
-        raise Problem("forbidden", told)
+        message = (
+            f"foreign_cluster: this one of {own} was founded as {founded}, and this request is for {shown(founding)}"
+        )
+        raise Problem("forbidden", message)
 
 
 def unauthenticated() -> Problem:
@@ -364,7 +368,7 @@ def _too_large(limit: int) -> Problem:
     return Problem("too_large", f"the body has more than {limit} bytes", closes=True)
 
 
-async def stamp(request: web.Request, response: web.StreamResponse) -> None:
+async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
     """Put the headers on that every answer carries; a signal, so that streams have them too.
 
     Here ends the request's span: a stream has no end that would say how long it took to answer.
@@ -380,7 +384,7 @@ async def stamp(request: web.Request, response: web.StreamResponse) -> None:
     headers["X-Ringraft-Request-Id"] = call.request_id
     headers["X-Content-Type-Options"] = "nosniff"
     headers["Server"] = "ringraft"
-    if service.is_member:
+    if service.has_log:
         status = service.status()
         if status.acting_leader_id is not None:
             headers["X-Ringraft-Leader"] = status.acting_leader_id

@@ -6,16 +6,16 @@ import asyncio
 import json
 from typing import Any, Final
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.service import Service, mint_key
-from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import Principal, Role
 
-ASK_S: Final = 5.0
+REQUEST_S: Final = 5.0
 ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
-class NotTold(Exception):
+class PeerError(Exception):
     """A voter did not say what it was asked for."""
 
 
@@ -23,13 +23,13 @@ async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, 
     """The answer of ``GET path`` there. Raises NotTold, TimeoutError, aiohttp.ClientError, OSError."""
     url = service.leader_url(node_id)
     if url is None:
-        raise NotTold(f"no address of {node_id} is known")
-    target = Passed("GET", path, query, None).target
+        raise PeerError(f"no address of {node_id} is known")
+    target = Forwarded("GET", path, query, None).target
     asker = Principal(service.node_id, Role.PEER, service.node_id)
     signature = service.sign(asker, node_id, mint_key()[5:21], "GET", target)
-    headers = {HOP_HEADER: signature}
+    headers = {SIGNATURE_HEADER: signature}
     async with (
-        asyncio.timeout(ASK_S),
+        asyncio.timeout(REQUEST_S),
         service.node.client.get(
             url.rstrip("/") + target, headers=headers, allow_redirects=False, **service.node.channel.towards(node_id)
         ) as answer,
@@ -38,11 +38,11 @@ async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, 
         async for part in answer.content.iter_any():
             raw += part
             if len(raw) > ANSWER_BYTES_MAX:
-                raise NotTold(f"{node_id} answers more than {ANSWER_BYTES_MAX} bytes")
+                raise PeerError(f"{node_id} answers more than {ANSWER_BYTES_MAX} bytes")
     try:
-        said = json.loads(raw)
+        reported = json.loads(raw)
     except (ValueError, RecursionError):
-        said = None
-    if answer.status != 200 or not isinstance(said, dict):
-        raise NotTold(f"{node_id} answers {answer.status}")
-    return said
+        reported = None
+    if answer.status != 200 or not isinstance(reported, dict):
+        raise PeerError(f"{node_id} answers {answer.status}")
+    return reported

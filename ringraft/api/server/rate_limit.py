@@ -17,7 +17,7 @@ WITHOUT_LIMIT = frozenset({Role.OPEN, Role.ADMIN, Role.PEER})
 """Health checks, operators and the nodes themselves: a cluster in need must hear those."""
 
 
-class Allowance:
+class RateLimiter:
     """Counts the requests of each principal at this node."""
 
     def __init__(self, per_s: float, now_s: Callable[[], float] = time.monotonic) -> None:

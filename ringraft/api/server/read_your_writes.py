@@ -29,7 +29,7 @@ def parse_index(text: str | None) -> int:
     return int(text) if text and len(text) <= INDEX_DIGITS_MAX and text.isdecimal() else 0
 
 
-class Acknowledged:
+class AcknowledgedIndex:
     """The highest log index behind a write that this node has forwarded and answered."""
 
     def __init__(self, node: ServedNode) -> None:

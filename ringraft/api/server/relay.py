@@ -24,13 +24,13 @@ PROBE_S: Final = 2.0
 """How long a node may take to answer at the address it named before it counts as not reachable there."""
 
 
-class RelaySide:
+class Relay:
     """A node's part in relaying: the connections it holds, and the ways to everybody else."""
 
     def __init__(self, service: Service, table: Sequence[Route]) -> None:
         settings = service.node.settings
         self._service = service
-        self._routes = [route for route in table if not route.is_passage]
+        self._routes = [route for route in table if not route.is_proxy]
         self.config = settings.relay
         self.holder = Holder(connections_max=settings.relay.connections_max)
         own = [settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
@@ -70,7 +70,7 @@ class RelaySide:
                 continue
         return False
 
-    async def way(self, node_id: str) -> tuple[str, str, str]:
+    async def resolve(self, node_id: str) -> tuple[str, str, str]:
         """``(id to sign for, host:port to connect to, path before the target)`` of a node not held here.
 
         Raises Problem.
@@ -100,4 +100,4 @@ class RelaySide:
             raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
 
 
-RELAY = web.AppKey("relay", RelaySide)
+RELAY = web.AppKey("relay", Relay)

@@ -13,7 +13,7 @@ from aiohttp import web
 from ringraft.api.server.context import ServedNode
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Verb
-from ringraft.auth.node_signature import Hop
+from ringraft.auth.node_signature import NodeSignature
 from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.base.schema import Boolean, Choice, Field, Number, Object
 from ringraft.state.commands import Op
@@ -90,7 +90,7 @@ class Route:
     upgrades: bool = False
     takes_bytes: bool = False
     """Its body is bytes and no JSON."""
-    is_passage: bool = False
+    is_proxy: bool = False
     """What it takes is for a route of another node to check: any query, and slashes in the last part of its path."""
     is_asset: bool = False
     """It is a file that a page is made of, and no part of the API: OpenAPI leaves it out."""
@@ -100,7 +100,7 @@ class Route:
     @property
     def pattern(self) -> str:
         """The path as the router takes it."""
-        return self.path.replace("{path}", "{path:.+}") if self.is_passage else self.path
+        return self.path.replace("{path}", "{path:.+}") if self.is_proxy else self.path
 
     @property
     def is_cluster(self) -> bool:
@@ -108,7 +108,7 @@ class Route:
         return self.writes or self.consistency is not None
 
     @property
-    def takes_turns(self) -> bool:
+    def is_fair_queued(self) -> bool:
         """Submitters ask it as often as they like, and each time it costs the cluster something; nodes do not."""
         return self.writes and self.roles == (Role.SUBMITTER,)
 
@@ -162,7 +162,7 @@ class Call:
     """How long it takes; told only once it is known who asks, so that strangers fill nobody's traces."""
     route: Route | None = None
     principal: Principal = NOBODY
-    hop: Hop | None = None
+    signature: NodeSignature | None = None
     """Another node forwarded it, with these words: it must not travel further."""
     query: dict[str, Any] = field(default_factory=dict)
     body: Any = None
@@ -177,8 +177,8 @@ class Call:
     """Headers that take the place of this node's own, from the node that served it."""
 
     @property
-    def is_hop(self) -> bool:
-        return self.hop is not None
+    def is_forwarded(self) -> bool:
+        return self.signature is not None
 
     @property
     def node(self) -> ServedNode:
@@ -199,7 +199,7 @@ class Call:
 
     def is_revoked(self) -> bool:
         """The credential that opened this call opens it no more. What another node passed on that one looks to."""
-        if self.is_hop or not self.service.is_member or self.route is None:
+        if self.is_forwarded or not self.service.has_log or self.route is None:
             return False
         principal = self.service.credentials.principal(self.request.headers.get("Authorization"))
         return principal is None or not principal.may(self.route.roles)

@@ -10,16 +10,16 @@ from collections.abc import Mapping
 from typing import Any
 
 from ringraft.api.server.context import ServedNode
-from ringraft.api.server.fair_queue import Turns
-from ringraft.api.server.introspect import Asking
+from ringraft.api.server.fair_queue import FairQueue
+from ringraft.api.server.introspect import Introspector
 from ringraft.api.server.leader_wait import LeaderWait
 from ringraft.api.server.partition import reached_voters, voter_ids
-from ringraft.api.server.rate_limit import Allowance
-from ringraft.api.server.read_your_writes import Acknowledged
+from ringraft.api.server.rate_limit import RateLimiter
+from ringraft.api.server.read_your_writes import AcknowledgedIndex
 from ringraft.api.server.verbs import Submission
-from ringraft.auth.node_signature import Fresh, HopSigner
+from ringraft.auth.node_signature import NodeSigner, ReplayGuard
 from ringraft.auth.principals import ADMIN, Credentials, HostRule, Principal, host_names
-from ringraft.auth.problems import Problem, Where
+from ringraft.auth.problems import LeaderHint, Problem
 from ringraft.consensus.base import Made, Status
 from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
@@ -39,12 +39,12 @@ class Service:
         is_open = secret is None and not has_token_only
         others = {one: ADMIN for one in settings.auth.keys()[1:] if one is not None}
         self.credentials = credentials or Credentials(secret, others, logged=self, is_open=is_open)
-        self.asking = Asking(node)
-        self.signer = HopSigner.guest() if has_token_only else HopSigner(*settings.auth.keys())
-        self.fresh_hops = Fresh()
-        self.acknowledged = Acknowledged(node)
-        self.allowance = Allowance(settings.http.requests_per_s)
-        self.turns = Turns()
+        self.introspector = Introspector(node)
+        self.signer = NodeSigner.guest() if has_token_only else NodeSigner(*settings.auth.keys())
+        self.replay_guard = ReplayGuard()
+        self.acknowledged = AcknowledgedIndex(node)
+        self.rate_limiter = RateLimiter(settings.http.requests_per_s)
+        self.fair_queue = FairQueue()
         self.submission = Submission(self.limits(), self.tables)
         self.has_limits = asyncio.Event()
         """``submission`` and the routes are made for the log's limits: not before this node knows them, nor while
@@ -103,12 +103,12 @@ class Service:
     async def identify(self, authorization: str | None) -> Principal | None:
         """Whom an ``Authorization`` header speaks for; None when it names nobody. Raises Problem: nobody can tell."""
         principal = self.credentials.principal(authorization)
-        if principal is None and authorization is not None and not self.is_member:
-            return await self.asking.principal(authorization)
+        if principal is None and authorization is not None and not self.has_log:
+            return await self.introspector.principal(authorization)
         return principal
 
     @property
-    def is_member(self) -> bool:
+    def has_log(self) -> bool:
         """This node keeps a copy of the log; otherwise it asks the cluster."""
         return self.node.replica is not None
 
@@ -117,12 +117,12 @@ class Service:
         status: Status = self.node.replica.status()
         return status
 
-    def where(self) -> Where:
+    def where(self) -> LeaderHint:
         """Who leads, as problem documents say it."""
         leader = self.node.leader()
         if leader.node_id is None:
-            return Where(None, leader.term)
-        return Where({"id": leader.node_id, "url": leader.url or ""}, leader.term)
+            return LeaderHint(None, leader.term)
+        return LeaderHint({"id": leader.node_id, "url": leader.url or ""}, leader.term)
 
     def leader_url(self, leader_id: str) -> str | None:
         """Where ``leader_id``'s API is; None when the configuration does not say."""
@@ -149,8 +149,8 @@ class Service:
         if code == "no_leader" and 2 * reached <= voters:
             code = "no_quorum"
         if code == "no_quorum":
-            told = f"{reached} of {voters} voters can be reached from here, {voters // 2 + 1} are needed"
-            return Problem("no_quorum", told)
+            message = f"{reached} of {voters} voters can be reached from here, {voters // 2 + 1} are needed"
+            return Problem("no_quorum", message)
         if code == "starting":
             return Problem("starting", "the log is still being replayed, or the cluster is being formed")
         return Problem("no_leader", "nobody leads and nobody was elected within the request's timeout")

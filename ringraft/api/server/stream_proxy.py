@@ -12,10 +12,10 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from ringraft.api.server.forward import CONNECT_S_MAX, Passed
+from ringraft.api.server.forward import CONNECT_S_MAX, Forwarded
 from ringraft.api.server.relay import RELAY
 from ringraft.api.server.route import Call
-from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import Problem
 from ringraft.reach.book import bare
 from ringraft.relay.answering import ask
@@ -28,11 +28,11 @@ from ringraft.telemetry.trace import passed_on
 log = logging.getLogger(__name__)
 
 STREAM_HEADERS = (*REQUEST_HEADERS, "Authorization", "Last-Event-ID")
-AGAIN_S = 0.1
+RETRY_S = 0.1
 """Between two rounds of asking everybody."""
 
 
-class Onward:
+class StreamProxy:
     """The answer to the caller, passed on as it comes."""
 
     def __init__(self, call: Call, node_id: str) -> None:
@@ -74,28 +74,28 @@ class Onward:
 
 
 async def ask_node(
-    call: Call, answering: Onward, target: str, headers: Mapping[str, str], *, idle_s: float
+    call: Call, proxy: StreamProxy, target: str, headers: Mapping[str, str], *, idle_s: float
 ) -> web.StreamResponse:
-    """Ask the node of ``answering`` on the caller's behalf, by whatever way it is reached, and pass its answer on.
+    """Ask the node of ``proxy`` on the caller's behalf, by whatever way it is reached, and pass its answer on.
 
     ``idle_s`` is how long nothing may come. Raises Problem.
     """
-    side = call.request.app[RELAY]
-    link = side.holder.link(answering.node_id)
+    relay = call.request.app[RELAY]
+    link = relay.holder.link(proxy.node_id)
     if link is not None:
-        return await _over(call, link, target, headers, answering, idle_s)
-    return await _straight(call, await side.way(answering.node_id), target, headers, answering, idle_s)
+        return await _via_link(call, link, target, headers, proxy, idle_s)
+    return await _direct(call, await relay.resolve(proxy.node_id), target, headers, proxy, idle_s)
 
 
-async def _over(
-    call: Call, link: Link, target: str, headers: Mapping[str, str], answering: Onward, idle_s: float
+async def _via_link(
+    call: Call, link: Link, target: str, headers: Mapping[str, str], proxy: StreamProxy, idle_s: float
 ) -> web.StreamResponse:
-    node_id, who, body = answering.node_id, call.principal, call.body or b""
+    node_id, who, body = proxy.node_id, call.principal, call.body or b""
     signature = call.service.sign(who, node_id, call.request_id, call.request.method, target, body)
     head: Head = {
         "method": call.request.method,
         "target": target,
-        "headers": {**headers, HOP_HEADER: signature},
+        "headers": {**headers, SIGNATURE_HEADER: signature},
         "principal": [who.name, str(who.role), who.node_id],
     }
     try:
@@ -107,23 +107,23 @@ async def _over(
     except Reset as fault:
         raise Problem("unreachable", f"{node_id} cannot be reached: {fault}") from None
     try:
-        await ask(stream, body, idle_s=idle_s, send=answering.begin, take=answering.take)
+        await ask(stream, body, idle_s=idle_s, send=proxy.begin, take=proxy.take)
     except (Reset, Slow) as fault:
-        raise answering.broken(f"{node_id}: {fault}") from None
-    return await answering.end()
+        raise proxy.broken(f"{node_id}: {fault}") from None
+    return await proxy.end()
 
 
-async def _straight(
+async def _direct(
     call: Call,
-    way: tuple[str, str, str],
+    resolve: tuple[str, str, str],
     target: str,
     headers: Mapping[str, str],
-    answering: Onward,
+    proxy: StreamProxy,
     idle_s: float,
 ) -> web.StreamResponse:
-    asked, address, before = way
-    if before and call.is_hop:
-        raise Problem("unreachable", f"{answering.node_id} has no connection here at this moment")
+    asked, address, before = resolve
+    if before and call.is_forwarded:
+        raise Problem("unreachable", f"{proxy.node_id} has no connection here at this moment")
     target, body = before + target, call.body or b""
     signature = call.service.sign(call.principal, asked, call.request_id, call.request.method, target, body)
     try:
@@ -131,7 +131,7 @@ async def _straight(
             call.request.method,
             URL(call.node.channel.url(address) + target, encoded=True),
             data=body or None,
-            headers={**headers, HOP_HEADER: signature},
+            headers={**headers, SIGNATURE_HEADER: signature},
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX, sock_read=idle_s),
             allow_redirects=False,
             auto_decompress=False,
@@ -139,17 +139,17 @@ async def _straight(
         ) as answer:
             if answer.headers.get("X-Ringraft-Node") != asked:
                 raise Problem("unreachable", f"what answers at {address} is not {asked}")
-            await answering.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
+            await proxy.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
             async for data in answer.content.iter_chunked(CHUNK_BYTES):
-                await answering.take(data)
+                await proxy.take(data)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
         raise Problem("unreachable", f"{asked} takes no connection at {address}") from None
     except (aiohttp.ClientError, OSError, TimeoutError) as fault:
-        raise answering.broken(f"{asked} at {address}: {type(fault).__name__}") from None
-    return await answering.end()
+        raise proxy.broken(f"{asked} at {address}: {type(fault).__name__}") from None
+    return await proxy.end()
 
 
-async def from_cluster(call: Call, passed: Passed) -> web.StreamResponse:
+async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
     """At a node without a log: the answer of whichever node of the cluster gives one, with the caller's credential.
 
     Raises Problem when none does in time.
@@ -160,7 +160,7 @@ async def from_cluster(call: Call, passed: Passed) -> web.StreamResponse:
     while True:
         by_address = {bare(url): url for url in call.node.cluster_addresses}
         for address in call.node.book.order(by_address):
-            url = URL(by_address[address].rstrip("/") + passed.target, encoded=True)
+            url = URL(by_address[address].rstrip("/") + forwarded.target, encoded=True)
             async with AsyncExitStack() as open_ones:
                 try:
                     async with asyncio.timeout(call.left_s()):
@@ -170,20 +170,20 @@ async def from_cluster(call: Call, passed: Passed) -> web.StreamResponse:
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:
                     log.info("no answer to a stream action=stream_no_answer url=%s error=%r", url, error)
                     continue
-                if answer.status == 503 and call.left_s() > AGAIN_S:
+                if answer.status == 503 and call.left_s() > RETRY_S:
                     continue
-                return await _all(call, answer)
-        if call.left_s() <= AGAIN_S:
+                return await _proxy_response(call, answer)
+        if call.left_s() <= RETRY_S:
             raise Problem("no_leader", "no node of the cluster could be reached in time")
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
-async def _all(call: Call, answer: aiohttp.ClientResponse) -> web.StreamResponse:
-    onward = Onward(call, answer.headers.get("X-Ringraft-Node", ""))
+async def _proxy_response(call: Call, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+    proxy = StreamProxy(call, answer.headers.get("X-Ringraft-Node", ""))
     try:
-        await onward.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
+        await proxy.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
         async for part in answer.content.iter_any():
-            await onward.take(part)
+            await proxy.take(part)
     except (aiohttp.ClientError, TimeoutError) as fault:
-        raise onward.broken(f"the node that answered broke off: {type(fault).__name__}") from None
-    return await onward.end()
+        raise proxy.broken(f"the node that answered broke off: {type(fault).__name__}") from None
+    return await proxy.end()

@@ -43,7 +43,7 @@ from ringraft.telemetry.trace import traced_request
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
 """How long to wait is not part of what is asked for: a repeat may wait shorter."""
 
-MISSPELT = 0.8
+TYPO_LIKENESS = 0.8
 """How like a field's name a member of a config must be to be taken for a slip of the pen."""
 
 Body = dict[str, Any]
@@ -206,10 +206,10 @@ class Submission:
         find = body.get
         config = find("config") or {}
         if fold and not body.keys() <= self._item_fields:
-            config = self._folded(body, config)
+            config = self._merged_config(body, config)
         config, key = game_catalog.with_players(self.tables(), config)
         if find("strict"):
-            found = self._advice(body, config, later=later)
+            found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
         timeout_s = find("timeout_s")
         not_before = find("not_before")
@@ -240,15 +240,17 @@ class Submission:
             strict=find("strict") or False,
         )
 
-    def _advice(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
+    def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:
         tables = self.tables()
         waits = later or bool(body.get("depends_on") or body.get("not_before"))
         return [] if tables is None else item_warnings.advise(tables, body["work_type"], config, waits=waits)
 
-    def _warned(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
+    def _with_warnings(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
         """The answer for one added item, with the advice on it among its warnings."""
         config = body.get("config") or {}
-        faults = self._advice(body, config if body.keys() <= self._item_fields else self._folded(body, config))
+        faults = self._warning_faults(
+            body, config if body.keys() <= self._item_fields else self._merged_config(body, config)
+        )
         if not faults:
             return answer
         return {**answer, "warnings": [*map(item_warnings.sentence, faults), *answer.get("warnings", ())]}
@@ -256,8 +258,8 @@ class Submission:
     def _added(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
         if value["status"] != "added":
             return value
-        value = self._warned(value, body)
-        return {**value, "warnings": [*value.get("warnings", ()), *_misspelt(body), *_clashes(body)]}
+        value = self._with_warnings(value, body)
+        return {**value, "warnings": [*value.get("warnings", ()), *_typo_warnings(body), *_clash_warnings(body)]}
 
     def _added_batch(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
         answers = []
@@ -268,7 +270,7 @@ class Submission:
             if answer["status"] == "added":
                 own = (item["work_type"], item.get("config"), item.get("depends_on"), item.get("not_before"))
                 if own != like:
-                    like, warnings = own, self._warned({}, item).get("warnings", [])
+                    like, warnings = own, self._with_warnings({}, item).get("warnings", [])
                 answer = {**answer, "warnings": [*warnings, *answer.get("warnings", ())]} if warnings else answer
             answers.append(answer)
         return {**value, "items": answers}
@@ -281,8 +283,8 @@ class Submission:
         """A config as the log has it."""
         return self._payload(value, pointer, faults) or b"\x80"
 
-    def _folded(self, body: Body, config: Body) -> Body:
-        # What is said inside config was meant for it, so it wins; ``_clashes`` warns.
+    def _merged_config(self, body: Body, config: Body) -> Body:
+        # What is said inside config was meant for it, so it wins; ``_clash_warnings`` warns.
         folded = {name: value for name, value in body.items() if name not in self._item_fields} | config
         return dict(sorted(folded.items()))
 
@@ -394,15 +396,15 @@ def _local_refused(body: Body, principal: Principal) -> Op:
     return LocalRefused(body["node_id"], body["verb"], body["key"], body["code"], body["detail"])
 
 
-def _misspelt(body: Body) -> list[str]:
+def _typo_warnings(body: Body) -> list[str]:
     known = _SUBMITTABLE
     if body.keys() <= known:
         return []
-    names = ((name, nearest(name, known, likeness=MISSPELT)) for name in body if name not in known)
+    names = ((name, nearest(name, known, likeness=TYPO_LIKENESS)) for name in body if name not in known)
     return [f"{name!r} went into config; was {near!r} meant?" for name, near in names if near is not None]
 
 
-def _clashes(body: Body) -> list[str]:
+def _clash_warnings(body: Body) -> list[str]:
     config = body.get("config") or {}
     return [
         f"{name!r} stands both at the top and in config; the one in config counts"

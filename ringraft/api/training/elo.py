@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_key, submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
@@ -99,7 +99,7 @@ FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum"
 """Two agents and at least one game; seats and points, which bound each other, are told beside (``refers``)."""
 
 
-def log_of(call: Call) -> Results:
+def results_of(call: Call) -> Results:
     """This node's log of results; only voters have one, and the gate passes others' calls to them."""
     results = call.node.results
     if results is None:
@@ -109,7 +109,7 @@ def log_of(call: Call) -> Results:
 
 async def leaderboard(call: Call) -> Reply:
     """Everybody's rating, the strongest of each configuration first."""
-    results, config, limit = log_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
+    results, config, limit = results_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
     at, shown = _place(call.query.get("cursor"))
     await call.node.replica.wait_archived()
     rows: list[dict[str, Any]] = []
@@ -173,7 +173,7 @@ async def history(call: Call) -> Reply:
     query = call.query
     await call.node.replica.wait_archived()
     try:
-        found, cursor = await log_of(call).history(
+        found, cursor = await results_of(call).history(
             query.get("config"), query.get("cursor"), query.get("limit", PAGE_DEFAULT)
         )
     except BadCursor:
@@ -207,39 +207,41 @@ def _bad_cursor() -> Problem:
 async def record(call: Call) -> Reply:
     """Enter games that were played elsewhere: one item, COMPLETED from the start, which every voter archives."""
     assert call.route is not None
-    told = _told(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
-    passed = Passed("POST", call.route.path, {}, call.body)
-    ensure_key(call, passed)
+    games = _summary(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
+    forwarded = Forwarded("POST", call.route.path, {}, call.body)
+    ensure_key(call, forwarded)
     named = call.body.get("result_id")
-    name = f"id\n{told['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
+    name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
     work_id = f"elo-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
-    results = log_of(call)
+    results = results_of(call)
     # While the item is held the log of commands knows it, and the key; later only the log of results does.
     known = await _known(results, work_id) if call.node.replica.machine.tables.item(work_id) is None else None
     if known is not None:
-        return _repeated(known, told, work_id)
+        return _repeated(known, games, work_id)
     item = {
         "work_id": work_id,
         "work_type": RECORDED,
-        "config": dict(sorted({**told, "board_type": call.body["board_type"], "num_players": _players(told)}.items())),
+        "config": dict(
+            sorted({**games, "board_type": call.body["board_type"], "num_players": _players(games)}.items())
+        ),
     }
     op = call.service.submission.verbs["add"].build(item, call.principal)
     assert isinstance(op, Add)
-    outcome = await submit(call, call.command(VERB, Record(op.item)), passed, VERB)
+    outcome = await submit(call, call.command(VERB, Record(op.item)), forwarded, VERB)
     if isinstance(outcome, Reply):
         return outcome
     await _enter(call, results, work_id)
     return Reply({"status": outcome.value["status"], "work_id": work_id})
 
 
-def _told(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
+def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
     """What the item's config says of the games. Raises Problem with every fault."""
     faults = []
     players = body.get("num_players", 2)
     simulations = body.get("simulations", None if is_registered else SIMULATIONS)
     by_seat = [name for name in SEAT_FIELDS if name in body]
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
-    told: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}
+    games: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}
     if by_seat and by_count:
         faults.append(Fault(f"/{by_count[0]}", "seats and points tell of one game, the others count many: send one"))
     elif by_seat:
@@ -250,25 +252,25 @@ def _told(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
             if len(body[name]) != players
         ]
         agents = [identity(name, simulations) for name in body.get("seats", ())]
-        told |= {"agents": agents, "points": [float(each) for each in body.get("points", ())]}
+        games |= {"agents": agents, "points": [float(each) for each in body.get("points", ())]}
         if len(set(agents)) < len(agents):
             faults.append(Fault("/seats", "has one agent twice, which tells nothing of its strength"))
     else:
         faults += [Fault(f"/{name}", "is needed, or seats and points") for name in PAIR if name not in body]
         agents = [identity(body[name], simulations) for name in PAIR if name in body]
         counts = [body.get(name, 0) for name in COUNTS]
-        told |= {"agents": agents, "counts": counts}
+        games |= {"agents": agents, "counts": counts}
         if players != 2:
             faults.append(Fault("/num_players", f"is {players}: games of more than two are told by seats and points"))
         if not sum(counts):
             faults.append(Fault("/wins", "wins, draws and losses are none: tell of at least one game"))
     if faults:
         raise of_faults(faults)
-    return dict(sorted(told.items()))
+    return dict(sorted(games.items()))
 
 
-def _players(told: dict[str, Any]) -> int:
-    return int(told["config"][-2])
+def _players(games: dict[str, Any]) -> int:
+    return int(games["config"][-2])
 
 
 async def _known(results: Results, work_id: str) -> GameResult | None:
@@ -278,10 +280,10 @@ async def _known(results: Results, work_id: str) -> GameResult | None:
         raise Problem("rate_limited", str(error)) from None
 
 
-def _repeated(known: GameResult, told: dict[str, Any], work_id: str) -> Reply:
+def _repeated(known: GameResult, games: dict[str, Any], work_id: str) -> Reply:
     """The answer for a name that the log has already, be its item retired or not."""
-    said = json.loads(known.body())
-    if {name: said[name] for name in told if name in said} != told:
+    reported = json.loads(known.body())
+    if {name: reported[name] for name in games if name in reported} != games:
         raise Problem("work_id_taken", f"other games have this result_id: {work_id}; give these a name of their own")
     return Reply({"status": "exists", "work_id": work_id})
 
@@ -317,7 +319,7 @@ async def sync_trigger(call: Call) -> Reply:
 
 async def _status(call: Call) -> dict[str, Any]:
     try:
-        buckets = await log_of(call).buckets()
+        buckets = await results_of(call).buckets()
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     sync = call.request.app[ELO_SYNC]
@@ -333,7 +335,7 @@ async def _status(call: Call) -> dict[str, Any]:
 async def sync_buckets(call: Call) -> Reply:
     """What two nodes compare."""
     try:
-        found = await log_of(call).buckets()
+        found = await results_of(call).buckets()
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     rows = [{"bucket": number, "count": each.count, "digest": each.digest} for number, each in sorted(found.items())]
@@ -344,7 +346,7 @@ async def sync_results(call: Call) -> Reply:
     """Results of one part, by key."""
     query = call.query
     try:
-        found = await log_of(call).page(query["bucket"], query.get("after", ""), query.get("limit", PAGE_RESULTS))
+        found = await results_of(call).page(query["bucket"], query.get("after", ""), query.get("limit", PAGE_RESULTS))
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     return Reply({"items": [json.loads(result.body()) for result in found]})

@@ -14,7 +14,7 @@ from typing import Any, Final
 import aiohttp
 from aiohttp import web
 
-from ringraft.api.server.peer_call import NotTold, ask_voter
+from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.service import Service
 from ringraft.archive.results import Bucket, Results, digest_of
 from ringraft.archive.store import ArchiveBusy
@@ -37,7 +37,7 @@ class EloSync:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self.pulled = 0
         self.last: dict[str, dict[str, Any]] = {}
 
@@ -46,15 +46,15 @@ class EloSync:
         results = self._service.node.results
         if results is None:
             return
-        async with self._turn:
+        async with self._lock:
             others = sorted(voter.node_id for voter in self._service.status().voters)
-            self.last = {node_id: said for node_id, said in self.last.items() if node_id in others}
+            self.last = {node_id: reported for node_id, reported in self.last.items() if node_id in others}
             for node_id in others:
                 if node_id != self._service.node_id:
-                    self.last[node_id] = await self._with(results, node_id)
+                    self.last[node_id] = await self._sync_with(results, node_id)
 
-    async def _with(self, results: Results, node_id: str) -> dict[str, Any]:
-        said: dict[str, Any] = {
+    async def _sync_with(self, results: Results, node_id: str) -> dict[str, Any]:
+        reported: dict[str, Any] = {
             "node_id": node_id,
             "at": rfc3339(self._service.node.clock.wall_ms()),
             "results": None,
@@ -64,18 +64,18 @@ class EloSync:
         }
         try:
             theirs = _buckets(await ask_voter(self._service, node_id, "/elo/sync/buckets", {}))
-            said["results"] = sum(each.count for each in theirs.values())
+            reported["results"] = sum(each.count for each in theirs.values())
             ours = await results.buckets()
             for number in sorted(theirs):
                 if theirs[number] != ours.get(number):
-                    said["pulled"] += await self._pull(results, node_id, number)
-            said["is_same"] = digest_of(theirs) == digest_of(await results.buckets())
-        except (NotTold, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
-            said["error"] = str(fault) or type(fault).__name__
-        self.pulled += said["pulled"]
-        if said["pulled"]:
-            log.info("took in results action=elo_pulled from=%s count=%d", node_id, said["pulled"])
-        return said
+                    reported["pulled"] += await self._pull(results, node_id, number)
+            reported["is_same"] = digest_of(theirs) == digest_of(await results.buckets())
+        except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
+            reported["error"] = str(fault) or type(fault).__name__
+        self.pulled += reported["pulled"]
+        if reported["pulled"]:
+            log.info("took in results action=elo_pulled from=%s count=%d", node_id, reported["pulled"])
+        return reported
 
     async def _pull(self, results: Results, node_id: str, bucket: int) -> int:
         """Read a part; how many of its results were new here."""
@@ -84,7 +84,7 @@ class EloSync:
             query = {"bucket": bucket, "limit": PAGE_RESULTS} | ({"after": after} if after else {})
             rows = (await ask_voter(self._service, node_id, "/elo/sync/results", query)).get("items")
             if not isinstance(rows, list):
-                raise NotTold(f"{node_id} sends no list of results")
+                raise PeerError(f"{node_id} sends no list of results")
             found = [GameResult.of_map(row) for row in rows[:PAGE_RESULTS]]
             good = [one for one in found if one is not None and one.bucket == bucket and one.key > after]
             if good:
@@ -94,20 +94,20 @@ class EloSync:
             if len(rows) < PAGE_RESULTS or max(keys, default="") <= after:
                 return new
             after = max(keys)
-        raise NotTold(f"{node_id} sends more than {PAGES_MAX} pages of results")
+        raise PeerError(f"{node_id} sends more than {PAGES_MAX} pages of results")
 
 
-def _buckets(said: dict[str, Any]) -> dict[int, Bucket]:
-    rows = said.get("buckets")
+def _buckets(reported: dict[str, Any]) -> dict[int, Bucket]:
+    rows = reported.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
-        raise NotTold("the parts of its log are no list")
+        raise PeerError("the parts of its log are no list")
     found = {}
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
                 found[number] = Bucket(count, digest)
             case _:
-                raise NotTold("a part of its log is not one")
+                raise PeerError("a part of its log is not one")
     return found
 
 

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from ringraft.api.server import game_catalog
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import ensure_fresh, submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
@@ -64,13 +64,13 @@ async def add(call: Call) -> Reply:
         why = await asyncio.to_thread(approval.refusal, auth.approved_bundles_dir, sha256)
         if why is not None:
             raise Problem("forbidden", why)
-    passed = Passed("POST", "/games", {}, call.body)
-    elsewhere = await ensure_fresh(call, Consistency.LEADER, passed)
+    forwarded = Forwarded("POST", "/games", {}, call.body)
+    elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
     if elsewhere is not None:
         return elsewhere
     game = await _manifest(call, sha256)
     op = _registration(game, sha256, call.principal)
-    outcome = await submit(call, call.command(ADDED, op), passed, ADDED)
+    outcome = await submit(call, call.command(ADDED, op), forwarded, ADDED)
     if isinstance(outcome, Reply):
         return outcome
     tables = call.node.replica.machine.tables
@@ -96,10 +96,10 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
     except (BundleError, manifest.ManifestError) as error:
         raise Problem("invalid_field", f"bundle {sha256}: {error}") from None
     if game.name in game_catalog.RESERVED:
-        told = (
+        message = (
             f"{manifest.FILE_NAME}: name: {game.name} is a built-in game; choose another name, such as my_{game.name}"
         )
-        raise Problem("invalid_field", told)
+        raise Problem("invalid_field", message)
     return game
 
 
@@ -149,7 +149,7 @@ async def remove(call: Call) -> Reply:
     """Forget a game. Its items keep their bundle."""
     call.body = {"name": call.params["name"]}
     command = call.command(REMOVED, _remove(call.body, call.principal))
-    outcome = await submit(call, command, Passed("POST", call.request.path, {}, None), REMOVED)
+    outcome = await submit(call, command, Forwarded("POST", call.request.path, {}, None), REMOVED)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
@@ -173,7 +173,7 @@ async def game(call: Call) -> Reply:
     return Reply(_view(tables, found))
 
 
-def _view(tables: Tables, known: game_catalog.Known) -> Body:
+def _view(tables: Tables, known: game_catalog.GameInfo) -> Body:
     record = tables.games.get(known.name)
     return {
         "name": known.name,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
 from ringraft.api.server.rfc3339 import text
@@ -37,7 +37,7 @@ PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 async def promote(call: Call) -> Reply:
     """Say which model plays, whatever was judged."""
     command = call.command(PROMOTE, _op(call.body, call.principal))
-    outcome = await submit(call, command, Passed("POST", "/models", {}, call.body), PROMOTE)
+    outcome = await submit(call, command, Forwarded("POST", "/models", {}, call.body), PROMOTE)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 

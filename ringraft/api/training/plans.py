@@ -10,7 +10,7 @@ from typing import Any
 
 from ringraft.api.server import game_catalog
 from ringraft.api.server.bodies import REQUIREMENTS
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
 from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
@@ -71,19 +71,19 @@ class Plans:
     async def start(self, call: Call) -> Reply:
         """Add the first plan. Its id follows from the call's key, so that a repeat finds what it started."""
         assert call.route is not None
-        passed = Passed("POST", call.route.path, {}, call.body)
+        forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
         if name_of_game not in game_catalog.RESERVED:
             # Only the leader is sure to know the newest version of the game, and the workers.
-            elsewhere = await ensure_fresh(call, Consistency.LEADER, passed)
+            elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
                 return elsewhere
         config = self._config(call.node.replica.machine.tables, name_of_game, call.body)
-        ensure_key(call, passed)
+        ensure_key(call, forwarded)
         digest = hashlib.sha256(f"{call.principal.name}\n{call.key}".encode()).hexdigest()
         name = f"{self._kind.name}-{digest[:ID_DIGITS]}"
         op = call.service.submission.verbs["add"].build(plan_item(name, name, config), call.principal)
-        outcome = await submit(call, call.command(self._verb, op), passed, self._verb)
+        outcome = await submit(call, call.command(self._verb, op), forwarded, self._verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
@@ -136,15 +136,15 @@ class Plans:
             if following is None or following["state"] not in FINAL:
                 break
             before, ended = ended, following
-        report = _said(ended)
+        report = _result_of(ended)
         if not report:
             # A step that failed or was cancelled has no result: the one before it tells how far the plan came.
-            report = {name: value for name, value in _said(before).items() if name != "next"}
+            report = {name: value for name, value in _result_of(before).items() if name != "next"}
             report |= {"state": ended["state"].lower()} | (
                 {"why": ended["error"]} if ended["state"] == "FAILED" else {}
             )
         if following is not None:
-            report |= await self._so_far(call, following)
+            report |= await self._progress(call, following)
         return Reply({"id": name, "error": ended["error"], **report})
 
     async def _next(self, call: Call, ended: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -155,7 +155,7 @@ class Plans:
         is_step = found is not None and found["work_type"] == WORK_TYPE and found["parent"] == ended["work_id"]
         return found if is_step else None
 
-    async def _so_far(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
+    async def _progress(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
         """What a plan that waits would say of what has ended by now."""
         items = [call.node.replica.machine.item(work_id) for work_id in waiting["depends_on"]]
         done = {item["work_id"]: Ended.of(item) for item in items if item is not None and item["state"] in FINAL}
@@ -167,11 +167,11 @@ class Plans:
         return report | {"items": dict(counts)}
 
 
-def _said(step: Mapping[str, Any]) -> dict[str, Any]:
+def _result_of(step: Mapping[str, Any]) -> dict[str, Any]:
     return dict(step["result"]) if isinstance(step["result"], dict) else {}
 
 
-def _as_params(game: game_catalog.Known, config: dict[str, Any]) -> list[Fault]:
+def _as_params(game: game_catalog.GameInfo, config: dict[str, Any]) -> list[Fault]:
     """Move options of the built-in programs to the game's parameters of their names; faults where it has none."""
     faults = []
     for name in BUILT_IN_OPTIONS:

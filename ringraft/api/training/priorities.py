@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import COUNT, FLAG, MAP, TEXT, listed, shape, word
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -19,7 +19,7 @@ from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
 
 Body = dict[str, Any]
 
-PLACES = Object(
+CURRICULUM = Object(
     {
         "curriculum": Field(
             Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME), "By config, 0 to 1; null: nothing is said.", required=True
@@ -29,17 +29,17 @@ PLACES = Object(
 
 
 def _set(body: Body, _principal: Principal) -> Op:
-    said = body["curriculum"].items()
-    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in said))
+    reported = body["curriculum"].items()
+    return SetCurriculum(tuple((name, None if at is None else round(at * CURRICULUM_MAX)) for name, at in reported))
 
 
-SET = Verb("priorities", Role.ADMIN, True, False, Checker(PLACES), _set)
+SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
 
 
 async def set_curriculum(call: Call) -> Reply:
     """Change where configs stand."""
     command = call.command(SET, _set(call.body, call.principal))
-    outcome = await submit(call, command, Passed("POST", "/priorities", {}, call.body), SET)
+    outcome = await submit(call, command, Forwarded("POST", "/priorities", {}, call.body), SET)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
@@ -50,21 +50,21 @@ async def priorities(call: Call) -> Reply:
     for (of, name), record in sorted(tables.factors.items()):
         if of == "config":
             points = dict(record.points)
-            said = tables.weights.get(("config", name))
+            reported = tables.weights.get(("config", name))
             rows.append(
                 {
                     "config": name,
-                    "weight": record.weight if said is None else said.weight,
-                    "is_overridden": said is not None,
+                    "weight": record.weight if reported is None else reported.weight,
+                    "is_overridden": reported is not None,
                     "points": points,
                     "total": sum(points.values()),
                 }
             )
     types = {name: record.weight for (of, name), record in sorted(tables.factors.items()) if of == "type"}
-    places = {name: record.weight / CURRICULUM_MAX for (of, name), record in sorted(tables.factors.items())
+    curriculum = {name: record.weight / CURRICULUM_MAX for (of, name), record in sorted(tables.factors.items())
               if of == "curriculum"}  # fmt: skip
     rows.sort(key=lambda row: (-row["weight"], row["config"]))
-    return Reply({"items": rows, "types": types, "curriculum": places, "most": POINTS, "default": WEIGHT_DEFAULT})
+    return Reply({"items": rows, "types": types, "curriculum": curriculum, "most": POINTS, "default": WEIGHT_DEFAULT})
 
 
 def routes() -> list[Route]:
@@ -86,6 +86,6 @@ def routes() -> list[Route]:
         Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Say where configs stand in the curriculum", "work",
               answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
-              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=PLACES,
+              problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
               body_example={"curriculum": {"hex8_2p": 0.9}}),
     ]  # fmt: skip

@@ -7,7 +7,7 @@ from typing import Any
 
 from ringraft.api.server import game_catalog, item_warnings
 from ringraft.api.server.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import (
@@ -59,13 +59,13 @@ TARGET = Nullable(Integer(1, UNITS_MAX))
 
 def _body(limits: Limits) -> Object:
     elo = Number(-ELO_MAX, ELO_MAX)
-    chance = Number(0.000001, 0.499)
+    probability = Number(0.000001, 0.499)
     sprt = Object(
         {
             "elo0": Field(elo, "Not better than this: 0 when left out."),
             "elo1": Field(elo, "Better by this: 50 when left out."),
-            "alpha": Field(chance, "How often what is not better may be called so: 0.05 when left out."),
-            "beta": Field(chance, "How often what is better may not be called so: 0.05 when left out."),
+            "alpha": Field(probability, "How often what is not better may be called so: 0.05 when left out."),
+            "beta": Field(probability, "How often what is better may not be called so: 0.05 when left out."),
         }
     )
     stop = Object(
@@ -110,7 +110,7 @@ class Campaigns:
         self.body = _body(submission.limits)
         self._submission = submission
         self._create = Verb("campaigns", Role.SUBMITTER, True, False, Checker(self.body), self._order)
-        self._steer = {
+        self._control_verbs = {
             name: Verb(f"campaigns/{name}", Role.SUBMITTER, True, False, _NAMED_BODY, build)
             for name, build in (("pause", _pause), ("resume", _resume), ("cancel", _cancel), ("target", _target))
         }
@@ -118,21 +118,21 @@ class Campaigns:
     async def create(self, call: Call) -> Reply:
         """Make one."""
         op = self._order(call.body, call.principal)
-        passed = Passed("POST", "/campaigns", {}, call.body)
-        outcome = await submit(call, call.command(self._create, op), passed, self._create)
+        forwarded = Forwarded("POST", "/campaigns", {}, call.body)
+        outcome = await submit(call, call.command(self._create, op), forwarded, self._create)
         if isinstance(outcome, Reply):
             return outcome
         return Reply({**outcome.value, "warnings": _warnings(call.node.replica.machine.tables, op.order)})
 
-    async def steer(self, call: Call) -> Reply:
+    async def control(self, call: Call) -> Reply:
         """Pause, resume or cancel one, or change its target."""
         assert call.route is not None
-        verb, body = self._steer[call.route.path.rpartition("/")[2]], call.body
+        verb, body = self._control_verbs[call.route.path.rpartition("/")[2]], call.body
         # The path and the target say all there is; the key of a repeat stands for this body.
         call.body = {"campaign_id": call.params["id"], **(body or {})}
         command = call.command(verb, verb.build(call.body, call.principal))
-        passed = Passed("POST", call.request.path, {}, body)
-        outcome = await submit(call, command, passed, verb)
+        forwarded = Forwarded("POST", call.request.path, {}, body)
+        outcome = await submit(call, command, forwarded, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
     def _order(self, body: Body, _principal: Principal) -> CreateCampaign:
@@ -145,12 +145,12 @@ class Campaigns:
         stop = find("stop") or {}
         faults: list[Fault] = []
         packed = self._submission.packed(config, "/config", faults)
-        unit, units_max = _counted(work_type, find("unit"), find("item_units"), config, faults)
+        unit, units_max = _unit_field(work_type, find("unit"), find("item_units"), config, faults)
         if faults:
             raise of_faults(faults)
         if find("training") is not None and work_type != TRAINING:
-            told = f"is for campaigns of {TRAINING}, not of {work_type}: leave it out"
-            raise of_faults([Fault("/training", told)])
+            message = f"is for campaigns of {TRAINING}, not of {work_type}: leave it out"
+            raise of_faults([Fault("/training", message)])
         rule = (find("training") or {}) if work_type == TRAINING else None
         sprt = stop.get("sprt")
         timeout_s = find("timeout_s")
@@ -167,15 +167,15 @@ class Campaigns:
             find("target"),
             find("item_units"),
             stop.get("elo"),
-            None if sprt is None else _test(sprt),
+            None if sprt is None else _sprt_parameters(sprt),
             units_max=units_max,
             takes_best=takes_best,
         )
         if rule is not None:
-            order = self._by_rule(order, rule)
+            order = self._with_training_rule(order, rule)
         return CreateCampaign(order, find("campaign_id"))
 
-    def _by_rule(self, order: CampaignOrder, rule: Body) -> CampaignOrder:
+    def _with_training_rule(self, order: CampaignOrder, rule: Body) -> CampaignOrder:
         limits, cooldown_s = self._submission.limits, rule.get("cooldown_s")
         return replace(
             order,
@@ -196,7 +196,7 @@ def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[B
     return config, takes_best
 
 
-def _counted(
+def _unit_field(
     work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
 ) -> tuple[str, int | None]:
     """The member of an item's config that counts, empty when there is none, and the most that its executor takes."""
@@ -208,8 +208,8 @@ def _counted(
     counted = fields[unit].type if unit in fields else None
     most = counted.maximum if isinstance(counted, Integer) else None
     if item_units is not None and item_units > (1 if not unit else most or item_units):
-        told = f"{item_units}: an item of {work_type} has {most if unit else 1} at most"
-        faults.append(Fault("/item_units", f"{told}; leave it out, and items are as long as their node is fast"))
+        message = f"{item_units}: an item of {work_type} has {most if unit else 1} at most"
+        faults.append(Fault("/item_units", f"{message}; leave it out, and items are as long as their node is fast"))
     if "seed" in fields and "seed" in config:
         faults.append(Fault("/config/seed", "would have each item play the same games: leave it out"))
     return unit, most
@@ -218,8 +218,8 @@ def _counted(
 def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
     """Why its items would wait or be refused, and why the models of its trainings would not be judged."""
     config = unpacked(order.config)
-    made = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
-    faults = item_warnings.advise(tables, order.work_type, {**config, **made}, waits=True)
+    sample = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
+    faults = item_warnings.advise(tables, order.work_type, {**config, **sample}, waits=True)
     found = [unsatisfiable_because(tables, shape_of(tables, order))]
     found += [
         item_warnings.sentence(fault)
@@ -241,7 +241,7 @@ def _or(value: Any, default: Any) -> Any:
     return default if value is None else value
 
 
-def _test(sprt: Body) -> tuple[int, int, int, int]:
+def _sprt_parameters(sprt: Body) -> tuple[int, int, int, int]:
     elo0, elo1 = round(sprt.get("elo0", 0)), round(sprt.get("elo1", 50))
     if elo0 >= elo1:
         raise Problem("invalid_field", f"elo0 {elo0} must be below elo1 {elo1}")
@@ -318,7 +318,7 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
         "max_attempts": order.max_attempts,
         "timeout_s": None if order.timeout_ms is None else seconds(order.timeout_ms),
         "requirements": unpacked(order.requirements) or {},
-        "stop": {"elo": order.target_elo, "sprt": _stands(order, tally)},
+        "stop": {"elo": order.target_elo, "sprt": _sprt_view(order, tally)},
         "training": rule,
         "created_at": text(record.created_wall_ms),
         "changed_at": text(record.changed_wall_ms),
@@ -326,7 +326,7 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
     }
 
 
-def _stands(order: CampaignOrder, tally: TallyRecord) -> Body | None:
+def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
     """A test with what the games say by now; it ends when ``llr`` leaves the bounds."""
     if order.sprt is None:
         return None
@@ -371,12 +371,12 @@ def routes(submission: Submission) -> list[Route]:
     """The rows of campaigns."""
     served = Campaigns(submission)
     keyed = ("idempotency_mismatch", "conflict", "queue_full")
-    wanted = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2}, "target": 100000}
+    body_example = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2}, "target": 100000}
 
-    def steer(name: str, told: str, summary: str, doc: str, **more: Any) -> Route:
-        members = {"status": word(*told.split("|")), "campaign_id": TEXT}
-        example = {"status": told.split("|")[0], "campaign_id": "hex8-games"}
-        return Route("POST", f"/campaigns/{{id}}/{name}", served.steer, (Role.SUBMITTER,), summary, "work",
+    def control(name: str, message: str, summary: str, doc: str, **more: Any) -> Route:
+        members = {"status": word(*message.split("|")), "campaign_id": TEXT}
+        example = {"status": message.split("|")[0], "campaign_id": "hex8-games"}
+        return Route("POST", f"/campaigns/{{id}}/{name}", served.control, (Role.SUBMITTER,), summary, "work",
                      answers=[Answer(200, "It is so.", shape(members, optional={"count": COUNT}), example)],
                      problems=("not_found", "already_final", *keyed), path_fields=NAMED, writes=True, doc=doc,
                      **more)  # fmt: skip
@@ -386,7 +386,7 @@ def routes(submission: Submission) -> list[Route]:
               answers=[Answer(200, "It is in the log.", shape({"status": word("created", "exists"),
                                                                       "campaign_id": TEXT, "warnings": listed(TEXT)}),
                                       {"status": "created", "campaign_id": "hex8-games", "warnings": []})],
-              problems=(*keyed, "too_large"), body=served.body, body_example=wanted, writes=True,
+              problems=(*keyed, "too_large"), body=served.body, body_example=body_example, writes=True,
               doc="Its items are made when workers claim, each as long as that node takes ten minutes for, and never "
                   "beyond the target; what fails is made anew. A campaign of trainings makes one when enough games "
                   "of its config are new, the cooldown is over and a trainer claims."),
@@ -397,10 +397,11 @@ def routes(submission: Submission) -> list[Route]:
         Route("GET", "/campaigns/{id}", campaign, (Role.READER,), "How far a campaign is", "work",
               answers=[Answer(200, "As it stands.", CAMPAIGN, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
-        steer("pause", "paused", "Make no more items of it", "What is leased goes on, and counts."),
-        steer("resume", "resumed", "Make items of it again", "Also after it paused by itself because its items fail."),
-        steer("cancel", "cancelled", "End it", "Its live items are cancelled with it."),
-        steer("target", "set", "Want more or less", "It ends when as much is done already.",
+        control("pause", "paused", "Make no more items of it", "What is leased goes on, and counts."),
+        control("resume", "resumed", "Make items of it again",
+                "Also after it paused by itself because its items fail."),
+        control("cancel", "cancelled", "End it", "Its live items are cancelled with it."),
+        control("target", "set", "Want more or less", "It ends when as much is done already.",
               body=Object({"target": Field(TARGET, "Units in all; null: no end.", required=True)}),
               body_example={"target": 200000}),
     ]  # fmt: skip

@@ -19,15 +19,15 @@ import aiohttp
 import msgpack
 from aiohttp import web
 
-from ringraft.api.server.fair_queue import Turn
-from ringraft.api.server.forward import CONNECT_S_MAX, TRY_ELSEWHERE
-from ringraft.api.server.leader import DECIDED_LATER, WORTH_WAITING
+from ringraft.api.server.fair_queue import Ticket
+from ringraft.api.server.forward import CONNECT_S_MAX, LEADERLESS_CODES
+from ringraft.api.server.leader import RETRY_ERRORS, RETRY_OUTCOMES
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
 from ringraft.api.server.service import Service, mint_key
 from ringraft.api.server.verbs import Verb
-from ringraft.auth.node_signature import HOP_HEADER
+from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Principal
-from ringraft.auth.problems import Problem, document, of_rejected, of_repeat, repeated
+from ringraft.auth.problems import Problem, document, mark_unknown, of_rejected, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.reach.book import bare
 from ringraft.replica.replica import WaitersFull, may_wait
@@ -56,7 +56,7 @@ FORGET = "forget"
 _DEADLINE_FLOOR_S = 0.01
 
 
-class Asker(Protocol):
+class Responder(Protocol):
     """Where the answer of a call goes."""
 
     claims: set[StreamCall]
@@ -69,7 +69,7 @@ class Asker(Protocol):
 class StreamCall:
     """One call until its answer."""
 
-    connection: Asker
+    connection: Responder
     seq: int
     verb: Verb
     body: dict[str, Any]
@@ -78,7 +78,7 @@ class StreamCall:
     key: str | None
     wait_s: float
     end_s: float
-    is_hop: bool
+    is_forwarded: bool
     was_sent: bool = False
     """It went to another node, which has not answered."""
     is_unknown: bool = False
@@ -89,12 +89,12 @@ class StreamCall:
     """Whoever asked is gone."""
     span: trace.Span = trace.UNTOLD
     """It has a place where it belongs to a trace."""
-    turn: Turn | None = None
+    ticket: Ticket | None = None
     """What a submitter has it in."""
 
     def answer(self, status: int, body: dict[str, Any]) -> None:
-        if self.turn is not None:
-            self.turn.answered()
+        if self.ticket is not None:
+            self.ticket.answered()
         if self.wait_s > 0:
             self.connection.claims.discard(self)
         if self.span.place:
@@ -117,7 +117,7 @@ def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, A
     return problem.kind.status, body
 
 
-class Upstream:
+class Dispatcher:
     """Calls on their way to the leader and back."""
 
     def __init__(self, service: Service) -> None:
@@ -128,7 +128,7 @@ class Upstream:
         """Calls the leader has and need not answer."""
         self._numbers = itertools.count(1)
         self._wanted = asyncio.Event()
-        service.leaders.heed(self._wanted.set)
+        service.leaders.subscribe(self._wanted.set)
         self._tasks: list[asyncio.Task[None]] = []
 
     def __len__(self) -> int:
@@ -141,12 +141,12 @@ class Upstream:
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         trace.tracer.follow("propose", future, within=call.span.place)
-        future.add_done_callback(lambda done: self._tried(call, done))
+        future.add_done_callback(lambda done: self._on_first_outcome(call, done))
 
-    def _tried(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
+    def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
         """A first try has ended: a claim that waits and got nothing goes on, in a task of its own."""
         if call.wait_s <= 0 or done.cancelled() or done.exception() is not None or not may_wait(done.result()):
-            self._decided(call, done)
+            self._on_outcome(call, done)
         elif not call.is_forgotten:
             left_s = call.end_s - asyncio.get_running_loop().time()
             claim = self._service.node.replica.claim_later(
@@ -157,9 +157,9 @@ class Upstream:
             )
             with trace.serving(call.span.place):
                 call.waiting = asyncio.create_task(claim, name="stream-claim")
-            call.waiting.add_done_callback(lambda later: self._decided(call, later))
+            call.waiting.add_done_callback(lambda later: self._on_outcome(call, later))
 
-    def _decided(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
+    def _on_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
         if done.cancelled():
             call.answer(*problem_answer(self._service, Problem("shutting_down", "this node is shutting down")))
             return
@@ -168,19 +168,19 @@ class Upstream:
             outcome = done.result()
             if isinstance(outcome, Done):
                 call.answer(200, call.verb.answer(outcome.value, self._service.node.replica.machine, call.body))
-            elif outcome.code in DECIDED_LATER:
-                self._elsewhere(call)
+            elif outcome.code in RETRY_OUTCOMES:
+                self._forward(call)
             else:
                 assert isinstance(outcome, Rejected)
                 problem = of_rejected(outcome)
                 is_repeat = call.is_unknown and not call.verb.is_keyed
-                call.answer(*problem_answer(self._service, of_repeat(problem) if is_repeat else problem))
+                call.answer(*problem_answer(self._service, mark_unknown(problem) if is_repeat else problem))
             return
         match error:
             case NotLeader():
-                self._elsewhere(call)
-            case Unavailable(code=code) if code in WORTH_WAITING:
-                self._elsewhere(call)
+                self._forward(call)
+            case Unavailable(code=code) if code in RETRY_ERRORS:
+                self._forward(call)
             case Unavailable(code=code):
                 # A leader that is gone may have done it, even if this node did not.
                 code = "commit_unknown" if call.is_unknown else code
@@ -197,8 +197,8 @@ class Upstream:
                     *problem_answer(self._service, Problem("internal", "a fault of this program; its log says more"))
                 )
 
-    def _elsewhere(self, call: StreamCall) -> None:
-        if call.is_hop:
+    def _forward(self, call: StreamCall) -> None:
+        if call.is_forwarded:
             problem = self._service.no_leader() if self._service.status().leader_id is None else None
             problem = problem or Problem("no_leader", f"{self._service.node_id} does not lead")
             call.answer(*problem_answer(self._service, problem))
@@ -249,7 +249,7 @@ class Upstream:
             leader = status.leader_id
             url = self._service.leader_url(leader) if leader is not None else None
             if leader == self._service.node_id:
-                self._take_home()
+                self._dispatch_locally()
             elif leader is not None and url is not None:
                 await self._serve(leader, url)
                 for number, call in self._calls.items():
@@ -257,9 +257,9 @@ class Upstream:
                     call.was_sent = False
                     self._unsent[number] = None
             if self._calls:
-                await self._service.leaders.chance(SWEEP_S, since=since)
+                await self._service.leaders.wait(SWEEP_S, since=since)
 
-    def _take_home(self) -> None:
+    def _dispatch_locally(self) -> None:
         """This node leads now: decide here what waits."""
         waiting = list(self._calls.values())
         self._calls.clear()
@@ -275,7 +275,7 @@ class Upstream:
                 socket = await self._service.node.client.ws_connect(
                     url.rstrip("/") + PATH,
                     protocols=(PROTOCOL,),
-                    headers={HOP_HEADER: signature, STREAM_INDEX_HEADER: "1"},
+                    headers={SIGNATURE_HEADER: signature, STREAM_INDEX_HEADER: "1"},
                     max_msg_size=FRAME_BYTES_MAX,
                     heartbeat=PING_S,
                     compress=0,
@@ -342,13 +342,15 @@ class Upstream:
             call = self._calls.get(number)
             if call is None:
                 continue
-            if status == 503 and body.get("code") in TRY_ELSEWHERE and body.get("outcome") == "not_applied":
+            if status == 503 and body.get("code") in LEADERLESS_CODES and body.get("outcome") == "not_applied":
                 # It does not lead any more; the next one is asked as soon as it is known.
                 call.was_sent = False
                 self._unsent[number] = None
                 continue
             del self._calls[number]
-            call.answer(status, dict(repeated(body)) if call.is_unknown and not call.verb.is_keyed else body)
+            call.answer(
+                status, dict(with_unknown_outcome(body)) if call.is_unknown and not call.verb.is_keyed else body
+            )
 
     async def _sweep(self) -> None:
         """Answer what ran out of time."""
@@ -368,4 +370,4 @@ class Upstream:
         call.answer(*problem_answer(self._service, problem))
 
 
-DISPATCHER = web.AppKey("dispatcher", Upstream)
+DISPATCHER = web.AppKey("dispatcher", Dispatcher)

@@ -8,7 +8,7 @@ from typing import Any
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import TOKEN
 from ringraft.api.server.context import LeaderLease
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import COUNT, FLAG, NUMBER, TEXT, page, shape, word
@@ -41,8 +41,8 @@ def leader_lease(call: Call) -> LeaderLease:
     lease = call.node.leader_lease
     if lease is None:
         mode = call.node.consensus_mode
-        told = f"mode {mode} elects no leader by leases; POST /election/start asks for another leader"
-        raise Problem("not_in_this_mode", f"{told}, and any other name is a lock")
+        message = f"mode {mode} elects no leader by leases; POST /election/start asks for another leader"
+        raise Problem("not_in_this_mode", f"{message}, and any other name is a lock")
     return lease
 
 
@@ -56,12 +56,14 @@ async def ask_leader_lease(call: Call, verb: str) -> Mapping[str, Any]:
 
 
 async def _serve_leader(call: Call, verb: str) -> Reply:
-    said = await ask_leader_lease(call, verb)
-    if said.get("granted") is False:
-        is_over = verb != "request" and (said["holder"] is None or said["epoch"] != call.body["token"])
-        told = f"{said['holder'] or 'nobody'} has this voter's grant, and its newest epoch is {said['epoch']}"
-        raise Problem("stale_token" if is_over else "lease_held", told, members={"name": LEADER, **said})
-    return Reply({"name": LEADER, **said})
+    reported = await ask_leader_lease(call, verb)
+    if reported.get("granted") is False:
+        is_over = verb != "request" and (reported["holder"] is None or reported["epoch"] != call.body["token"])
+        message = (
+            f"{reported['holder'] or 'nobody'} has this voter's grant, and its newest epoch is {reported['epoch']}"
+        )
+        raise Problem("stale_token" if is_over else "lease_held", message, members={"name": LEADER, **reported})
+    return Reply({"name": LEADER, **reported})
 
 
 class Locks:
@@ -94,8 +96,8 @@ class Locks:
             return await _serve_leader(call, name)
         verb = self.verbs[name]
         command = call.command(verb, verb.build(call.body, call.principal))
-        passed = Passed("POST", call.route.path, {}, call.body)
-        outcome = await submit(call, command, passed, verb)
+        forwarded = Forwarded("POST", call.route.path, {}, call.body)
+        outcome = await submit(call, command, forwarded, verb)
         if isinstance(outcome, Reply):
             return outcome
         return Reply(verb.answer(outcome.value, call.node.replica.machine, call.body))

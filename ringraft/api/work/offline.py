@@ -21,7 +21,7 @@ from ringraft.api.server.responses import AT, TEXT, TEXT_OR_NULL, WORK_ID, liste
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.dispatch import StreamCall, Upstream
+from ringraft.api.work.dispatch import Dispatcher, StreamCall
 from ringraft.auth.principals import ADMIN, Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Field, Integer, String
@@ -35,11 +35,11 @@ log = logging.getLogger(__name__)
 LOCAL = {
     "local": Field(Boolean(), "Keep it here when no majority can be reached; needs a key or a work_id.", refers=True)
 }
-TAKEN_FOR = frozenset({"no_leader", "no_quorum", "commit_unknown"})
+STORE_ON = frozenset({"no_leader", "no_quorum", "commit_unknown"})
 """Ends of a try after which an add is kept: nobody decided it, or nobody knows, and the key tells."""
-HAND_IN_S = 5.0
+SUBMIT_S = 5.0
 """How long one try to hand in may take."""
-LOOK_S = 0.2
+POLL_S = 0.2
 """How often a leader is looked for while something waits."""
 PAUSE_S = 0.5
 """After a try that did not end: the cluster is busy or in an election."""
@@ -47,10 +47,10 @@ BUSY_STATUS = frozenset({429, 500, 503, 504})
 """Answers after which the same add may be handed in again."""
 
 
-class LocalSide:
+class OfflineAdds:
     """Takes adds while there is no majority, and hands them in."""
 
-    def __init__(self, service: Service, dispatcher: Upstream, adds: LocalAdds) -> None:
+    def __init__(self, service: Service, dispatcher: Dispatcher, adds: LocalAdds) -> None:
         self._dispatcher = dispatcher
         self._service = service
         self._adds = adds
@@ -60,13 +60,13 @@ class LocalSide:
         service = self._service
         call.key = call.key or _key_by_ids(call.body)
         if call.key is None:
-            told = "local=1 needs an Idempotency-Key, or a work_id in each item: without, it could be added twice"
-            raise Problem("invalid_field", told)
+            message = "local=1 needs an Idempotency-Key, or a work_id in each item: without, it could be added twice"
+            raise Problem("invalid_field", message)
         if not is_cut_off(service.status(), service.node.membership.members()):
             try:
                 return await submit_verb(call, verb, call.command(verb, op))
             except Problem as problem:
-                if problem.code not in TAKEN_FOR:
+                if problem.code not in STORE_ON:
                     raise
         return await self._take(call, verb)
 
@@ -122,25 +122,25 @@ class LocalSide:
                 await self._adds.changed.wait()
                 continue
             try:
-                await self._go_on(add)
+                await self._advance(add)
             except OSError as error:
                 # What is on the disk still says that it waits, so it is done again, with the same key.
                 log.error("the spool cannot be written action=local_disk key=%s error=%s", add.key, error)
                 await asyncio.sleep(PAUSE_S)
 
-    async def _go_on(self, add: LocalAdd) -> None:
+    async def _advance(self, add: LocalAdd) -> None:
         """Take the next step with one. Raises OSError."""
         if add.state is not LocalState.QUEUED:
-            await self._tell(add)
+            await self._report_end(add)
         elif self._adds.is_too_old(add, self._retention_ms()):
-            told = "no majority took it within half of queue.retention_s: add it again if it is still wanted"
-            await self._end(add, LocalState.EXPIRED, "expired", told)
+            message = "no majority took it within half of queue.retention_s: add it again if it is still wanted"
+            await self._end(add, LocalState.EXPIRED, "expired", message)
         elif self._service.status().acting_leader_id is None:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         else:
-            await self._hand_in(add)
+            await self._submit(add)
 
-    async def _hand_in(self, add: LocalAdd) -> None:
+    async def _submit(self, add: LocalAdd) -> None:
         principal = Principal(add.principal, Role(add.role), add.node_id)
         verb = self._service.submission.verbs[add.verb]
         try:
@@ -162,7 +162,7 @@ class LocalSide:
         log.warning("a local add ended action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
         await self._adds.end(add, state, code, detail)
 
-    async def _tell(self, add: LocalAdd) -> None:
+    async def _report_end(self, add: LocalAdd) -> None:
         """Let everybody see the end in the events."""
         body = {
             "code": add.code,
@@ -184,12 +184,12 @@ class LocalSide:
         """Have the log decide it, here or at the leader, on the way that streams take."""
         answer = _Answer()
         command = Command(op, verb.key(principal, key, body))
-        end_s = asyncio.get_running_loop().time() + HAND_IN_S
+        end_s = asyncio.get_running_loop().time() + SUBMIT_S
         self._dispatcher.dispatch(StreamCall(answer, 0, verb, body, command, principal, key, 0.0, end_s, False))
         return await answer.arrived
 
 
-OFFLINE_ADDS = web.AppKey("offline_adds", LocalSide)
+OFFLINE_ADDS = web.AppKey("offline_adds", OfflineAdds)
 """Absent on a node without a log."""
 
 
@@ -215,10 +215,10 @@ def _key_by_ids(body: dict[str, Any]) -> str | None:
 
 async def local(call: Call) -> Reply:
     """What this node keeps for a majority that is away."""
-    side, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
-    if side is None:
+    adds, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
+    if adds is None:
         return Reply({"items": [], "next_cursor": None})
-    found, following = side.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
+    found, following = adds.page(int(cursor), call.query.get("limit", PAGE_DEFAULT))
     return Reply({"items": found, "next_cursor": following})
 
 
@@ -226,7 +226,7 @@ EXAMPLE = {
     "key": "nightly-2026-01-31", "node_id": "n3", "verb": "add", "state": "queued", "count": 1, "work_ids": [WORK_ID],
     "taken_at": AT, "hand_in_by": AT, "code": None, "detail": None, "ended_at": None,
 }  # fmt: skip
-KEPT = shape(
+STORED = shape(
     {
         "key": TEXT, "node_id": TEXT, "verb": word("add", "add_batch"), "state": word(*LocalState),
         "count": responses.COUNT, "work_ids": listed(TEXT), "taken_at": responses.TIME, "hand_in_by": responses.TIME,
@@ -245,7 +245,7 @@ def routes() -> list[Route]:
     """The row of what is kept."""
     return [
         Route("GET", "/work/local", local, (Role.READER,), "What this node keeps for a majority that is away", "work",
-              answers=[Answer(200, "The oldest first.", page(KEPT), {"items": [EXAMPLE], "next_cursor": None})],
+              answers=[Answer(200, "The oldest first.", page(STORED), {"items": [EXAMPLE], "next_cursor": None})],
               query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
                      "cursor": Field(String(16, 1, r"^[0-9]+$", "a next_cursor"), "`next_cursor` of the page before.",
                                      refers=True)},

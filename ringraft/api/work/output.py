@@ -10,9 +10,9 @@ from typing import Any, BinaryIO
 
 from aiohttp import web
 
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.route import Call, Reply
-from ringraft.api.server.stream_proxy import Onward, ask_node, from_cluster
+from ringraft.api.server.stream_proxy import StreamProxy, ask_node, from_cluster
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.problems import Problem
 from ringraft.relay.wire import Head
@@ -22,7 +22,7 @@ TAIL_BYTES_MAX = 256 * 1024
 """How much of the end is sent; the whole file lies on the worker."""
 
 CHUNK_BYTES = 64 * 1024
-FOLLOW_LOOK_S = 0.5
+FOLLOW_POLL_S = 0.5
 FOLLOW_S_MAX = 3600.0
 """A reader that follows for longer has to ask again."""
 
@@ -32,10 +32,10 @@ TEXT_TYPE = "text/plain; charset=utf-8"
 async def work_log(call: Call) -> Reply | web.StreamResponse:
     """The output, from here if it ran here last, else from where it did."""
     work_id, service = call.params["id"], call.service
-    if not call.is_hop:
-        if not service.is_member:
+    if not call.is_forwarded:
+        if not service.has_log:
             # Only the cluster knows whether another node has tried it since.
-            return await from_cluster(call, Passed("GET", call.request.path, call.query, None))
+            return await from_cluster(call, Forwarded("GET", call.request.path, call.query, None))
         node_id = await _ran_on(call, work_id)
         if node_id != service.node_id:
             return await _fetched(call, work_id, node_id)
@@ -66,13 +66,13 @@ async def _local(call: Call, work_id: str, path: Path) -> Reply | web.StreamResp
         file = await asyncio.to_thread(_open_tail, path)
     except FileNotFoundError:
         raise Problem("not_found", f"the output of {work_id} is gone from this node") from None
-    with closing(Growing(path, file)) as growing:
+    with closing(GrowingFile(path, file)) as growing:
         if not call.query.get("follow"):
             return Reply(await asyncio.to_thread(file.read, TAIL_BYTES_MAX), content_type=TEXT_TYPE)
         return await _follow(call, work_id, growing)
 
 
-class Growing:
+class GrowingFile:
     """An output that is read on as it grows, also when it loses its older half and goes on in another file."""
 
     def __init__(self, path: Path, file: BinaryIO) -> None:
@@ -105,7 +105,7 @@ def _open_tail(path: Path) -> BinaryIO:
     return file
 
 
-async def _follow(call: Call, work_id: str, growing: Growing) -> web.StreamResponse:
+async def _follow(call: Call, work_id: str, growing: GrowingFile) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": TEXT_TYPE})
     await response.prepare(call.request)
     loop = asyncio.get_running_loop()
@@ -119,7 +119,7 @@ async def _follow(call: Call, work_id: str, growing: Growing) -> web.StreamRespo
         elif not is_running:
             break
         else:
-            await asyncio.sleep(FOLLOW_LOOK_S)
+            await asyncio.sleep(FOLLOW_POLL_S)
     await response.write_eof()
     return response
 
@@ -129,7 +129,7 @@ async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse
     follows = bool(call.query.get("follow"))
     within_s = FOLLOW_S_MAX if follows else max(call.left_s(), 0.05)
     output = _Output(call, node_id, work_id, None if follows else TAIL_BYTES_MAX)
-    target = Passed("GET", f"/work/item/{work_id}/log", call.query, None).target
+    target = Forwarded("GET", f"/work/item/{work_id}/log", call.query, None).target
     try:
         async with asyncio.timeout(within_s):
             return await ask_node(call, output, target, {}, idle_s=within_s)
@@ -137,7 +137,7 @@ async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse
         raise output.broken(f"{node_id} took longer than {within_s:g} s") from None
 
 
-class _Output(Onward):
+class _Output(StreamProxy):
     """What a worker answers, as text whatever it says it is, and no longer than agreed."""
 
     def __init__(self, call: Call, node_id: str, work_id: str, bytes_max: int | None) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from ringraft.api.server import rfc3339
 from ringraft.api.server.bodies import WORK_TYPE_ALIASES
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit, submit_verb
 from ringraft.api.server.responses import AT, COUNT, COUNTS, FLAG, TEXT, TIME_OR_NULL, listed, shape, word
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
@@ -70,14 +70,14 @@ async def weights(call: Call) -> Reply:
     return Reply({"types": types, "configs": configs, "default": WEIGHT_DEFAULT})
 
 
-async def hold_back(call: Call) -> Reply:
+async def pause_or_resume(call: Call) -> Reply:
     """Pause or resume a work type."""
     assert call.route is not None
     verb, work_type = VERBS[call.route.path.rpartition("/")[2]], call.params["type"]
     # The path says all there is; the key of a repeat stands for this body.
     call.body = {"work_type": WORK_TYPE_ALIASES.get(work_type, work_type)}
     command = call.command(verb, verb.build(call.body, call.principal))
-    outcome = await submit(call, command, Passed("POST", call.request.path, {}, None), verb)
+    outcome = await submit(call, command, Forwarded("POST", call.request.path, {}, None), verb)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
@@ -85,7 +85,7 @@ def _type_routes() -> list[Route]:
     """The rows of what is said about waiting work."""
 
     def one(name: str, status: str, summary: str, doc: str) -> Route:
-        return Route("POST", f"/work/types/{{type}}/{name}", hold_back, (Role.SUBMITTER,), summary, "work",
+        return Route("POST", f"/work/types/{{type}}/{name}", pause_or_resume, (Role.SUBMITTER,), summary, "work",
                      answers=[Answer(200, "It is so.", shape({"status": word(status), "work_type": TEXT}),
                                      {"status": status, "work_type": "selfplay"})],
                      problems=("idempotency_mismatch", "conflict", "queue_full"), path_fields=TYPE, writes=True,
@@ -276,8 +276,8 @@ SHARES = Object(
 
 
 def _shares(body: Body, _principal: Principal) -> Op:
-    said = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
-    return SetShares(tuple(said))
+    reported = ((one["submitter"], part, one[part]) for one in body["shares"] for part in BOUNDS if part in one)
+    return SetShares(tuple(reported))
 
 
 SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)

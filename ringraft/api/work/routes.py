@@ -10,7 +10,7 @@ from typing import Any
 
 from ringraft.api.server import responses
 from ringraft.api.server.bodies import WAIT_S_MAX, WORK_TYPE_ALIASES, WORK_TYPES_MAX
-from ringraft.api.server.forward import NoAnswer, NotSent, Passed, forward_to_node
+from ringraft.api.server.forward import Forwarded, NoAnswer, NotSent, forward_to_node
 from ringraft.api.server.leader import submit_verb
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import AT, COUNT, ITEM_EXAMPLE, TEXT, TOKEN, WORK_ID, listed, page, ref, shape, word
@@ -77,7 +77,7 @@ async def item(call: Call) -> Reply:
     found = found or await archived(call, work_id)
     if found is not None:
         return Reply(found)
-    elsewhere = None if call.is_hop else await _ask_voters(call, work_id)
+    elsewhere = None if call.is_forwarded else await _ask_voters(call, work_id)
     if elsewhere is None:
         raise Problem("not_found", f"there is no item {work_id}; it may have been retired long ago")
     return elsewhere
@@ -97,7 +97,7 @@ async def archived(call: Call, work_id: str) -> dict[str, Any] | None:
 async def find_item(call: Call, work_id: str) -> dict[str, Any] | None:
     """The item, wherever it is kept; None when nobody has it."""
     found = call.node.replica.machine.item(work_id) or await archived(call, work_id)
-    if found is None and not call.is_hop:
+    if found is None and not call.is_forwarded:
         elsewhere = await _ask_voters(call, work_id)
         found = json.loads(elsewhere.body) if elsewhere is not None else None
     return found
@@ -107,7 +107,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
     """The item from another voter's archive."""
     service = call.service
     others = [v.node_id for v in service.status().voters if v.node_id != service.node_id and v.connected]
-    passed = Passed("GET", f"/work/item/{work_id}", {"consistency": str(Consistency.STALE)}, None)
+    forwarded = Forwarded("GET", f"/work/item/{work_id}", {"consistency": str(Consistency.STALE)}, None)
 
     async def one(node_id: str) -> Reply | None:
         url = service.leader_url(node_id)
@@ -115,7 +115,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
             return None
         try:
             async with asyncio.timeout(min(ASK_VOTERS_S, max(0.05, call.left_s()))):
-                reply = await forward_to_node(call, node_id, url, passed)
+                reply = await forward_to_node(call, node_id, url, forwarded)
         except (NotSent, NoAnswer, TimeoutError):
             return None
         return reply if reply.status == 200 else None

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.api.server.bodies import item_object
-from ringraft.api.server.forward import Passed
+from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import ANY, AT, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
@@ -35,7 +35,7 @@ Body = dict[str, Any]
 
 CRON_CHARS_MAX = 200
 NAMED = {"id": Field(ID, "The schedule.")}
-STEERED: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
+CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "pause": PauseSchedule,
     "run": RunSchedule,
     "delete": DeleteSchedule,
@@ -71,7 +71,7 @@ class Schedules:
             one_of=("cron", "every_s"),
         )
         self._create = Verb("schedules", Role.SUBMITTER, True, False, Checker(self.body))
-        self._steer = {
+        self._control_verbs = {
             name: Verb(f"schedules/{name}", Role.SUBMITTER, True, False, _NAMED_BODY)
             for name in ("pause", "resume", "run", "delete")
         }
@@ -92,9 +92,9 @@ class Schedules:
             round((body.get("catch_up_s") or 0) * 1000),
         )
         op = CreateSchedule(order, _next(call, order), body.get("schedule_id"))
-        return await self._decided(call, self._create, op, Passed("POST", "/schedules", {}, body))
+        return await self._on_outcome(call, self._create, op, Forwarded("POST", "/schedules", {}, body))
 
-    async def steer(self, call: Call) -> Reply:
+    async def control(self, call: Call) -> Reply:
         """Pause, resume, run or delete one."""
         assert call.route is not None
         name = "delete" if call.route.method == "DELETE" else call.route.path.rpartition("/")[2]
@@ -104,12 +104,14 @@ class Schedules:
             record = _find(call, schedule_id)
             op = ResumeSchedule(schedule_id, None if record is None else _next(call, record.order))
         else:
-            op = STEERED[name](schedule_id)
+            op = CONTROL_OPS[name](schedule_id)
         call.body = {"schedule_id": schedule_id}
-        return await self._decided(call, self._steer[name], op, Passed(call.route.method, call.request.path, {}, None))
+        return await self._on_outcome(
+            call, self._control_verbs[name], op, Forwarded(call.route.method, call.request.path, {}, None)
+        )
 
-    async def _decided(self, call: Call, verb: Verb, op: Op, passed: Passed) -> Reply:
-        outcome = await submit(call, call.command(verb, op), passed, verb)
+    async def _on_outcome(self, call: Call, verb: Verb, op: Op, forwarded: Forwarded) -> Reply:
+        outcome = await submit(call, call.command(verb, op), forwarded, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
@@ -185,10 +187,10 @@ def routes(submission: Submission) -> list[Route]:
     keyed = ("idempotency_mismatch", "conflict", "queue_full")
     named = {"schedule_id": TEXT}
 
-    def steer(method: str, path: str, told: str, summary: str, doc: str, **more: Any) -> Route:
-        words = told.split("|")
+    def control(method: str, path: str, message: str, summary: str, doc: str, **more: Any) -> Route:
+        words = message.split("|")
         example = {"status": words[0], "schedule_id": "nightly"} | ({"work_id": "w2d-0"} if "fired" in words else {})
-        return Route(method, path, served.steer, (Role.SUBMITTER,), summary, "work",
+        return Route(method, path, served.control, (Role.SUBMITTER,), summary, "work",
                      answers=[Answer(200, "It is so.", shape({"status": word(*words), **named},
                                                             optional={"work_id": TEXT_OR_NULL}), example)],
                      problems=("not_found", *keyed), path_fields=NAMED, writes=True, doc=doc, **more)  # fmt: skip
@@ -209,9 +211,9 @@ def routes(submission: Submission) -> list[Route]:
         Route("GET", "/schedules/{id}", schedule, (Role.READER,), "One schedule", "work",
               answers=[Answer(200, "As it stands.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
-        steer("POST", "/schedules/{id}/pause", "paused", "Fire nothing of it", "What passes meanwhile is over."),
-        steer("POST", "/schedules/{id}/resume", "resumed", "Fire it again", "From its next time on."),
-        steer("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add its item now",
+        control("POST", "/schedules/{id}/pause", "paused", "Fire nothing of it", "What passes meanwhile is over."),
+        control("POST", "/schedules/{id}/resume", "resumed", "Fire it again", "From its next time on."),
+        control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add its item now",
               "As its overlap allows; its times stay as they are."),
-        steer("DELETE", "/schedules/{id}", "deleted", "Forget it", "What it has added stays."),
+        control("DELETE", "/schedules/{id}", "deleted", "Forget it", "What it has added stays."),
     ]  # fmt: skip

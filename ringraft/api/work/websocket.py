@@ -4,7 +4,7 @@ Theory of operation. A frame is read and its calls are checked and proposed in t
 loop, unless they are very many, and without a task per call; the log then carries them in one entry.
 What ends a proposal puts the answer into the connection's outbox, and one writer per connection packs
 all answers that came together into one frame. What cannot be decided here, because another node
-leads, goes to the one ``Upstream`` that all connections of this node share.
+leads, goes to the one ``Dispatcher`` that all connections of this node share.
 
 Submitters take turns here as with requests, a few calls of a frame at a time; what a worker asks for
 waits for nobody.
@@ -22,17 +22,16 @@ import msgpack
 from aiohttp import WSMsgType, web
 
 from ringraft.api.server import strictjson
-from ringraft.api.server.fair_queue import OWN_PLACES, PLACE_BYTES, Turn
+from ringraft.api.server.fair_queue import OWN_SLOTS, SLOT_BYTES, Ticket
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
 from ringraft.api.server.route import Call
 from ringraft.api.server.verbs import Verb
-from ringraft.api.work.dispatch import DISPATCHER, FORGET, PROTOCOL, StreamCall, problem_answer
-from ringraft.api.work.websocket_proxy import pipe_to_cluster
+from ringraft.api.work.dispatch import DISPATCHER, FORGET, FRAME_BYTES_MAX, PROTOCOL, StreamCall, problem_answer
+from ringraft.api.work.websocket_proxy import proxy_to_cluster
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Fault, shown
 from ringraft.base.timeslice import others_first
-from ringraft.relay.wire import FRAME_BYTES_MAX
 from ringraft.state.model import Command
 from ringraft.telemetry import trace
 
@@ -42,7 +41,7 @@ PING_S = 20.0
 CALLS_PER_FRAME_MAX = 65_536
 LONG_BYTES = 64 * 1024
 """A frame of this size, such as a batch of 1000 items, takes 5 ms or more to read."""
-TOGETHER_BYTES = OWN_PLACES * PLACE_BYTES
+GROUP_BYTES = OWN_SLOTS * SLOT_BYTES
 """So much of a frame is begun together, or one call that is larger: what a submitter may always have under way."""
 SLICE_S = 0.02
 """Calls are read for so long before others have their turn."""
@@ -50,7 +49,7 @@ VERBS = frozenset(
     {"add", "add_batch", "claim", "start", "renew", "complete", "complete_batch", "fail", "release", "cancel"}
     | {"local_refused"}
 )
-HOP_WINDOW_FACTOR = 64
+PEER_WINDOW_FACTOR = 64
 """Another node's stream carries the calls of all its clients."""
 CLOSE_PROTOCOL = 1002
 CLOSE_GOING_AWAY = 1001
@@ -67,8 +66,8 @@ async def work_stream(call: Call) -> web.StreamResponse:
     offered = [p.strip() for p in request.headers.get("Sec-WebSocket-Protocol", "").split(",")]
     if PROTOCOL not in offered:
         raise Problem("bad_json", f"offer the subprotocol {PROTOCOL}")
-    if not call.service.is_member:
-        return await pipe_to_cluster(call, PROTOCOL, FRAME_BYTES_MAX)
+    if not call.service.has_log:
+        return await proxy_to_cluster(call, PROTOCOL, FRAME_BYTES_MAX)
     await call.service.wait_limits(call.end_s)
     socket = web.WebSocketResponse(
         protocols=(PROTOCOL,),
@@ -91,7 +90,7 @@ class Connection:
         self._dispatcher = call.request.app[DISPATCHER]
         self._socket = socket
         self._window: int = call.node.settings.stream.window
-        self._window *= HOP_WINDOW_FACTOR if call.is_hop else 1
+        self._window *= PEER_WINDOW_FACTOR if call.is_forwarded else 1
         self._depth_max: int = call.node.settings.http.json_depth_max
         self._timeout_s: float = call.left_s()
         self._traceparent = call.request.headers.get(trace.TRACE_HEADER)
@@ -100,7 +99,7 @@ class Connection:
         self._filled = asyncio.Event()
         self.claims: set[StreamCall] = set()
         """Those that may wait and have no answer."""
-        self._turns: set[Turn] = set()
+        self._tickets: set[Ticket] = set()
         """Those that calls wait for."""
 
     async def serve(self) -> None:
@@ -113,8 +112,8 @@ class Connection:
                     await self._socket.close(code=CLOSE_PROTOCOL, message=b"a frame is an array of [seq, verb, body]")
                     break
         finally:
-            for turn in self._turns:
-                turn.give_up()
+            for ticket in self._tickets:
+                ticket.cancel()
             for claim in self.claims:
                 claim.forget()
             self._dispatcher.forget(self.claims)
@@ -148,7 +147,7 @@ class Connection:
         if self._call.is_revoked():
             return False
         try:
-            calls = msgpack.unpackb(data, raw=False, strict_map_key=True, object_pairs_hook=_no_doubles)
+            calls = msgpack.unpackb(data, raw=False, strict_map_key=True, object_pairs_hook=_unique_keys)
         except (ValueError, msgpack.UnpackException, UnicodeDecodeError):
             return False
         if type(calls) is not list or len(calls) > CALLS_PER_FRAME_MAX or not all(map(_is_call, calls)):
@@ -159,12 +158,12 @@ class Connection:
         clock = self._call.node.clock
         until_s = clock.monotonic_s() + SLICE_S
         call_bytes = 1 + len(data) // max(1, len(calls))
-        together = max(1, TOGETHER_BYTES // call_bytes)
+        group_size = max(1, GROUP_BYTES // call_bytes)
         for account, theirs in groupby(calls, self._account):
-            while some := list(islice(theirs, together)):
+            while some := list(islice(theirs, group_size)):
                 if account is None:
                     for one in some:
-                        self._take_one(one)
+                        self._start_unqueued(one)
                 else:
                     self._submit(account, some, call_bytes * len(some))
                 if clock.monotonic_s() >= until_s:
@@ -177,10 +176,10 @@ class Connection:
         verb = self._service.submission.verbs.get(one[1]) if type(one[1]) is str else None
         if verb is None or verb.role is not Role.SUBMITTER:
             return None
-        return (_principal(one[3]) if self._call.is_hop and len(one) == 5 else self._call.principal).account
+        return (_principal(one[3]) if self._call.is_forwarded and len(one) == 5 else self._call.principal).account
 
-    def _take_one(self, one: list[Any]) -> None:
-        if self._call.is_hop and one[1] == FORGET:
+    def _start_unqueued(self, one: list[Any]) -> None:
+        if self._call.is_forwarded and one[1] == FORGET:
             self._forget(one[0])
         elif self._is_admitted(one[0]):
             self._begin([one], asyncio.get_running_loop().time())
@@ -191,25 +190,25 @@ class Connection:
         if not calls:
             return
         loop = asyncio.get_running_loop()
-        came_s = loop.time()
-        turn = self._service.turns.ask(account, size_bytes, len(calls))
-        if turn.granted.done() and not self._turns:
-            self._begin(calls, came_s, turn)
+        arrived_s = loop.time()
+        ticket = self._service.fair_queue.ask(account, size_bytes, len(calls))
+        if ticket.granted.done() and not self._tickets:
+            self._begin(calls, arrived_s, ticket)
             return
         # In this order even when it was granted at once: one call may name what an earlier one adds.
-        self._turns.add(turn)
-        late = loop.call_at(came_s + self._timeout_s, turn.give_up)
+        self._tickets.add(ticket)
+        late = loop.call_at(arrived_s + self._timeout_s, ticket.cancel)
 
         def decided(granted: asyncio.Future[None]) -> None:
             late.cancel()
-            self._turns.discard(turn)
+            self._tickets.discard(ticket)
             if not granted.cancelled():
-                self._begin(calls, came_s, turn)
+                self._begin(calls, arrived_s, ticket)
                 return
             for one in calls:
-                self._answer(one[0], turn.refusal())
+                self._answer(one[0], ticket.refusal())
 
-        turn.granted.add_done_callback(decided)
+        ticket.granted.add_done_callback(decided)
 
     def _is_admitted(self, seq: int) -> bool:
         """Whether a call fits into the window; it is refused when it does not."""
@@ -220,16 +219,16 @@ class Connection:
         self._answer(seq, Problem("window_full", f"{self._window} calls are in flight already (stream.window)"))
         return False
 
-    def _begin(self, calls: list[list[Any]], came_s: float, turn: Turn | None = None) -> None:
+    def _begin(self, calls: list[list[Any]], arrived_s: float, ticket: Ticket | None = None) -> None:
         for one in calls:
             try:
-                begun = self._read(one, came_s)
+                begun = self._read(one, arrived_s)
             except Problem as problem:
                 self._answer(one[0], problem)
-                if turn is not None:
-                    turn.answered()
+                if ticket is not None:
+                    ticket.answered()
                 continue
-            begun.turn = turn
+            begun.ticket = ticket
             if begun.wait_s > 0:
                 self.claims.add(begun)
             self._dispatcher.dispatch(begun)
@@ -238,16 +237,16 @@ class Connection:
         for claim in [claim for claim in self.claims if claim.seq == seq]:
             claim.forget()
 
-    def _read(self, one: list[Any], came_s: float) -> StreamCall:
+    def _read(self, one: list[Any], arrived_s: float) -> StreamCall:
         seq, name, body = one[:3]
         principal, timeout_s, within = self._call.principal, self._timeout_s, self._within(body)
         if len(one) == 5:
-            if not self._call.is_hop:
+            if not self._call.is_forwarded:
                 raise Problem("forbidden", "only a node of the cluster says for whom it asks")
             principal, timeout_s = _principal(one[3]), float(one[4])
             within = str(one[3][3]) if len(one[3]) > 3 else ""
-        if not self._call.is_hop:
-            self._service.allowance.take(principal)
+        if not self._call.is_forwarded:
+            self._service.rate_limiter.take(principal)
         verb = self._service.submission.verbs.get(name) if type(name) is str and name in VERBS else None
         if verb is None:
             raise Problem("invalid_field", f"{shown(name)} is no verb of the stream: {', '.join(sorted(VERBS))}")
@@ -275,15 +274,15 @@ class Connection:
             principal=principal,
             key=key,
             wait_s=wait_s,
-            end_s=came_s + timeout_s + wait_s,
-            is_hop=self._call.is_hop,
+            end_s=arrived_s + timeout_s + wait_s,
+            is_forwarded=self._call.is_forwarded,
             span=span,
         )
 
     def _within(self, body: Any) -> str:
         """The place in a trace that a call names, or else its connection; nothing where neither does."""
-        said = body.pop(trace.TRACE_HEADER, None) if type(body) is dict else None
-        return trace.place_of(said if type(said) is str else self._traceparent)
+        reported = body.pop(trace.TRACE_HEADER, None) if type(body) is dict else None
+        return trace.place_of(reported if type(reported) is str else self._traceparent)
 
     def _ordered(self, verb: Verb, body: Any) -> dict[str, Any]:
         """The body once it is checked, with its names in order. Raises Problem."""
@@ -312,7 +311,7 @@ def _principal(asked_by: list[Any]) -> Principal:
     return Principal(name, Role(role), node_id)
 
 
-def _no_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     out = dict(pairs)
     if len(out) != len(pairs):
         raise ValueError("a name stands twice in one map")

@@ -9,7 +9,7 @@ import aiohttp
 from aiohttp import WSMsgType, web
 
 from ringraft.api.server.forward import CONNECT_S_MAX
-from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER, Acknowledged
+from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER, AcknowledgedIndex
 from ringraft.api.server.route import Call
 from ringraft.auth.problems import Problem
 from ringraft.telemetry.trace import passed_on
@@ -20,7 +20,7 @@ CLOSE_RESTART = 1012
 """The far end went away: connect again and send again, with the same keys."""
 
 
-async def pipe_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
+async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
     """Carry frames both ways until one side ends."""
     far = await _connect(call, protocol, frame_bytes_max)
     near = web.WebSocketResponse(protocols=(protocol,), heartbeat=PING_S, max_msg_size=frame_bytes_max, compress=False)
@@ -68,7 +68,7 @@ async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.C
     raise Problem("no_leader", "no node of the cluster takes a stream now")
 
 
-async def _carry(source: Any, sink: Any, acknowledged: Acknowledged | None = None) -> None:
+async def _carry(source: Any, sink: Any, acknowledged: AcknowledgedIndex | None = None) -> None:
     try:
         async for message in source:
             if message.type is WSMsgType.BINARY:

@@ -19,7 +19,7 @@ STRANGER_BYTES_MAX = 16 * 1024
 class Bounded(Protocol):
     """A connection that can be held to a number of bytes."""
 
-    def take_at_most(self, bytes_max: int | None) -> None:
+    def limit_incoming(self, bytes_max: int | None) -> None:
         """End the connection when more comes; None: as much comes as will."""
         ...
 
@@ -47,11 +47,11 @@ class Strangers:
         self._waiting.append(request)
         connection = request.protocol
         if isinstance(connection, Bounded):
-            connection.take_at_most(STRANGER_BYTES_MAX)
+            connection.limit_incoming(STRANGER_BYTES_MAX)
         try:
             yield
         finally:
             if request in self._waiting:
                 self._waiting.remove(request)
         if isinstance(connection, Bounded):
-            connection.take_at_most(None)
+            connection.limit_incoming(None)

@@ -152,7 +152,7 @@ async def test_what_another_node_refuses_to_enter_is_not_done(
     async def refused(call: Call) -> Reply:
         return Reply(b'{"code":"forbidden","detail":"the clocks differ"}', 403)
 
-    monkeypatch.setattr(audit, "_enter", refused)
+    monkeypatch.setattr(audit, "append_entry", refused)
     async with Asker(cluster.nodes["n2"]) as follower:
         status, body, _ = await follower.post("/admin/drain", {"node_id": "w1"})
         assert (status, body["code"], "clocks differ" in body["detail"]) == (403, "forbidden", True)

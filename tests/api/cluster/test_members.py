@@ -53,13 +53,13 @@ def test_a_voter_was_heard_when_it_was_heard_last(
 
 async def test_adding_waits_for_the_admission_when_asked_to() -> None:
     async with one_node() as node, Asker(node) as asker:
-        asking = asyncio.create_task(asker.post("/raft/members/n2?wait_s=30", {"address": "127.0.0.1:8771"}))
+        introspector = asyncio.create_task(asker.post("/raft/members/n2?wait_s=30", {"address": "127.0.0.1:8771"}))
         table = node.replica.machine.tables
         while "n2" not in table.voters:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0.005)
         admission = AdmitVoter("n2", "d2", 1, 2, "127.0.0.1:8771", table.voters_index)
         node.cluster.append(Command(admission))
-        status, body, _ = await asking
+        status, body, _ = await introspector
         assert (status, body["role"], body["data_id"]) == (200, "voter", "d2")
 
 

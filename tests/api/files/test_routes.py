@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -14,7 +13,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.data import download as download_module
 from ringraft.data import files as files_module
@@ -23,11 +22,8 @@ from ringraft.data.download import Place
 from ringraft.data.files import Files
 from ringraft.data.store import Partial, Store
 from ringraft.data.transfer import Courier, NotCarried
-from tests.api.files.content import DATA, kept, sha256
 from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
-
-
-
+from tests.api.files.content import DATA, kept, sha256
 
 
 @pytest.fixture
@@ -61,8 +57,6 @@ def a_courier(files: Files, session: aiohttp.ClientSession, *urls: str, copies: 
         copies=copies,
         outlives=outlives,
     )
-
-
 
 
 def content(node: FakeNode, data: bytes = DATA) -> bytes:
@@ -116,11 +110,11 @@ async def test_what_is_not_that_file_gets_no_name(cluster: FakeCluster) -> None:
 async def test_who_may_bring_and_who_may_read(cluster: FakeCluster) -> None:
     known = {"reader-token": Principal("r", Role.READER), "worker-token": Principal("w", Role.WORKER, "w1")}
 
-    class Known(Credentials):
+    class GameInfo(Credentials):
         def principal(self, header: str | None) -> Principal | None:
             return known.get((header or "").removeprefix("Bearer "))
 
-    node = await cluster.add_node("n9", credentials=Known(None))
+    node = await cluster.add_node("n9", credentials=GameInfo(None))
     path = f"/data/file/{sha256(DATA)}"
     async with (
         Asker(node, "reader-token") as reader,
@@ -390,13 +384,13 @@ async def test_a_full_disk_is_said(cluster: FakeCluster, tmp_path: Path) -> None
 
 async def test_a_piece_that_was_changed_on_its_way_is_not_taken_for_a_peers(cluster: FakeCluster) -> None:
     node, path = cluster.nodes["n1"], f"/data/file/{sha256(DATA)}"
-    signature = HopSigner(SECRET).sign(
+    signature = NodeSigner(SECRET).sign(
         Principal("w1", Role.PEER, "w1"), sender="w1", to="n1", request_id="r", method="PUT", target=path, body=DATA
     )
     async with Asker(node, None) as ask:
-        status, body, _ = await ask.ask("PUT", path, data=DATA[:-1] + b"?", headers={HOP_HEADER: signature})
+        status, body, _ = await ask.ask("PUT", path, data=DATA[:-1] + b"?", headers={SIGNATURE_HEADER: signature})
         assert (status, body["code"]) == (403, "forbidden")
-        status, body, _ = await ask.ask("PUT", path, data=DATA, headers={HOP_HEADER: signature})
+        status, body, _ = await ask.ask("PUT", path, data=DATA, headers={SIGNATURE_HEADER: signature})
         assert (status, body["is_whole"]) == (200, True)
 
 

@@ -265,11 +265,11 @@ async def test_a_name_is_found_wherever_it_stands_in_a_text(cluster: Cluster) ->
 
 
 async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
-    class Known(Credentials):
+    class GameInfo(Credentials):
         def principal(self, header: str | None) -> Principal | None:
             return Principal("w", Role.WORKER, "w1")
 
-    node = await cluster.add_node("n9", credentials=Known(None))
+    node = await cluster.add_node("n9", credentials=GameInfo(None))
     cluster.lead("n9")
     cluster.append(Command(Configure(node.settings.limits())))
     said = {"node_id": "w1", "is_all": True, "room_bytes": 5, "files": [], "gone": []}

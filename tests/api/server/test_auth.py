@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.api.server.rate_limit import PRINCIPALS_MAX, Allowance
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.api.server.rate_limit import PRINCIPALS_MAX, RateLimiter
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import INCLUDES, Credentials, Principal, Role
 from ringraft.auth.problems import Problem
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
@@ -159,7 +159,9 @@ async def test_without_a_secret_no_page_of_another_site_gets_an_answer(headers: 
                 route
             )
         # A page that could reach the port could forge any header.
-        status, body, _ = await asker.post("/work/add", {"work_type": "x"}, headers={**headers, HOP_HEADER: "v1.x.y"})
+        status, body, _ = await asker.post(
+            "/work/add", {"work_type": "x"}, headers={**headers, SIGNATURE_HEADER: "v1.x.y"}
+        )
         assert status in (400, 403)
         assert node.cluster.index == before
 
@@ -214,12 +216,12 @@ async def test_one_callers_flood_is_refused_and_nobody_elses_request() -> None:
 
 def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
     now_s = 0.0
-    allowance = Allowance(8, lambda: now_s)
+    rate_limiter = RateLimiter(8, lambda: now_s)
 
     def taken(name: str) -> int:
         for count in range(100):
             try:
-                allowance.take(Principal(name, Role.READER))
+                rate_limiter.take(Principal(name, Role.READER))
             except Problem:
                 return count
         return 100
@@ -229,9 +231,9 @@ def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
     assert taken("a") == 4
     now_s = 100.0
     for number in range(PRINCIPALS_MAX):
-        allowance.take(Principal(str(number), Role.READER))
+        rate_limiter.take(Principal(str(number), Role.READER))
     with pytest.raises(Problem, match="callers are busy"):
-        allowance.take(Principal("one more", Role.READER))
+        rate_limiter.take(Principal("one more", Role.READER))
     now_s = 101.0
     assert taken("one more") == 16
 
@@ -275,8 +277,8 @@ async def test_a_token_is_good_for_nothing_while_the_clock_fails(monkeypatch: py
 
 async def test_a_node_that_was_told_no_key_believes_no_other_node() -> None:
     said = {"sender": "n2", "to": "w1", "request_id": "r", "method": "GET", "target": "/x", "body": b""}
-    guest = HopSigner.guest()
-    for signer in (HopSigner(SECRET), HopSigner(None), HopSigner("")):
+    guest = NodeSigner.guest()
+    for signer in (NodeSigner(SECRET), NodeSigner(None), NodeSigner("")):
         with pytest.raises(Problem, match="has not registered yet") as refusal:
             guest.check(signer.sign(TOKENS["peer-token"], **said), to="w1", method="GET", target="/x")
         assert refusal.value.kind.retryable, "nothing is wrong with who asks"

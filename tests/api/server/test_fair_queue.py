@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ringraft.api.server.fair_queue import OWN_PLACES, PLACE_BYTES, PLACES, THERE_S, Turns
+from ringraft.api.server.fair_queue import ACTIVE_S, OWN_SLOTS, SHARED_SLOTS, SLOT_BYTES, FairQueue
 from ringraft.auth.problems import Problem
 
 
@@ -13,7 +13,7 @@ class Crowd:
 
     def __init__(self):
         self.now_s = 100.0
-        self.turns = Turns(lambda: self.now_s)
+        self.fair_queue = FairQueue(lambda: self.now_s)
         self.served = []
 
     def ask(self, account, body_bytes=0, end_s=None):
@@ -21,7 +21,7 @@ class Crowd:
 
         async def hold():
             until_s = asyncio.get_running_loop().time() + 60 if end_s is None else end_s
-            async with self.turns.turn(account, body_bytes, end_s=until_s):
+            async with self.fair_queue.ticket(account, body_bytes, end_s=until_s):
                 self.served.append(account)
                 await leave.wait()
 
@@ -34,7 +34,7 @@ class Crowd:
         for one in asked:
             one.leave.set()
         await asyncio.gather(*asked, return_exceptions=True)
-        assert (self.turns._held, self.turns._waiting) == ({}, {})
+        assert (self.fair_queue._held, self.fair_queue._waiting) == ({}, {})
 
 
 async def turn_over():
@@ -44,29 +44,29 @@ async def turn_over():
 
 async def test_one_submitter_alone_has_all_places():
     crowd = Crowd()
-    asked = [crowd.ask("a") for _ in range(PLACES + 10)]
+    asked = [crowd.ask("a") for _ in range(SHARED_SLOTS + 10)]
     await turn_over()
-    assert len(crowd.served) == PLACES
+    assert len(crowd.served) == SHARED_SLOTS
     asked[0].leave.set()
     await turn_over()
-    assert len(crowd.served) == PLACES + 1
+    assert len(crowd.served) == SHARED_SLOTS + 1
     await crowd.all_gone(*asked)
-    assert len(crowd.served) == PLACES + 10
+    assert len(crowd.served) == SHARED_SLOTS + 10
 
 
 async def test_beside_one_who_asks_for_little_a_flood_has_its_own_places_only():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     await turn_over()
-    flood = [crowd.ask("loud") for _ in range(3 * OWN_PLACES)]
+    flood = [crowd.ask("loud") for _ in range(3 * OWN_SLOTS)]
     await turn_over()
-    assert crowd.served == ["quiet"] + OWN_PLACES * ["loud"]
+    assert crowd.served == ["quiet"] + OWN_SLOTS * ["loud"]
     others = [crowd.ask(name) for name in ("quiet", "third")]
     await turn_over()
     assert crowd.served[-2:] == ["quiet", "third"]
     flood[0].leave.set()
     await turn_over()
-    assert crowd.served.count("loud") == OWN_PLACES + 1
+    assert crowd.served.count("loud") == OWN_SLOTS + 1
     await crowd.all_gone(quiet, *others, *flood)
 
 
@@ -74,39 +74,39 @@ async def test_when_who_asked_for_little_is_gone_the_flood_has_all_places():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
     quiet.leave.set()
-    flood = [crowd.ask("loud") for _ in range(2 * OWN_PLACES)]
+    flood = [crowd.ask("loud") for _ in range(2 * OWN_SLOTS)]
     await turn_over()
-    assert crowd.served.count("loud") == OWN_PLACES
-    crowd.now_s += THERE_S * 1.01
+    assert crowd.served.count("loud") == OWN_SLOTS
+    crowd.now_s += ACTIVE_S * 1.01
     flood[0].leave.set()
     await turn_over()
-    assert crowd.served.count("loud") == 2 * OWN_PLACES
+    assert crowd.served.count("loud") == 2 * OWN_SLOTS
     await crowd.all_gone(quiet, *flood)
 
 
 async def test_two_floods_share_the_places():
     crowd = Crowd()
-    first = [crowd.ask("a") for _ in range(2 * PLACES)]
+    first = [crowd.ask("a") for _ in range(2 * SHARED_SLOTS)]
     await turn_over()
-    second = [crowd.ask("b") for _ in range(2 * PLACES)]
-    for one in first[:PLACES]:
+    second = [crowd.ask("b") for _ in range(2 * SHARED_SLOTS)]
+    for one in first[:SHARED_SLOTS]:
         one.leave.set()
         await turn_over()
-    held = crowd.turns._held
+    held = crowd.fair_queue._held
     assert abs(held["a"] - held["b"]) <= 1
-    assert held.total() == PLACES
+    assert held.total() == SHARED_SLOTS
     await crowd.all_gone(*first, *second)
 
 
 async def test_a_large_body_waits_until_nothing_else_of_its_sender_is_under_way():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
-    large = [crowd.ask("loud", 1000 * PLACE_BYTES) for _ in range(2)]
+    large = [crowd.ask("loud", 1000 * SLOT_BYTES) for _ in range(2)]
     await turn_over()
     assert crowd.served == ["quiet", "loud"]
-    more = [crowd.ask("quiet") for _ in range(2 * OWN_PLACES)]
+    more = [crowd.ask("quiet") for _ in range(2 * OWN_SLOTS)]
     await turn_over()
-    assert crowd.served == ["quiet", "loud", *2 * OWN_PLACES * ["quiet"]], "it has less than the large one"
+    assert crowd.served == ["quiet", "loud", *2 * OWN_SLOTS * ["quiet"]], "it has less than the large one"
     large[0].leave.set()
     await turn_over()
     assert crowd.served[-1] == "loud"
@@ -116,7 +116,7 @@ async def test_a_large_body_waits_until_nothing_else_of_its_sender_is_under_way(
 async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
-    held = [crowd.ask("loud") for _ in range(OWN_PLACES)]
+    held = [crowd.ask("loud") for _ in range(OWN_SLOTS)]
     late = crowd.ask("loud", end_s=asyncio.get_running_loop().time())
     gone = crowd.ask("loud")
     await turn_over()
@@ -124,18 +124,18 @@ async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
         await late
     gone.cancel()
     await crowd.all_gone(quiet, *held, gone)
-    assert crowd.served.count("loud") == OWN_PLACES
+    assert crowd.served.count("loud") == OWN_SLOTS
 
 
 async def test_a_place_that_comes_as_its_taker_gives_up_is_not_lost():
     crowd = Crowd()
     quiet = crowd.ask("quiet")
-    held = [crowd.ask("loud") for _ in range(OWN_PLACES - 1)]
+    held = [crowd.ask("loud") for _ in range(OWN_SLOTS - 1)]
     await turn_over()
-    async with crowd.turns.turn("loud", 0, end_s=0.0):
+    async with crowd.fair_queue.ticket("loud", 0, end_s=0.0):
         waiting = crowd.ask("loud")
         await turn_over()
-        assert not crowd.served[OWN_PLACES:]
+        assert not crowd.served[OWN_SLOTS:]
     waiting.cancel()  # It was granted the place a moment ago, and has not run since.
     await crowd.all_gone(quiet, *held, waiting)
-    assert crowd.served.count("loud") == OWN_PLACES - 1
+    assert crowd.served.count("loud") == OWN_SLOTS - 1

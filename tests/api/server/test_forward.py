@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.auth.node_signature import AGE_S_MAX, HOP_HEADER, TAKEN_MAX, Fresh, Hop, HopSigner
+from ringraft.auth.node_signature import AGE_S_MAX, NONCES_MAX, SIGNATURE_HEADER, NodeSignature, NodeSigner, ReplayGuard
 from ringraft.auth.principals import ADMIN
 from ringraft.auth.problems import Problem
 from ringraft.consensus.base import Indeterminate, Unavailable
@@ -196,7 +196,7 @@ async def test_a_forged_hop_is_refused(cluster: FakeCluster) -> None:
 
     def signed(secret: str = SECRET, **change: Any) -> str:
         said = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": "/work/add", "body": body}
-        return HopSigner(secret).sign(ADMIN, **{**said, **change})
+        return NodeSigner(secret).sign(ADMIN, **{**said, **change})
 
     good = signed()
     version, text, mac, guest_mac = good.split(".")
@@ -217,11 +217,11 @@ async def test_a_forged_hop_is_refused(cluster: FakeCluster) -> None:
     async with Asker(node, None) as asker:
         before = cluster.index
         for what, value in bad.items():
-            headers = {**kind, HOP_HEADER: value}
+            headers = {**kind, SIGNATURE_HEADER: value}
             status, answer, _ = await asker.ask("POST", "/work/add", data=body, headers=headers)
             assert (status, answer["code"]) == (403, "forbidden"), what
         assert cluster.index == before
-        status, _, _ = await asker.ask("POST", "/work/add", data=body, headers={**kind, HOP_HEADER: good})
+        status, _, _ = await asker.ask("POST", "/work/add", data=body, headers={**kind, SIGNATURE_HEADER: good})
         assert status == 200
 
 
@@ -230,13 +230,13 @@ async def test_a_hop_holds_while_the_secret_is_changed_also_for_a_node_that_was_
     checked = {"to": "w1", "method": "GET", "target": "/x"}
     for before, after in pairwise([("old",), ("old", "new"), ("new", "old"), ("new",)]):
         for signs, takes in ((before, after), (after, before)):
-            assert HopSigner(*takes).check(HopSigner(*signs).sign(ADMIN, **said), **checked).principal == ADMIN
-        guest = HopSigner.guest()
-        guest.learn(HopSigner(*before).guest_key("w1"))
+            assert NodeSigner(*takes).check(NodeSigner(*signs).sign(ADMIN, **said), **checked).principal == ADMIN
+        guest = NodeSigner.guest()
+        guest.learn(NodeSigner(*before).guest_key("w1"))
         if before[0] in after:
-            assert guest.check(HopSigner(*after).sign(ADMIN, **said), **checked).principal == ADMIN
+            assert guest.check(NodeSigner(*after).sign(ADMIN, **said), **checked).principal == ADMIN
     with pytest.raises(Problem):
-        HopSigner("new").check(HopSigner("old").sign(ADMIN, **said), **checked)
+        NodeSigner("new").check(NodeSigner("old").sign(ADMIN, **said), **checked)
 
 
 async def test_a_recorded_request_of_an_administrator_is_taken_once(cluster: FakeCluster) -> None:
@@ -245,7 +245,7 @@ async def test_a_recorded_request_of_an_administrator_is_taken_once(cluster: Fak
 
     def headers(target: str, raw: bytes) -> dict[str, str]:
         said = {"sender": "n2", "to": "n1", "request_id": "r", "method": "POST", "target": target, "body": raw}
-        return {"Content-Type": "application/json", HOP_HEADER: HopSigner(SECRET).sign(ADMIN, **said)}
+        return {"Content-Type": "application/json", SIGNATURE_HEADER: NodeSigner(SECRET).sign(ADMIN, **said)}
 
     async with Asker(cluster.nodes["n1"], None) as recorder:
         body = b'{"role":"reader","name":"x"}'
@@ -262,22 +262,22 @@ async def test_a_recorded_request_of_an_administrator_is_taken_once(cluster: Fak
 
 def test_a_hop_for_administrators_is_good_while_it_is_fresh() -> None:
     begun_s = now_s = 1_000_000.0
-    fresh = Fresh(lambda: now_s)
-    hop = Hop("n2", ADMIN, "r", "0" * 64, now_s, "first")
+    fresh = ReplayGuard(lambda: now_s)
+    signature = NodeSignature("n2", ADMIN, "r", "0" * 64, now_s, "first")
     for at_s in (now_s - AGE_S_MAX - 1, now_s + AGE_S_MAX + 1, -math.inf, math.nan):
         with pytest.raises(Problem, match="more than 300 s"):
-            fresh.take(replace(hop, at_s=at_s))
+            fresh.take(replace(signature, at_s=at_s))
     with pytest.raises(Problem, match="n2 runs an earlier version"):
-        fresh.take(replace(hop, at_s=None))
-    fresh.take(hop)
+        fresh.take(replace(signature, at_s=None))
+    fresh.take(signature)
     for after_s in (1, AGE_S_MAX, 2 * AGE_S_MAX, 3 * AGE_S_MAX):
         now_s = begun_s + after_s
         with pytest.raises(Problem):
-            fresh.take(hop)
-    for number in range(TAKEN_MAX):
-        fresh.take(replace(hop, at_s=now_s, nonce=str(number)))
+            fresh.take(signature)
+    for number in range(NONCES_MAX):
+        fresh.take(replace(signature, at_s=now_s, nonce=str(number)))
     with pytest.raises(Problem, match="lately"):
-        fresh.take(replace(hop, at_s=now_s))
+        fresh.take(replace(signature, at_s=now_s))
 
 
 async def test_headers_of_the_client_do_not_travel(cluster: FakeCluster, follower: Asker) -> None:

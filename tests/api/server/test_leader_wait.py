@@ -27,8 +27,8 @@ async def told():
 async def test_who_waits_is_woken_when_somebody_comes_to_lead(told):
     leaders, news = told
     heard = []
-    leaders.heed(lambda: heard.append(leaders.changes))
-    waiting = [asyncio.create_task(leaders.chance(60, since=0)) for _ in range(3)]
+    leaders.subscribe(lambda: heard.append(leaders.changes))
+    waiting = [asyncio.create_task(leaders.wait(60, since=0)) for _ in range(3)]
     news.put_nowait(None)
     await asyncio.sleep(0.05)
     assert not any(task.done() for task in waiting), "nobody leads"
@@ -45,15 +45,15 @@ async def test_who_came_to_lead_during_the_last_try_is_tried_at_once(told):
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     async with asyncio.timeout(10):
-        await leaders.chance(60, since=since)
+        await leaders.wait(60, since=since)
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.05):
-                await leaders.chance(60, since=leaders.changes)
+                await leaders.wait(60, since=leaders.changes)
 
 
 async def test_without_news_a_leader_is_found_by_looking():
     seen = []
     leaders = LeaderWait(lambda: seen.append(1) or len(seen) > 2)
     async with asyncio.timeout(10):
-        await leaders.chance(60, since=0)
+        await leaders.wait(60, since=0)
     assert len(seen) == 3

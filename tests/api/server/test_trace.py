@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from ringraft.api.server import strictjson
-from ringraft.auth.node_signature import HOP_HEADER, HopSigner
+from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.telemetry.process_log import FORMAT, OneLine
 from ringraft.telemetry.trace import TRACE_HEADER, new_request_id
@@ -92,12 +92,12 @@ async def test_a_traced_request_that_another_node_vouches_for_is_passed_on_too(
 ) -> None:
     """It names its trace in what that node signed, and has no header of its own."""
     body = strictjson.canonical({"scope": "queue", "confirm": worker.identity.cluster_id}).encode()
-    signed = HopSigner(SECRET).sign(
+    signed = NodeSigner(SECRET).sign(
         Principal("admin", Role.ADMIN), sender="n2", to="w1", request_id=f"{TRACE}-{CALLER}-01", method="POST",
         target="/admin/reset", body=body,
     )  # fmt: skip
     async with Asker(worker, None) as asker:
-        headers = {HOP_HEADER: signed, "Content-Type": "application/json"}
+        headers = {SIGNATURE_HEADER: signed, "Content-Type": "application/json"}
         status, _, _ = await asker.ask("POST", "/admin/reset", data=body, headers=headers)
     assert status == 401, "the cluster wants a credential, which does not travel"
     answered = [line for line in logged if "action=request_answered method=POST path=/admin/reset" in line]

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from ringraft.api.admin import archive_sync
-from ringraft.api.admin.archive_sync import ArchiveFill
+from ringraft.api.admin.archive_sync import ArchiveSync
 from ringraft.archive.row import Sealed, seal
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
@@ -51,7 +51,7 @@ async def test_a_new_voter_reads_what_had_retired_before_it(cluster: FakeCluster
     await old.store(rows[:7], [], 7)
     new.is_lacking = other.is_lacking = True
     await new.store(rows[6:], [], 8)
-    fill = ArchiveFill(cluster.nodes["n3"].service)
+    fill = ArchiveSync(cluster.nodes["n3"].service)
     await fill.run()
     assert not new.is_lacking
     assert await new.count() == 8
@@ -66,7 +66,7 @@ async def test_it_stays_lacking_until_somebody_has_told_all(cluster: FakeCluster
     gone = cluster.nodes["n2"].server
     assert gone is not None
     await gone.close()
-    await ArchiveFill(cluster.nodes["n3"].service).run()
+    await ArchiveSync(cluster.nodes["n3"].service).run()
     assert (await new.count(), new.is_lacking) == (5, True), "n2 may have more"
 
 

@@ -11,6 +11,7 @@ import aiohttp
 import msgpack
 import pytest
 
+from ringraft.api.work.dispatch import DISPATCHER
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.consensus.base import Indeterminate
 from ringraft.state.commands import Add, Configure
@@ -237,12 +238,12 @@ async def test_calls_that_wait_for_a_turn_end_with_their_client() -> None:
         log = SlowLog(node)
         for one in adds("a", 3):
             await loud.send(one)
-        turns = node.service.turns
-        await until(lambda: turns._waiting)
+        fair_queue = node.service.fair_queue
+        await until(lambda: fair_queue._waiting)
         await loud.socket.close()
-        await until(lambda: not turns._waiting)
+        await until(lambda: not fair_queue._waiting)
         log.decide(2)
-        await until(lambda: not turns._held)
+        await until(lambda: not fair_queue._held)
         assert log.taken == ["a0", "a1"]
 
 
@@ -261,7 +262,7 @@ async def test_a_flood_through_another_node_takes_turns_at_the_leader_too() -> N
             await loud.send(one)
             await until(lambda: len(log.taken) == count)  # noqa: B023
         await loud.send(third)
-        await until(lambda: cluster.nodes["n1"].service.turns._waiting)
+        await until(lambda: cluster.nodes["n1"].service.fair_queue._waiting)
         assert log.taken == ["a0", "a1"]
         log.decide(2)
         await until(lambda: len(log.taken) == 3)
