@@ -27,13 +27,13 @@ from bench.week.page import html
 from bench.week.plan import DAY_S, HOUR_S, Week, draw
 from bench.week.summary import KINDS, Report
 from bench.week.world import World
-from ringraft.cli.support.output import chatter_console
+from ringraft.cli.support.output import stderr_console
 
 
 def play(week: Week, weights: dict[str, int]) -> Report:
     """The week under both, ours with an operator's weights of work types."""
     columns = (TextColumn("{task.description}"), BarColumn(40), TimeRemainingColumn())
-    console = chatter_console()
+    console = stderr_console()
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
         courses, ours = [], Ours(week, weights)
         for scheduler in (ours, Formula(week)):

@@ -1,83 +1,116 @@
-"""``ringraft``: the one command, its groups, and the one place where errors become exit codes."""
+"""The ``ringraft`` command: the index of its subcommands, and the translation of errors into exit codes."""
 
 from __future__ import annotations
 
 import json
 import sys
 from importlib import import_module
+from typing import TYPE_CHECKING
 
 import click
 
 from ringraft import __version__
 from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
-from ringraft.cli.support.form import Asked
-from ringraft.cli.support.output import say
+from ringraft.cli.support.help import SectionedGroup
+from ringraft.cli.support.output import OutputOptions, echo_err
 from ringraft.client import ApiError, ClientError
-from ringraft.config import ConfigError
 
-LAZY = {
-    "node": "ringraft.cli.cluster.node:node",
-    "dev": "ringraft.cli.demo.dev:dev",
-    "demo": "ringraft.cli.demo.selfplay:demo",
-    "status": "ringraft.cli.cluster.status:status",
-    "doctor": "ringraft.cli.doctor.command:doctor",
-    "debug": "ringraft.cli.doctor.bundle:debug",
-    "work": "ringraft.cli.work.commands:work",
-    "campaign": "ringraft.cli.work.campaign:campaign",
-    "schedule": "ringraft.cli.work.schedule:schedule",
-    "priorities": "ringraft.cli.training.priorities:priorities",
-    "data": "ringraft.cli.files.data:data",
-    "lock": "ringraft.cli.work.lock:lock",
-    "events": "ringraft.cli.cluster.events:events",
-    "election": "ringraft.cli.cluster.election:election",
-    "raft": "ringraft.cli.cluster.raft:raft",
-    "gossip": "ringraft.cli.cluster.gossip:gossip",
-    "swim": "ringraft.cli.cluster.gossip:swim",
-    "relay": "ringraft.cli.cluster.relay:relay",
-    "game": "ringraft.cli.training.game:game",
-    "gauntlet": "ringraft.cli.training.plans:gauntlet",
-    "tournament": "ringraft.cli.training.plans:tournament",
-    "cmaes": "ringraft.cli.training.plans:cmaes",
-    "loop": "ringraft.cli.training.plans:loop",
-    "elo": "ringraft.cli.training.elo:elo",
-    "model": "ringraft.cli.training.models:model",
-    "audit": "ringraft.cli.admin.audit:audit",
-    "token": "ringraft.cli.admin.token:token",
-    "tls": "ringraft.cli.admin.tls:tls",
-    "backup": "ringraft.cli.admin.backup:backup",
-    "recover": "ringraft.cli.admin.recover:recover",
-    "config": "ringraft.cli.admin.config:config",
-    "context": "ringraft.cli.admin.context:context",
-    "completion": "ringraft.cli.support.completion:completion",
-    "fleet": "ringraft.cli.fleet.commands:fleet",
-    "api": "ringraft.cli.admin.api:api",
-    "import": "ringraft.cli.work.import_queue:import_queue",
+if TYPE_CHECKING:
+    from ringraft.config import ConfigError
+
+SECTIONS = {
+    "Everyday": {
+        "dev": ("demo.dev:dev", "Run a local cluster for development."),
+        "status": ("cluster.status:status", "Show the cluster's health, workers and queues."),
+        "work": ("work.commands:work", "Add, inspect and cancel work items."),
+        "data": ("files.data:data", "Upload, download and manage files."),
+        "doctor": ("doctor.command:doctor", "Check this machine and the cluster for problems."),
+        "demo": ("demo.selfplay:demo", "Run self-play on a local cluster and kill its leader."),
+    },
+    "Training": {
+        "game": ("training.game:game", "Create, check and register your own games."),
+        "loop": ("training.plans:loop", "Run self-play, training and evaluation in a loop."),
+        "model": ("training.models:model", "List models and their lineage."),
+        "elo": ("training.elo:elo", "Show ratings and record game results."),
+        "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
+        "tournament": ("training.plans:tournament", "Play several agents against each other."),
+        "cmaes": ("training.plans:cmaes", "Tune heuristic weights with CMA-ES."),
+        "priorities": ("training.models:priorities", "Show how self-play is divided between game configs."),
+    },
+    "Automation": {
+        "campaign": ("work.campaign:campaign", "Generate work items until a target is reached."),
+        "schedule": ("work.schedule:schedule", "Add work items by cron or at an interval."),
+        "events": ("cluster.events:events", "Print cluster events or post them to a webhook."),
+        "lock": ("work.lock:lock", "Run commands under cluster-wide locks."),
+        "api": ("admin.api:api", "Send a request to any path of the REST API."),
+    },
+    "Machines": {
+        "node": ("cluster.node:node", "Start a node, or manage the cluster's nodes."),
+        "fleet": ("fleet.commands:fleet", "Deploy and update machines over SSH."),
+        "config": ("admin.config:config", "Show, validate and change settings."),
+        "context": ("admin.context:context", "Save cluster addresses and credentials under a name."),
+        "completion": ("support.completion:completion", "Print a shell completion script."),
+    },
+    "Security and recovery": {
+        "token": ("admin.token:token", "Create, list and revoke API tokens."),
+        "tls": ("admin.tls:tls", "Create and inspect TLS certificates."),
+        "audit": ("admin.audit:audit", "Read or annotate the audit log."),
+        "backup": ("admin.backup:backup", "Back up and restore the cluster's state."),
+        "recover": ("admin.recover:recover", "Rebuild a cluster from one surviving voter."),
+        "import": ("work.import_queue:import_queue", "Import a legacy SQLite work queue."),
+    },
+    "Troubleshooting": {
+        "debug": ("doctor.bundle:debug", "Collect diagnostics for a bug report."),
+        "election": ("cluster.raft:election", "Show elections or transfer leadership."),
+        "raft": ("cluster.raft:raft", "Inspect a node's Raft log and state."),
+        "gossip": ("cluster.network:gossip", "Inspect the state that nodes share by gossip."),
+        "swim": ("cluster.network:swim", "Inspect the SWIM failure detector."),
+        "relay": ("cluster.network:relay", "Inspect relayed connections to nodes behind NAT."),
+    },
 }
-"""Commands by name; a command's module is imported when it is called, so that ``--help`` is quick."""
+"""Heading, then command name, then its ``module:attribute`` under ``ringraft.cli`` and its summary.
+
+The summary repeats the first line of the command's help, so that ``ringraft --help`` imports no command.
+"""
+COMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 
 
-class _Lazy(click.Group):
+class _LazyGroup(SectionedGroup):
+    """Imports a command's module only when that command is used."""
+
     def list_commands(self, context: click.Context) -> list[str]:
-        return list(LAZY)
+        return list(COMMANDS)
+
+    def summaries(self, context: click.Context) -> dict[str, str]:
+        return {name: summary for name, (_, summary) in COMMANDS.items()}
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
-        if name not in LAZY:
+        if name not in COMMANDS:
             return None
-        module_name, _, attribute = LAZY[name].partition(":")
-        command = getattr(import_module(module_name), attribute)
+        module_name, _, attribute = COMMANDS[name][0].partition(":")
+        command = getattr(import_module(f"ringraft.cli.{module_name}"), attribute)
         assert isinstance(command, click.Command)
         return command
 
 
-@click.command(cls=_Lazy)
+EPILOG = """\
+Commands connect to --addr or RINGRAFT_ADDR (HOST:PORT, comma-separated), else to the current context, else to
+127.0.0.1:8770.
+
+Exit codes: 0 success, 1 error, 2 wrong usage, 3 an awaited item did not complete, 4 not found, 5 no leader or no node
+reachable, 6 timeout or unknown outcome, 7 not permitted, 130 interrupted.
+"""
+
+
+@click.command(cls=_LazyGroup, sections=SECTIONS, epilog=EPILOG)
 @click.version_option(__version__, prog_name="ringraft")
 def ringraft() -> None:
-    """A Raft-first orchestrator for game-playing AI work.
+    """Train game-playing AIs on a cluster of your own machines.
 
-    Nodes are found by --addr or RINGRAFT_ADDR (host:port, several with commas), else by the context in use, else at
-    127.0.0.1:8770.
-    Exit codes: 0 ok, 1 error, 2 usage, 3 a waited item failed, 4 not found, 5 no leader or nobody
-    answers, 6 timed out or outcome unknown, 7 not allowed, 130 interrupted.
+    \b
+    Examples:
+      ringraft dev
+      ringraft work add selfplay board_type=hex8 num_games=10 --wait
     """
 
 
@@ -87,52 +120,59 @@ def main() -> None:
 
 
 def run_command(command: click.Command, name: str) -> None:
-    """Run a command and exit with its code; every failure is a sentence on stderr."""
+    """Run a command and exit with its code. An expected failure is reported on stderr, without a traceback."""
     sys.exit(_run(command, name))
 
 
 def _run(command: click.Command, name: str) -> int:
-    asked = Asked()
+    output = OutputOptions()
     try:
-        result = command.main(prog_name=name, standalone_mode=False, obj=asked, help_option_names=["-h", "--help"])
+        result = command.main(prog_name=name, standalone_mode=False, obj=output, help_option_names=["-h", "--help"])
         return result if isinstance(result, int) else ExitCode.OK
     except click.exceptions.NoArgsIsHelpError as error:
-        say(error.format_message())
+        echo_err(error.format_message())
         return ExitCode.USAGE
     except click.ClickException as error:
         error.show()
         return ExitCode.USAGE
     except (click.Abort, KeyboardInterrupt):
-        say("interrupted")
+        echo_err("interrupted")
         return ExitCode.INTERRUPTED
-    except ConfigError as error:
-        _say_faults(name, error)
-        return ExitCode.USAGE
     except CommandFailed as error:
-        say(f"{name}: {error}")
+        echo_err(f"{name}: {error}")
         return error.code
     except ClientError as error:
-        _say_refusal(name, error, asked)
+        _report_client_error(name, error, output)
         return exit_code(error)
     except BrokenPipeError:
-        # The reader went away (``| head``); Python would complain once more while it closes stdout.
+        # The reader has exited, as with ``| head``. Python would fail again when it flushes stdout at exit.
         sys.stdout = None
         return ExitCode.OK
+    except _config_error() as error:
+        _report_config_error(name, error)
+        return ExitCode.USAGE
 
 
-def _say_faults(name: str, error: ConfigError) -> None:
+def _config_error() -> type[ConfigError]:
+    """Import the settings code only when an exception gets as far as the ``except`` clause that calls this."""
+    from ringraft.config import ConfigError
+
+    return ConfigError
+
+
+def _report_config_error(name: str, error: ConfigError) -> None:
     if len(error.faults) == 1:
-        say(f"{name}: {error.faults[0]}")
+        echo_err(f"{name}: {error.faults[0]}")
         return
-    say(f"{name}: {len(error.faults)} settings are wrong:")
+    echo_err(f"{name}: {len(error.faults)} settings are wrong:")
     for fault in error.faults:
-        say(f"  {fault}")
+        echo_err(f"  {fault}")
 
 
-def _say_refusal(name: str, error: ClientError, asked: Asked) -> None:
-    if asked.is_document and isinstance(error, ApiError) and error.problem:
-        say(json.dumps(error.problem))
+def _report_client_error(name: str, error: ClientError, output: OutputOptions) -> None:
+    if output.is_document and isinstance(error, ApiError) and error.problem:
+        echo_err(json.dumps(error.problem))
         return
-    ending = " It may have been done: ask before you repeat it." if error.outcome == "unknown" else ""
+    advice = " The request may have been applied: check before you repeat it." if error.outcome == "unknown" else ""
     stop = "" if str(error).endswith((".", "?")) else "."
-    say(f"{name}: {error}{stop}{ending}")
+    echo_err(f"{name}: {error}{stop}{advice}")

@@ -10,18 +10,41 @@ Events are read by long polling. A stream of server-sent events that breaks befo
 resume from.
 """
 
-from ringraft.client.blocking import SyncQueue
-from ringraft.client.cluster import Answer, Client, base_url
-from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
-from ringraft.client.lock import Lock, LockLost
-from ringraft.client.queue import Queue
-from ringraft.client.records import Added, Event, Lease, WorkItem
-from ringraft.client.router import Router
-from ringraft.client.stream import Stream
-from ringraft.client.work import LeaseGone, Work
-from ringraft.client.worker import Worker
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ringraft.client.blocking import SyncQueue
+    from ringraft.client.cluster import Answer, Client, base_url
+    from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
+    from ringraft.client.lock import Lock, LockLost
+    from ringraft.client.queue import Queue
+    from ringraft.client.records import Added, Event, Lease, WorkItem
+    from ringraft.client.router import Router
+    from ringraft.client.stream import Stream
+    from ringraft.client.work import LeaseGone, Work
+    from ringraft.client.worker import Worker
 
 __all__ = [
     "Added", "Answer", "ApiError", "Client", "ClientError", "Event", "Lease", "LeaseGone", "Lock", "LockLost", "Queue",
     "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
 ]  # fmt: skip
+
+_MODULES = ("errors", "records", "cluster", "transfer", "artifacts", "work", "queue", "stream", "lock", "router",
+            "subtasks", "worker", "blocking")  # fmt: skip
+"""The modules that are searched for a name in ``__all__``, those with the cheapest imports first."""
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> Any:
+        """Import on first use, so that the command line can name the error classes without loading aiohttp."""
+        if name in _MODULES:
+            return import_module(f"{__name__}.{name}")
+        if name in __all__:
+            for module in map(__getattr__, _MODULES):
+                if name in vars(module):
+                    return globals().setdefault(name, vars(module)[name])
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

@@ -19,7 +19,7 @@ from ringraft.cli.demo.selfplay import Kill, Plan, Report, games_done
 from ringraft.cli.demo.verify import audit
 from ringraft.cli.main import _run, ringraft
 from ringraft.cli.support.exits import CommandFailed
-from ringraft.cli.support.output import span
+from ringraft.cli.support.output import format_duration
 from ringraft.cli.training.game_registry import _check_allowed
 
 
@@ -45,7 +45,7 @@ def test_gap_is_the_longest_that_touches_the_span() -> None:
     ],
 )
 def test_spans_are_said_as_people_do(seconds: float | None, said: str | None) -> None:
-    assert span(seconds) == said
+    assert format_duration(seconds) == said
 
 
 @pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])

@@ -6,8 +6,8 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.items import pairs
-from ringraft.cli.support.output import print_json, tell
+from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.output import echo, print_json
 
 METHODS = ("GET", "POST", "DELETE")
 
@@ -24,13 +24,13 @@ async def api(target: Target, path: str, fields: tuple[str, ...], method: str | 
     """
     if not path.startswith("/"):
         raise click.UsageError(f"{path!r}: a path begins with /")
-    body = dict(pairs(fields)) or None
+    body = dict(parse_pairs(fields)) or None
     method = method or ("GET" if body is None else "POST")
     async with target.client() as client:
         key = None if method == "GET" else client.new_key()
         answer = (await client.request(method, path, json=body, key=key)).body
     if isinstance(answer, str):
-        tell(answer)
+        echo(answer)
     else:
         print_json(answer)
     return ExitCode.OK

@@ -6,8 +6,9 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 
 
 @click.group()
@@ -20,7 +21,7 @@ def audit() -> None:
     "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="How many, the newest first."
 )
 @cluster_command
-@watched
+@watchable
 async def list_audit(target: Target, limit: int) -> int:
     """Show who asked for what."""
     async with target.client() as client:
@@ -29,7 +30,7 @@ async def list_audit(target: Target, limit: int) -> int:
         print_json(found)
         return ExitCode.OK
     rows = [(ago(one["at"]), one["by"], one["node_id"], one["action"], one["detail"]) for one in found["items"]]
-    data_console().print(table(("when", "by", "at", "action", "with"), rows))
+    print_table(("when", "by", "at", "action", "with"), rows)
     return ExitCode.OK
 
 
@@ -44,5 +45,5 @@ async def note(target: Target, action: str, detail: str) -> int:
     if target.as_json:
         print_json(told)
     else:
-        say(f"noted as number {told['number']}")
+        echo_err(f"noted as number {told['number']}")
     return ExitCode.OK

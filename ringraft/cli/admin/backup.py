@@ -15,9 +15,8 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import counted, data_console, print_json, say, table
-from ringraft.cli.support.progress import byte_progress
+from ringraft.cli.support.output import byte_progress, echo_err, plural, print_json, with_output_options
+from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
 from ringraft.rescue.file import BackupDamaged, Whole, check
 from ringraft.rescue.founding import DIRECTORY_FAULTS, INDEX_GAP, RescueRefused
@@ -86,7 +85,7 @@ async def create(target: Target, file: Path, force: bool, stale: bool, no_archiv
     if target.as_json:
         print_json(_view(file, whole))
     else:
-        say(f"{file}: {counted(whole.head.items, 'item')} at index {whole.head.index}, verified")
+        echo_err(f"{file}: {plural(whole.head.items, 'item')} at index {whole.head.index}, verified")
 
 
 async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Whole:
@@ -126,7 +125,7 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
 
 @backup.command()
 @FILE
-@formed
+@with_output_options
 def inspect(file: Path, as_json: bool) -> None:
     """Read FILE through, check every checksum and the state's digest, and say what is in it."""
     with sentences():
@@ -137,11 +136,10 @@ def inspect(file: Path, as_json: bool) -> None:
         print_json(view)
         return
     rows = [(name.replace("_", " "), value) for name, value in view.items() if name not in ("by_state", "by_type")]
-    console = data_console()
-    console.print(table(("BACKUP", "whole, every checksum is right"), rows))
+    print_table(("BACKUP", "whole, every checksum is right"), rows)
     for title in ("by_state", "by_type"):
         if view[title]:
-            console.print(table((title.partition("_")[2].upper(), "ITEMS#"), sorted(view[title].items())))
+            print_table((title.partition("_")[2].upper(), "ITEMS#"), sorted(view[title].items()))
 
 
 @backup.command()
@@ -154,7 +152,7 @@ def inspect(file: Path, as_json: bool) -> None:
     "--cluster-id", metavar="ID", help="Another id than the backup's: for a copy beside a cluster that lives."
 )
 @GAP
-@formed
+@with_output_options
 def restore(
     file: Path,
     data_dir: Path,
@@ -176,17 +174,17 @@ def restore(
     if as_json:
         print_json({name: _plain(getattr(done, name)) for name in done.__slots__})
         return
-    say(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
-    say(f"  {counted(done.items, 'item')} and {done.archived} archived, log begins at index {done.index}")
-    say("  leases that were held go on in log time: workers that live may hand in, the others' expire")
-    say("  what was acknowledged after the backup was made is not in it")
+    echo_err(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
+    echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived, log begins at index {done.index}")
+    echo_err("  leases that were held go on in log time: workers that live may hand in, the others' expire")
+    echo_err("  what was acknowledged after the backup was made is not in it")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
-        say(f"  restore {others} from the same file before any of them is started")
+        echo_err(f"  restore {others} from the same file before any of them is started")
     arguments = f"--node-id {done.node_id} --data-dir {done.data_dir}" + (
         f" --peers {peers}" if peers else f" --bind {bind}"
     )
-    say(f"next: ringraft-voter {arguments}")
+    echo_err(f"next: ringraft-voter {arguments}")
 
 
 def _view(file: Path, whole: Whole) -> dict[str, Any]:

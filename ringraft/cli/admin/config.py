@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
-from ringraft.cli.cluster.node import overrides
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import clip, data_console, print_json, say, table
+from ringraft.cli.support.output import clip, echo_err, print_json, with_output_options
+from ringraft.cli.support.settings import overrides
+from ringraft.cli.support.tables import print_table
 from ringraft.config import ConfigError, default_files, load_settings
 from ringraft.settings.convert import Fault, convert
 from ringraft.settings.limits import LIMIT_OF
@@ -30,12 +30,12 @@ def config() -> None:
 @click.option("--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="Settings file.")
 @click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="A setting on top.")
 @click.option("--changed", is_flag=True, help="Only what is not default.")
-@formed
+@with_output_options
 def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: bool, as_json: bool) -> None:
     """Every setting with its value and where that came from; secrets stay hidden. --json has long values whole."""
     settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
     for warning in settings.warnings:
-        say(f"warning: {warning}")
+        echo_err(f"warning: {warning}")
     rows: list[tuple[str, Any, str]] = [
         (f"{section}.{name}", value, settings.origin(f"{section}.{name}"))
         for section, values in settings.to_public().items()
@@ -48,7 +48,7 @@ def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: 
         told = (
             (key, None if value is None else clip(str(value), VALUE_CHARS_MAX), origin) for key, value, origin in rows
         )
-        data_console().print(table(("KEY", "VALUE", "ORIGIN"), told))
+        print_table(("KEY", "VALUE", "ORIGIN"), told)
 
 
 @config.command("validate")
@@ -61,10 +61,10 @@ def validate(config_files: tuple[Path, ...]) -> int:
         settings = load_settings(files=config_files or default_files())
     except ConfigError as error:
         for fault in error.faults:
-            say(fault)
+            echo_err(fault)
         return ExitCode.ERROR
     for warning in settings.warnings:
-        say(f"warning: {warning}")
+        echo_err(f"warning: {warning}")
     return ExitCode.OK
 
 
@@ -78,7 +78,7 @@ async def change(target: Target, assignments: tuple[str, ...]) -> int:
     if target.as_json:
         print_json(told)
     else:
-        say("\n".join(f"{key} is {value}" for key, value in told.items() if key != "status"))
+        echo_err("\n".join(f"{key} is {value}" for key, value in told.items() if key != "status"))
     return ExitCode.OK
 
 

@@ -9,10 +9,10 @@ import click
 
 from ringraft.cli.support import contexts
 from ringraft.cli.support.connect import credentials_in
-from ringraft.cli.support.contexts import NAME, Contexts, Place
+from ringraft.cli.support.contexts import NAME, Contexts, NamedCluster
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import data_console, print_json, say, table
+from ringraft.cli.support.output import echo_err, print_json, with_output_options
+from ringraft.cli.support.tables import print_table
 from ringraft.client import base_url
 
 
@@ -48,10 +48,10 @@ def add(name: str, addr: str, token_file: Path | None, ca_file: Path | None) -> 
     if token_file is not None and token_file.expanduser().is_file():
         credentials_in("--token-file", token_file.expanduser())
     files = (None if file is None else str(file.expanduser().absolute()) for file in (token_file, ca_file))
-    place = Place(addr, *files)
+    place = NamedCluster(addr, *files)
     known = contexts.read()
     contexts.write(Contexts({**known.places, name: place}, known.current or name))
-    say(f"{name} is {addr}" + ("" if known.current else ", and in use"))
+    echo_err(f"{name} is {addr}" + ("" if known.current else ", and in use"))
     return ExitCode.OK
 
 
@@ -62,7 +62,7 @@ def use(name: str) -> int:
     known = contexts.read()
     known.named(name)
     contexts.write(replace(known, current=name))
-    say(f"{name} is in use")
+    echo_err(f"{name} is in use")
     return ExitCode.OK
 
 
@@ -74,12 +74,12 @@ def remove(name: str) -> int:
     known.named(name)
     left = {other: place for other, place in known.places.items() if other != name}
     contexts.write(Contexts(left, None if known.current == name else known.current))
-    say(f"{name} is forgotten" + (", and none is in use" if known.current == name else ""))
+    echo_err(f"{name} is forgotten" + (", and none is in use" if known.current == name else ""))
     return ExitCode.OK
 
 
 @context.command("list")
-@formed
+@with_output_options
 def list_contexts(as_json: bool) -> int:
     """Show the names."""
     known = contexts.read()
@@ -91,5 +91,5 @@ def list_contexts(as_json: bool) -> int:
         ("*" if name == known.current else "", name, place.addr, place.token_file, place.ca_file)
         for name, place in known.places.items()
     ]
-    data_console().print(table(("USE", "NAME", "ADDRESSES", "TOKEN FILE", "CA FILE"), rows))
+    print_table(("USE", "NAME", "ADDRESSES", "TOKEN FILE", "CA FILE"), rows)
     return ExitCode.OK

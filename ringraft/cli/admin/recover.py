@@ -10,8 +10,9 @@ import click
 
 from ringraft.cli.admin.backup import GAP, sentences, voters_of
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import data_console, print_json, say, table
+from ringraft.cli.support.output import echo_err, print_json, with_output_options
+from ringraft.cli.support.tables import print_table
+from ringraft.rescue.emptying import empty_log, find_damage
 from ringraft.rescue.recover import Found, Stopped
 
 
@@ -21,7 +22,7 @@ from ringraft.rescue.recover import Found, Stopped
 @click.option("--learners", metavar="N2=HOST:PORT,…", help="Nodes with empty directories that are to be sent the log.")
 @click.option("--confirm", metavar="CLUSTER_ID", help="Do it; without this, only say what would be done.")
 @GAP
-@formed
+@with_output_options
 def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None, gap: int, as_json: bool) -> int:
     """Begin again with this stopped node as the only voter, when the majority is lost for good.
 
@@ -49,10 +50,12 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
     if as_json:
         print_json(_view(found) | {"kept": str(done.kept), "generation": done.generation, "index": done.index})
         return ExitCode.OK
-    say(f"{data_dir}: {found.identity.node_id} is the only voter, generation {done.generation}, index {done.index}")
-    say(f"  the old log is kept in {done.kept}; remove it when all is well")
-    say("  start no other voter of the old cluster on its old directory: wipe that first")
-    say(f"next: ringraft-voter --node-id {found.identity.node_id} --data-dir {data_dir} --bind {bind}")
+    echo_err(
+        f"{data_dir}: {found.identity.node_id} is the only voter, generation {done.generation}, index {done.index}"
+    )
+    echo_err(f"  the old log is kept in {done.kept}; remove it when all is well")
+    echo_err("  start no other voter of the old cluster on its old directory: wipe that first")
+    echo_err(f"next: ringraft-voter --node-id {found.identity.node_id} --data-dir {data_dir} --bind {bind}")
     return ExitCode.OK
 
 
@@ -61,19 +64,18 @@ def _show(found: Found, as_json: bool) -> None:
         print_json(_view(found))
         return
     rows = [(name.replace("_", " "), value) for name, value in _view(found).items() if not isinstance(value, dict)]
-    console = data_console()
-    console.print(table(("DIRECTORY", str(found.data_dir)), rows))
+    print_table(("DIRECTORY", str(found.data_dir)), rows)
     if found.items:
-        console.print(table(("STATE", "ITEMS#"), sorted(found.items.items())))
+        print_table(("STATE", "ITEMS#"), sorted(found.items.items()))
     beyond = found.last_index - found.commit_index
-    say(f"It holds the log up to index {found.last_index}, and knows it as committed up to {found.commit_index}.")
+    echo_err(f"It holds the log up to index {found.last_index}, and knows it as committed up to {found.commit_index}.")
     if beyond:
         kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(found.uncertain.items()))
-        say(f"The {beyond} beyond may or may not have been acknowledged ({kinds or 'no command'}):")
-        say("all of them are kept and applied.")
-    say("Given up for good: whatever was acknowledged and lived only on the nodes that are lost.")
-    say("If a majority of the voters can still be started, start them instead of this.")
-    say(f"Nothing was changed. To do it: the same command with --confirm {found.cluster_id}")
+        echo_err(f"The {beyond} beyond may or may not have been acknowledged ({kinds or 'no command'}):")
+        echo_err("all of them are kept and applied.")
+    echo_err("Given up for good: whatever was acknowledged and lived only on the nodes that are lost.")
+    echo_err("If a majority of the voters can still be started, start them instead of this.")
+    echo_err(f"Nothing was changed. To do it: the same command with --confirm {found.cluster_id}")
 
 
 def _view(found: Found) -> dict[str, Any]:
@@ -95,3 +97,34 @@ def _view(found: Found) -> dict[str, Any]:
         "uncertain": dict(found.uncertain),
         "items": dict(found.items),
     }
+
+
+@click.command("empty-log")
+@click.option("--data-dir", required=True, type=click.Path(path_type=Path), metavar="DIR", help="Of the stopped voter.")
+@click.option("--confirm", metavar="CLUSTER_ID", help="Do it; without this, only say what would be done.")
+@with_output_options
+def empty_log_command(data_dir: Path, confirm: str | None, as_json: bool) -> int:
+    """Put the damaged log and snapshots of a stopped voter aside, and keep everything else.
+
+    At its next start the other voters send it theirs, and it votes again once it has caught up. They have to be a
+    majority without it: until then it votes on nothing.
+    """
+    data_dir = data_dir.absolute()
+    with sentences():
+        found = find_damage(data_dir)
+        if confirm not in (None, found.cluster_id):
+            told = f"--confirm {confirm}: this directory is of cluster {found.cluster_id}; nothing was changed"
+            raise CommandFailed(ExitCode.USAGE, told)
+        kept = None if confirm is None else empty_log(data_dir)
+    if as_json:
+        view = {"data_dir": str(data_dir), "node_id": found.node_id, "cluster_id": found.cluster_id}
+        print_json(view | {"damage": found.told, "kept": None if kept is None else str(kept)})
+    elif kept is None:
+        echo_err(f"{found.node_id} does not start: {found.told}")
+        echo_err("The log and the snapshots would be put aside; a majority of the voters has to run without this one.")
+        echo_err(f"Nothing was changed. To do it: the same command with --confirm {found.cluster_id}")
+    else:
+        echo_err(f"{data_dir}: {found.node_id} has no log any more, and everything else that it had")
+        echo_err(f"  the damaged one is kept in {kept}; remove it when the node votes again")
+        echo_err("next: start the node as before")
+    return ExitCode.OK if kept is not None else ExitCode.ERROR

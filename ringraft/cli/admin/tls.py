@@ -10,8 +10,8 @@ from typing import Any
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import data_console, print_json, say, table
+from ringraft.cli.support.output import echo_err, print_json, with_output_options
+from ringraft.cli.support.tables import print_table
 from ringraft.settings.convert import Fault, convert
 from ringraft.tls.authority import (
     AUTHORITY_DAYS,
@@ -57,7 +57,9 @@ def ca(directory: Path, days: float) -> int:
     made = make_authority(f"ringraft {secrets.token_hex(4)}", days=days)
     keep(directory / CA_KEY_FILE, made.key, is_secret=True)
     keep(directory / CA_FILE, made.certificate, is_secret=False)
-    say(f"{directory / CA_FILE} goes to every node and client; {directory / CA_KEY_FILE} makes nodes, keep it here")
+    echo_err(
+        f"{directory / CA_FILE} goes to every node and client; {directory / CA_KEY_FILE} makes nodes, keep it here"
+    )
     return ExitCode.OK
 
 
@@ -82,13 +84,13 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
     certificate, key = directory / f"{node_id}.pem", directory / f"{node_id}.key"
     keep(key, made.key, is_secret=True, replaces=replace)
     keep(certificate, made.certificate, is_secret=False, replaces=replace)
-    say(f"for {node_id}: tls.cert_file {certificate}, tls.key_file {key}, tls.ca_file {directory / CA_FILE}")
+    echo_err(f"for {node_id}: tls.cert_file {certificate}, tls.key_file {key}, tls.ca_file {directory / CA_FILE}")
     return ExitCode.OK
 
 
 @tls.command()
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path))
-@formed
+@with_output_options
 def show(files: tuple[Path, ...], as_json: bool) -> int:
     """Whose certificates are in FILES (tls/*.pem), for which hosts, and until when. Exit 1 when one has ended."""
     rows = []
@@ -107,7 +109,7 @@ def show(files: tuple[Path, ...], as_json: bool) -> int:
             )
             for row in rows
         ]  # fmt: skip
-        data_console().print(table(("FILE", "OF", "ROLE", "DAYS LEFT#", "HOSTS"), lines))
+        print_table(("FILE", "OF", "ROLE", "DAYS LEFT#", "HOSTS"), lines)
     return ExitCode.ERROR if any(row["days_left"] <= 0 for row in rows) else ExitCode.OK
 
 

@@ -11,8 +11,9 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
@@ -52,7 +53,7 @@ async def create(
     elif out is None:
         print(made)
     until = f" until {told['expires_at']}" if told["expires_at"] else ""
-    say(
+    echo_err(
         f"token {told['token_id']} is valid{until}"
         + (f", in {out}" if out is not None else "; nobody can show it again")
     )
@@ -74,7 +75,7 @@ def _keep(path: Path, made: str) -> None:
 
 @token.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_tokens(target: Target) -> int:
     """Show the tokens there are; nobody can read a token itself."""
     rows: list[dict[str, Any]] = []
@@ -94,7 +95,7 @@ async def list_tokens(target: Target) -> int:
          "expired" if row["is_expired"] else row["expires_at"] or "never")
         for row in rows
     ]  # fmt: skip
-    data_console().print(table(("token", "role", "node", "name", "created", "by", "expires"), shown))
+    print_table(("token", "role", "node", "name", "created", "by", "expires"), shown)
     return ExitCode.OK
 
 
@@ -108,5 +109,5 @@ async def revoke(target: Target, token_id: str) -> int:
     if target.as_json:
         print_json(told)
     else:
-        say(f"token {told['token_id']} is revoked")
+        echo_err(f"token {told['token_id']} is revoked")
     return ExitCode.OK

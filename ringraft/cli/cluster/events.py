@@ -15,7 +15,7 @@ from yarl import URL
 from ringraft.base.credentials import read_credentials
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import print_json, say, tell
+from ringraft.cli.support.output import echo, echo_err, print_json
 from ringraft.client import ApiError, Client, Unreachable
 from ringraft.client.webhook import NotWanted, Webhook, make_secret
 from ringraft.tls.authority import write
@@ -105,7 +105,7 @@ async def post(target: Target, url: str, secret_file: Path, position: Path | Non
                         _keep(position, event["seq"])
                 _keep(position, page["next"])
         except NotWanted as end:
-            say(str(end))
+            echo_err(str(end))
     return ExitCode.OK
 
 
@@ -113,8 +113,8 @@ def _webhook(session: aiohttp.ClientSession, url: str, secret_file: Path) -> Web
     try:
         if not secret_file.exists():
             write(secret_file, f"{make_secret()}\n".encode(), is_secret=True)
-            say(f"made {secret_file}; the receiver needs it to check who posts")
-        return Webhook(session, url, "\n".join(read_credentials(secret_file)), tell=say)
+            echo_err(f"made {secret_file}; the receiver needs it to check who posts")
+        return Webhook(session, url, "\n".join(read_credentials(secret_file)), tell=echo_err)
     except (OSError, ValueError) as error:
         raise CommandFailed(ExitCode.USAGE, f"--secret-file {secret_file} cannot be used: {error}") from None
 
@@ -153,7 +153,7 @@ async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any
         except (ApiError, Unreachable) as error:
             if isinstance(error, ApiError) and not error.retryable:
                 raise
-            say(f"{error}; asking again")
+            echo_err(f"{error}; asking again")
             await asyncio.sleep(AWAY_S)
             continue
         if page.get("lost"):
@@ -175,7 +175,7 @@ async def _page(
 ) -> tuple[int, list[dict[str, Any]]]:
     page = await client.get("/events", params=query | {"since": str(seq), "wait_s": f"{wait_s:g}"}, wait_s=wait_s)
     if page.get("lost") and not is_first:
-        say("some events are missing here: the node has no older ones")
+        echo_err("some events are missing here: the node has no older ones")
     return page["next"], page["items"]
 
 
@@ -184,4 +184,4 @@ def _print(target: Target, event: dict[str, Any]) -> None:
         print_json(event)
         return
     about = "  ".join(f"{name}={value}" for name, value in event["data"].items() if value is not None)
-    tell(f"{event['at']}  {event['type']:<22} {about}")
+    echo(f"{event['at']}  {event['type']:<22} {about}")

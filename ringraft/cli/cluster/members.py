@@ -10,8 +10,9 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import data_console, print_json, say, span, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import echo_err, format_duration, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 
 POLL_WAIT_S = 10.0
 """How long one request waits for the admission; the command asks again while --wait lasts."""
@@ -26,7 +27,7 @@ def members() -> None:
 
 @members.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_members(target: Target) -> int:
     """Show every node that keeps the log."""
     async with target.client() as client:
@@ -35,10 +36,17 @@ async def list_members(target: Target) -> int:
         print_json(found)
         return ExitCode.OK
     rows = [
-        (row["node_id"], row["role"], row["address"], row["behind"], span(row["last_contact_s"]), row["incarnation"])
+        (
+            row["node_id"],
+            row["role"],
+            row["address"],
+            row["behind"],
+            format_duration(row["last_contact_s"]),
+            row["incarnation"],
+        )
         for row in found["items"]
     ]
-    data_console().print(table(("node", "role", "address", "behind#", "heard", "starts#"), rows))
+    print_table(("node", "role", "address", "behind#", "heard", "starts#"), rows)
     return ExitCode.OK
 
 
@@ -81,10 +89,10 @@ async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
         told = f"{node_id} votes already, at {row['address']}; if it has moved, start it at {address} with --join"
         raise CommandFailed(ExitCode.ERROR, told)
     elif row["role"] == "voter":
-        say(f"{node_id} votes")
+        echo_err(f"{node_id} votes")
     else:
         state = "catches up" if row["connected"] else "is not connected; start it with --join"
-        say(f"{node_id} is a learner, {row['behind']} entries behind, and {state}")
+        echo_err(f"{node_id} is a learner, {row['behind']} entries behind, and {state}")
     return ExitCode.OK if row["role"] == "voter" or not wait_s else ExitCode.UNKNOWN
 
 
@@ -98,5 +106,5 @@ async def remove(target: Target, node_id: str) -> int:
     if target.as_json:
         print_json(done)
     else:
-        say(f"{node_id} keeps the log no longer")
+        echo_err(f"{node_id} keeps the log no longer")
     return ExitCode.OK

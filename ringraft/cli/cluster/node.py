@@ -6,20 +6,18 @@ import ctypes
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import click
 
-from ringraft.cli.admin.empty_log import empty_log_command
-from ringraft.cli.cluster.drain import drain, undrain
+from ringraft.cli.admin.recover import empty_log_command
 from ringraft.cli.cluster.members import members
-from ringraft.cli.cluster.mode import mode
-from ringraft.cli.cluster.nodes import list_nodes, node_config, shutdown
-from ringraft.cli.cluster.reset import loglevel, reset_node
+from ringraft.cli.cluster.nodes import drain, list_nodes, loglevel, mode, node_config, reset_node, shutdown, undrain
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import say
+from ringraft.cli.support.output import echo_err
+from ringraft.cli.support.settings import overrides
 from ringraft.config import default_files, load_settings
 
 PR_SET_PDEATHSIG = 1
@@ -108,35 +106,6 @@ node.add_command(list_nodes)
 node.add_command(node_config)
 node.add_command(shutdown)
 
-FLAG_KEYS = {
-    "node_id": "node.node_id",
-    "bind": "node.bind",
-    "port": "node.port",
-    "advertise": "node.advertise",
-    "data_dir": "node.data_dir",
-    "priority": "node.priority",
-    "peers": "cluster.voters",
-    "join": "cluster.join",
-    "token_file": "auth.token_file",
-    "insecure_transport": "auth.insecure_transport",
-    "cert_file": "tls.cert_file",
-    "key_file": "tls.key_file",
-    "ca_file": "tls.ca_file",
-}
-
-
-def overrides(given: Mapping[str, Any], assignments: tuple[str, ...], roles: Mapping[str, str]) -> dict[str, str]:
-    """The settings that the flags name. UsageError for a --set without '=' or against a flag."""
-    found = {key: given[flag] for flag, key in FLAG_KEYS.items() if given.get(flag) is not None}
-    for assignment in assignments:
-        key, equals, value = assignment.partition("=")
-        if not equals:
-            raise click.UsageError(f"--set {assignment}: write it as KEY=VALUE")
-        if key in found:
-            raise click.UsageError(f"{key} is set twice on the command line")
-        found[key.strip()] = value
-    return {**roles, **found}
-
 
 def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = False) -> int:
     if not __debug__:
@@ -157,7 +126,7 @@ def _run(given: dict[str, Any], roles: dict[str, str], *, must_vote: bool = Fals
         both = {"node.roles": "voter,worker"}
         settings = load_settings(overrides(given, assignments, both), files=files or default_files())
     for warning in settings.warnings:
-        say(f"warning: {warning}")
+        echo_err(f"warning: {warning}")
     if must_vote and not settings.node.is_voter:
         voters = ", ".join(settings.cluster.voters)
         raise CommandFailed(ExitCode.USAGE, f"{settings.node.node_id} is not among the voters ({voters}); see --peers")

@@ -10,8 +10,8 @@ import click
 
 from ringraft.cli.cluster.status_view import verdict, view
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.output import data_console, print_json
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import print_json, stdout_console
+from ringraft.cli.support.watch import watchable
 from ringraft.client import ApiError, Client, ClientError
 
 LEADER_S = 2.0
@@ -24,7 +24,7 @@ Answer = dict[str, Any]
 
 @click.command()
 @cluster_command
-@watched
+@watchable
 async def status(target: Target) -> int:
     """Show the cluster on one screen. Exit 5 without a leader or a quorum, also where nobody answers."""
     async with target.client() as client:
@@ -32,7 +32,7 @@ async def status(target: Target) -> int:
     if target.as_json:
         print_json(seen)
     else:
-        data_console().print(view(seen))
+        stdout_console().print(view(seen))
     return verdict(seen)
 
 

@@ -11,7 +11,8 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, clip, counted, span, table
+from ringraft.cli.support.output import ago, clip, format_duration, plural
+from ringraft.cli.support.tables import Table
 
 WIDTH = 80
 EVENTS_SHOWN = 5
@@ -44,14 +45,14 @@ def health(seen: Answer) -> tuple[str, str]:
     down = [voter["node_id"] for voter in cluster["voters"] if not voter.get("alive", True)]
     if down:
         left = len(cluster["voters"]) - len(down) - needed
-        bear = f"{counted(left, 'more loss')} can be borne" if left else "the next loss stops writes"
+        bear = f"{plural(left, 'more loss')} can be borne" if left else "the next loss stops writes"
         return "degraded", f"{names(down)} does not answer; writes work, {bear}"
     if work["backpressure"]["active"]:
         return "degraded", f"the queue is full: {work['total_items']} of {work['backpressure']['items_max']} items"
     ill = [name for name, loop in cluster["background_loops"].items() if loop.get("fault")]
     if ill:
         return "degraded", f"{names(ill)} fails on {cluster['node_id']}; see its log"
-    return "ok", f"{counted(votes, 'voter')}, {counted(cluster['alive_peers'], 'node')} alive"
+    return "ok", f"{plural(votes, 'voter')}, {plural(cluster['alive_peers'], 'node')} alive"
 
 
 def view(seen: Answer) -> RenderableType:
@@ -65,15 +66,15 @@ def view(seen: Answer) -> RenderableType:
         f"{clip(cluster['cluster_id'] or 'no cluster', 18)}  leader {clip(cluster['leader_id'] or 'none', 10)}  "
         f"term {cluster['term']}  {cluster['mode']['consensus']}  seen from {clip(cluster['node_id'], 10)}",
         "",
-        table(("VOTER", "ROLE", "TERM#", "APPLIED#", "BEHIND#", "SYNC P99#", "SEEN#", "VERSION"), voters(seen)),
+        Table(("VOTER", "ROLE", "TERM#", "APPLIED#", "BEHIND#", "SYNC P99#", "SEEN#", "VERSION"), voters(seen)),
     ]
     if workers := list(workers_by_state(seen)):
-        parts += ["", table(("WORKERS", "NODES#", "LEASES#", "GPUS", "WHO"), workers), *gpus(seen)]
-    parts += ["", table(("QUEUE", "READY#", "LEASED#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
+        parts += ["", Table(("WORKERS", "NODES#", "LEASES#", "GPUS", "WHO"), workers), *gpus(seen)]
+    parts += ["", Table(("QUEUE", "READY#", "LEASED#", "DELAYED#", "BLOCKED#", "FAILED#", "OLDEST#"), queues(work))]
     parts += list(_demands(work.get("demands") or ()))
     if seen["events"]:
         newest = list(seen["events"])[: -EVENTS_SHOWN - 1 : -1]
-        parts += ["", table(("WHEN#", "EVENT", "ABOUT"), map(_event, newest))]
+        parts += ["", Table(("WHEN#", "EVENT", "ABOUT"), map(_event, newest))]
     return Group(*parts)
 
 
@@ -82,7 +83,7 @@ def voters(seen: Answer) -> Iterator[tuple[Any, ...]]:
     cluster = seen["status"]
     for row in cluster["voters"]:
         own = seen["voters"].get(row["node_id"], {})
-        name, contact = clip(row["node_id"], 16), span(row["last_contact_s"])
+        name, contact = clip(row["node_id"], 16), format_duration(row["last_contact_s"])
         if not row.get("alive", True):
             yield name, "down", None, None, None, None, contact, None
             continue
@@ -142,12 +143,12 @@ def queues(work: Answer) -> Iterator[tuple[Any, ...]]:
     for name, row in islice(ordered, QUEUES_SHOWN):
         shown = clip(name, 12) + (" (paused)" if name in paused else "")
         counts = (row[column] for column in ("ready", "leased", "delayed", "blocked", "failed"))
-        yield shown, *counts, span(row["oldest_age_s"])
+        yield shown, *counts, format_duration(row["oldest_age_s"])
     if len(ordered) > QUEUES_SHOWN:
         rest = [row for _, row in ordered[QUEUES_SHOWN:]]
         sums = (sum(row[column] for row in rest) for column in ("ready", "leased", "delayed", "blocked", "failed"))
         ages = [row["oldest_age_s"] for row in rest if row["oldest_age_s"] is not None]
-        yield f"{len(rest)} more types", *sums, span(max(ages, default=None))
+        yield f"{len(rest)} more types", *sums, format_duration(max(ages, default=None))
     if not ordered:
         yield "no work", *([None] * 6)
 

@@ -23,8 +23,7 @@ from ringraft.cli.demo.rundir import RunDirectory, private_directory
 from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import counted, print_json, say, span
+from ringraft.cli.support.output import echo_err, format_duration, plural, print_json, with_output_options
 from ringraft.client import Client, ClientError
 
 STATE_FILE = "dev.json"
@@ -156,7 +155,7 @@ async def _run(
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    say(f"starting {counted(voters, 'voter')} and {counted(workers, 'worker')}")
+    echo_err(f"starting {plural(voters, 'voter')} and {plural(workers, 'worker')}")
     # `game add` looks for the state file as soon as a voter answers, which is before the workers are up.
     await cluster.start(lambda: _write_state(path, cluster))
     supervisor = _Supervisor(cluster, None if no_restart else restart_after, lambda: _write_state(path, cluster))
@@ -167,7 +166,7 @@ async def _run(
         await supervisor.run(stop)
     finally:
         path.unlink(missing_ok=True)
-        say("stopping")
+        echo_err("stopping")
         await cluster.stop()
         if scratch is not None:
             scratch.close()
@@ -196,21 +195,21 @@ def _write_state(path: Path, cluster: LocalCluster) -> None:
 def _say_next(cluster: LocalCluster, leader_id: str) -> None:
     url = cluster.urls()[0]
     addr = "" if url == f"http://{DEFAULT_ADDRESS}" else f" --addr {url.removeprefix('http://')}"
-    say(f"leader {leader_id}; data and logs in {cluster.directory}")
+    echo_err(f"leader {leader_id}; data and logs in {cluster.directory}")
     print(url, flush=True)
     # Started from a checkout, the command is the script there.
     name = "bin/ringraft" if sys.argv[0].endswith("__main__.py") else "ringraft"
-    say("next, in another terminal:")
+    echo_err("next, in another terminal:")
     absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
     if absent is None:
-        say(f"  {name} work add selfplay board_type=hex8 num_players=2 num_games=100{addr}")
+        echo_err(f"  {name} work add selfplay board_type=hex8 num_players=2 num_games=100{addr}")
     else:
-        say(f"  {name} game init mygame")
-        say(f"  {name} game add mygame{addr}")
-    say(f"  {name} status --watch{addr}")
-    say(f"  {name} dev kill leader")
+        echo_err(f"  {name} game init mygame")
+        echo_err(f"  {name} game add mygame{addr}")
+    echo_err(f"  {name} status --watch{addr}")
+    echo_err(f"  {name} dev kill leader")
     if absent is not None:
-        say(f"the built-in games need {absent}")
+        echo_err(f"the built-in games need {absent}")
 
 
 class _Supervisor:
@@ -235,21 +234,21 @@ class _Supervisor:
             self.changed()
             how = f"killed by signal {-code}" if code < 0 else f"ended with code {code}"
             if self.restart_after_s is None:
-                say(f"{node.node_id} {how}")
+                echo_err(f"{node.node_id} {how}")
                 return
-            say(f"{node.node_id} {how}; starting it again in {self.restart_after_s:g} s")
+            echo_err(f"{node.node_id} {how}; starting it again in {self.restart_after_s:g} s")
             await asyncio.sleep(self.restart_after_s)
             try:
                 await node.start()
             except CommandFailed as error:
-                say(f"{node.node_id} stays down: {error}")
+                echo_err(f"{node.node_id} stays down: {error}")
                 return
             self.changed()
-            say(f"{node.node_id} is back at {node.url}")
+            echo_err(f"{node.node_id} is back at {node.url}")
 
 
 @dev.command("status")
-@formed
+@with_output_options
 def dev_status(as_json: bool) -> int:
     """Say what runs, and where."""
     running = running_or_fail()
@@ -290,7 +289,7 @@ async def _say_successor(client: Client, name: str, killed_s: float) -> int:
         with suppress(ClientError):
             now = (await client.get("/status"))["leader_id"]
             if now not in (None, name):
-                print(f"leader {now} after {span(time.monotonic() - killed_s)}")
+                print(f"leader {now} after {format_duration(time.monotonic() - killed_s)}")
                 return ExitCode.OK
         await asyncio.sleep(LOOK_S / 10)
     raise CommandFailed(ExitCode.UNHEALTHY, f"no new leader after {LEADER_S:g} s")

@@ -14,7 +14,7 @@ from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
 from ringraft.cli.demo.verify import Audit, Kept, audit, kept
 from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import say, span
+from ringraft.cli.support.output import echo_err, format_duration
 from ringraft.cli.support.plot import Point, chart, page
 from ringraft.client import Client, ClientError
 
@@ -107,7 +107,7 @@ class LoopReport:
             strength = final["elo"]
             rows.append(("Elo gained", f"{strength['value']:+.0f} ({strength['low']:+.0f} to {strength['high']:+.0f})"))
         rows.append(("killed with -9", ", ".join(self.killed) or "nobody"))
-        rows.append(("took", span(self.took_s) or "-"))
+        rows.append(("took", format_duration(self.took_s) or "-"))
         rows.append(("games a minute", f"{60 * (self.games.played + self.judged) / self.took_s:.0f}"))
         rows.append(("report", self.page))
         return rows
@@ -145,14 +145,14 @@ class LoopRun:
         """The loop's last report, and its items."""
         started = await self.client.post("/loop/start", self.plan.body())
         name = started["id"]
-        say(f"started {name}: {self.plan.generations} generations of {self.plan.games} games of {BOARD}")
+        echo_err(f"started {name}: {self.plan.generations} generations of {self.plan.games} games of {BOARD}")
         try:
             async with asyncio.timeout(GENERATION_S * self.plan.generations):
                 status = await self._follow(name)
         except TimeoutError:
             raise CommandFailed(ExitCode.UNKNOWN, f"{name} was not over in time") from None
         query = {"group": name, "consistency": "linearizable"}
-        found = [item async for item in items.listed(self.client, query, None)]
+        found = [item async for item in items.paginate(self.client, query, None)]
         self.samples.append((time.monotonic() - self.start_s, games_in(found)))
         return status, found
 
@@ -178,7 +178,7 @@ class LoopRun:
             line = self._line(status)
             if line != shown:
                 shown = line
-                say(line)
+                echo_err(line)
             if status["state"] in ("done", "failed", "cancelled"):
                 return status
             await self._strike(status)
@@ -188,7 +188,7 @@ class LoopRun:
         if self.samples and now_s - self.samples[-1][0] < SAMPLE_S:
             return
         query = {"group": name, "consistency": "stale", "state": "COMPLETED"}
-        self.samples.append((now_s, games_in([item async for item in items.listed(self.client, query, None)])))
+        self.samples.append((now_s, games_in([item async for item in items.paginate(self.client, query, None)])))
 
     def _line(self, status: Mapping[str, Any]) -> str:
         counts = ", ".join(f"{count} {state.lower()}" for state, count in sorted(status.get("items", {}).items()))
@@ -216,11 +216,11 @@ class LoopRun:
     async def _kill(self, node: LocalNode, who: str) -> None:
         node.kill()
         self.killed.append(f"{who} {node.node_id}")
-        say(f"kill -9 {node.pid}: {who} {node.node_id} is dead")
+        echo_err(f"kill -9 {node.pid}: {who} {node.node_id} is dead")
         if node.process is not None:
             await node.process.wait()
         await node.start()
-        say(f"{node.node_id} runs again")
+        echo_err(f"{node.node_id} runs again")
 
 
 KINDS = ("selfplay", "training", "evaluation")
@@ -234,7 +234,7 @@ async def play_loop(
     """Run the loop on a cluster below ``directory`` and count what is left of it."""
     slots = max(1, usable_cpus() // plan.workers)
     cluster = LocalCluster(directory, plan.voters, plan.workers, worker_assignments={"worker.slots": str(slots)})
-    say(f"starting {plan.voters} voters and {plan.workers} workers on this machine")
+    echo_err(f"starting {plan.voters} voters and {plan.workers} workers on this machine")
     start_s = time.monotonic()
     await cluster.start()
     try:

@@ -14,7 +14,7 @@ from rich.live import Live
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 from rich.table import Table
 
-from ringraft.cli.support.output import chatter_console, say
+from ringraft.cli.support.output import echo_err, stderr_console
 
 LINE_EVERY_S = 3.0
 RATE_WINDOW_S = 5.0
@@ -36,7 +36,7 @@ class Screen:
 
     def __enter__(self) -> Screen:
         if sys.stderr.isatty():
-            self._live = Live(console=chatter_console(), refresh_per_second=10, transient=False)
+            self._live = Live(console=stderr_console(), refresh_per_second=10, transient=False)
             self._live.__enter__()
         return self
 
@@ -51,7 +51,7 @@ class Screen:
         if self._live is not None:
             self._live.console.print(sentence)
         else:
-            say(sentence)
+            echo_err(sentence)
 
     def show(
         self, status: Mapping[str, Any], items: Sequence[Mapping[str, Any]], done: int, killed: str | None
@@ -65,7 +65,7 @@ class Screen:
         elif time.monotonic() - self._line_s >= LINE_EVERY_S or done >= self.games:
             self._line_s = time.monotonic()
             counts = ", ".join(f"{states[state]} {state.lower()}" for state in STATES if states[state])
-            say(f"{done}/{self.games} games, {rate}; items: {counts}; leader {status['leader_id'] or 'none'}")
+            echo_err(f"{done}/{self.games} games, {rate}; items: {counts}; leader {status['leader_id'] or 'none'}")
 
     def _rate(self, done: int) -> float:
         now_s = time.monotonic()

@@ -22,8 +22,14 @@ from ringraft.cli.demo.screen import Screen
 from ringraft.cli.demo.verify import Audit, audit
 from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import counted, data_console, print_json, say, span, table
+from ringraft.cli.support.output import (
+    echo_err,
+    format_duration,
+    plural,
+    print_json,
+    with_output_options,
+)
+from ringraft.cli.support.tables import print_table
 from ringraft.client import Client, ClientError
 
 T = TypeVar("T")
@@ -102,14 +108,14 @@ class Report:
         if counts.repeated:
             rows.append(("played again, not counted", str(counts.repeated)))
         if self.kill is not None:
-            killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {counted(self.kill.games_done, 'game')}"
+            killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {plural(self.kill.games_done, 'game')}"
             rows.append(("leader killed with -9", killed))
             rows.append(("leader since then", self.kill.successor or "none"))
-            before = "" if self.quiet_gap_s is None else f" (before the kill {span(self.quiet_gap_s)})"
-            rows.append(("longest time without a write", f"{span(self.gap_s) or 'not measured'}{before}"))
+            before = "" if self.quiet_gap_s is None else f" (before the kill {format_duration(self.quiet_gap_s)})"
+            rows.append(("longest time without a write", f"{format_duration(self.gap_s) or 'not measured'}{before}"))
         elif self.kill_wanted:
             rows.append(("leader killed with -9", "no: that takes at least 2 games"))
-        rows.append(("took", span(self.took_s) or "-"))
+        rows.append(("took", format_duration(self.took_s) or "-"))
         rows.append(("data", self.directory))
         return rows
 
@@ -161,7 +167,7 @@ class Plan:
 @click.option("--generations", type=click.IntRange(3, 100), default=4, show_default=True, help="Of a loop.")
 @click.option("--no-kill", is_flag=True, help="Let the leader live.")
 @click.option("--keep", is_flag=True, help="Keep the data; otherwise the next demo takes it away.")
-@formed
+@with_output_options
 def demo(
     voters: int,
     workers: int | None,
@@ -182,7 +188,7 @@ def demo(
     if hint := missing_extra("selfplay", "pyspiel", "numpy", "cmaes"):
         raise CommandFailed(ExitCode.ERROR, f"the demo's games need {hint}")
     if voters < 3 and not no_kill:
-        raise click.UsageError(f"none of {counted(voters, 'voter')} may die; take 3 or more, or --no-kill")
+        raise click.UsageError(f"none of {plural(voters, 'voter')} may die; take 3 or more, or --no-kill")
     directory = RunDirectory(private_directory("ringraft-demo"), keep=keep)
     try:
         report: Report | LoopReport
@@ -197,7 +203,7 @@ def demo(
     if as_json:
         print_json(report.to_json())
     else:
-        data_console().print(table(("GAMES AND FILES", "FOUND"), report.rows()))
+        print_table(("GAMES AND FILES", "FOUND"), report.rows())
     return ExitCode.OK if report.is_right else ExitCode.ERROR
 
 
@@ -215,7 +221,7 @@ async def _interruptible(playing: Coroutine[Any, Any, T]) -> T:
 async def _play(plan: Plan, directory: RunDirectory) -> Report:
     assignments = {"worker.slots": str(plan.slots)}
     cluster = LocalCluster(directory.path, plan.voters, plan.workers, worker_assignments=assignments)
-    say(f"starting {counted(plan.voters, 'voter')} and {counted(plan.workers, 'worker')} on this machine")
+    echo_err(f"starting {plural(plan.voters, 'voter')} and {plural(plan.workers, 'worker')} on this machine")
     start_s = time.monotonic()
     await cluster.start()
     try:
@@ -259,7 +265,7 @@ class _Run:
     async def play(self) -> list[items.Item]:
         """Add the work and follow it; the items as the cluster knows them at the end."""
         work = self.plan.work()
-        say(f"playing {counted(self.plan.games, 'game')} of {BOARD} in {counted(len(work), 'item')}")
+        echo_err(f"playing {plural(self.plan.games, 'game')} of {BOARD} in {plural(len(work), 'item')}")
         if self.plan.kill and len(work) > 1:
             self._after_kill = [work.pop()]
         await self.client.post("/work/add_batch", {"items": work})
@@ -268,7 +274,7 @@ class _Run:
             async with asyncio.timeout(give_up_s):
                 with Screen(self.plan.games) as screen:
                     await self._follow(screen)
-                return [item async for item in items.listed(self.client, self._all("linearizable"), None)]
+                return [item async for item in items.paginate(self.client, self._all("linearizable"), None)]
         except TimeoutError:
             raise CommandFailed(ExitCode.UNKNOWN, f"the games were not over after {give_up_s:.0f} s") from None
 
@@ -280,7 +286,7 @@ class _Run:
         while True:
             try:
                 status = await cluster_status(self.client)
-                found = [item async for item in items.listed(self.client, self._all("stale"), None)]
+                found = [item async for item in items.paginate(self.client, self._all("stale"), None)]
             except ClientError:
                 fail_if_ended(self.cluster, self.kill.node_id if self.kill else None)
                 await asyncio.sleep(LOOK_S)
@@ -304,7 +310,7 @@ class _Run:
         node = self.cluster.nodes[leader_id]
         node.kill()
         self.kill = Kill(leader_id, node.pid, time.monotonic(), done)
-        screen.note(f"kill -9 {node.pid}: the leader {leader_id} is dead, {counted(done, 'game')} played")
+        screen.note(f"kill -9 {node.pid}: the leader {leader_id} is dead, {plural(done, 'game')} played")
 
     def _note_successor(self, status: dict[str, Any]) -> None:
         kill, leader_id = self.kill, status["leader_id"]

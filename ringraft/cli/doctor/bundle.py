@@ -17,10 +17,10 @@ from typing import Any
 import click
 
 from ringraft import __version__
-from ringraft.cli.cluster.node import overrides
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import counted, print_json, say
+from ringraft.cli.support.output import echo_err, plural, print_json
+from ringraft.cli.support.settings import overrides
 from ringraft.client import Client, ClientError
 from ringraft.config import ConfigError, Settings, default_files, load_settings
 
@@ -80,7 +80,7 @@ async def bundle(target: Target, out: Path | None, config_files: tuple[Path, ...
         print_json({"file": str(path), "parts": sorted(cleaned)})
     else:
         print(path)
-        say(f"{counted(len(cleaned), 'part')}; secrets are hidden, names of nodes, files and work types are not")
+        echo_err(f"{plural(len(cleaned), 'part')}; secrets are hidden, names of nodes, files and work types are not")
     return ExitCode.OK
 
 
@@ -159,7 +159,7 @@ async def nodes(client: Client) -> dict[str, str]:
         others = [peer["node_id"] for peer in listed if peer["node_id"] not in voters and peer["state"] != "left"]
         asked |= {node_id: (holder, f"/relay/to/{node_id}") for node_id in others}
     except ClientError as error:
-        say(f"the cluster does not answer: {error}; the bundle has this machine only")
+        echo_err(f"the cluster does not answer: {error}; the bundle has this machine only")
     found: dict[str, str] = {}
     for name, (url, before) in asked.items():
         answers = await asyncio.gather(*(_asked(client, url, before + path) for path in PATHS))

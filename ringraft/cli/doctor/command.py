@@ -6,13 +6,13 @@ from pathlib import Path
 
 import click
 
-from ringraft.cli.cluster.node import overrides
 from ringraft.cli.doctor.cluster_checks import cluster_findings
 from ringraft.cli.doctor.finding import Finding, Level, fail
 from ringraft.cli.doctor.node_checks import node_findings
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import counted, print_json, say, tell
+from ringraft.cli.support.output import echo, echo_err, plural, print_json
+from ringraft.cli.support.settings import overrides
 from ringraft.config import ConfigError, default_files, load_settings
 
 
@@ -41,10 +41,10 @@ async def doctor(
     else:
         for one in found:
             if not quiet or one.level is not Level.OK:
-                tell(f"[{one.level:>4}] {one.check} {one.subject}: {one.saw}")
+                echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.saw}")
                 if one.mend:
-                    tell(f"       -> {one.mend}")
+                    echo(f"       -> {one.mend}")
         bad = sum(one.level is Level.FAIL for one in found)
         poor = sum(one.level is Level.WARN for one in found)
-        say(f"{counted(bad, 'failure')}, {counted(poor, 'warning')}, {len(found) - bad - poor} well")
+        echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} well")
     return ExitCode.ERROR if any(one.level is Level.FAIL for one in found) else ExitCode.OK

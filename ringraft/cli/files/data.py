@@ -9,8 +9,9 @@ import click
 from ringraft.cli.files import transfer
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, span, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo_err, format_duration, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 
 PAGE = 1000
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
@@ -40,14 +41,14 @@ async def _all(target: Target, path: str) -> list[dict[str, Any]]:
 
 @data.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_files(target: Target) -> int:
     """Show the files that lie at the node asked (--addr)."""
     found = await _all(target, "/data/catalog")
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
-        data_console().print(table(("sha256", "size#"), ((one["sha256"], size(one["size_bytes"])) for one in found)))
+        print_table(("sha256", "size#"), ((one["sha256"], size(one["size_bytes"])) for one in found))
     return ExitCode.OK
 
 
@@ -62,7 +63,7 @@ async def where(target: Target, sha256: str) -> int:
         print_json(found)
     else:
         print("\n".join(found["nodes"]))
-        say(f"{size(found['size_bytes'])}{', pinned' if found['is_pinned'] else ''}")
+        echo_err(f"{size(found['size_bytes'])}{', pinned' if found['is_pinned'] else ''}")
     return ExitCode.OK
 
 
@@ -89,13 +90,13 @@ async def _change(target: Target, verb: str, body: dict[str, str]) -> int:
     if target.as_json:
         print_json(told)
     else:
-        say(f"{told['sha256']} is {told['status']}")
+        echo_err(f"{told['sha256']} is {told['status']}")
     return ExitCode.OK
 
 
 @data.command()
 @cluster_command
-@watched
+@watchable
 async def pins(target: Target) -> int:
     """Show the files that are pinned."""
     found = await _all(target, "/data/pins")
@@ -103,7 +104,7 @@ async def pins(target: Target) -> int:
         print_json({"items": found, "next_cursor": None})
     else:
         rows = ((one["sha256"], one["note"], one["by"], ago(one["at"])) for one in found)
-        data_console().print(table(("sha256", "note", "by", "since"), rows))
+        print_table(("sha256", "note", "by", "since"), rows)
     return ExitCode.OK
 
 
@@ -119,8 +120,8 @@ async def plan(target: Target, is_now: bool) -> int:
         return ExitCode.OK
     rows = [("copy", one["sha256"], size(one["size_bytes"]), f"{one['from']} → {one['to']}") for one in found["copies"]]
     rows += [(one["why"], one["sha256"], size(one["size_bytes"]), one["at"]) for one in found["removals"]]
-    data_console().print(table(("what", "sha256", "size#", "where"), rows))
-    say(
+    print_table(("what", "sha256", "size#", "where"), rows)
+    echo_err(
         f"{found['copies_count']} copies ({size(found['copies_bytes'])}), {found['removals_count']} removals "
         f"({size(found['removals_bytes'])}); {found['lacking']} files lack copies, {found['waiting']} have to wait"
     )
@@ -137,12 +138,12 @@ async def status(target: Target) -> int:
         print_json(found)
         return ExitCode.OK
     rows = (
-        (one["node_id"], one["files"], size(one["size_bytes"]), size(one["room_bytes"]), span(one["told_s"]),
+        (one["node_id"], one["files"], size(one["size_bytes"]), size(one["room_bytes"]), format_duration(one["told_s"]),
          "away" if not one["is_up"] else "short of room" if one["is_short"] else "ok")
         for one in found["nodes"]
     )  # fmt: skip
-    data_console().print(table(("node", "files#", "size#", "room#", "told", "state"), rows))
-    say(f"{found['files']} files, {found['lacking']} lack copies ({found['copies']} are wanted), "
+    print_table(("node", "files#", "size#", "room#", "told", "state"), rows)
+    echo_err(f"{found['files']} files, {found['lacking']} lack copies ({found['copies']} are wanted), "
         f"{found['coming']} copies are on their way")  # fmt: skip
     return ExitCode.OK
 

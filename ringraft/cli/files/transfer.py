@@ -12,8 +12,7 @@ import click
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import print_json, say, tell
-from ringraft.cli.support.progress import transfer_bar
+from ringraft.cli.support.output import echo, echo_err, print_json, transfer_bar
 from ringraft.client import Queue, artifacts
 from ringraft.client.transfer import SHA256
 
@@ -65,7 +64,7 @@ async def get(target: Target, sha256: str, to: str) -> int:
     if target.as_json:
         print_json(described)
     else:
-        tell(str(path))
+        echo(str(path))
     return ExitCode.OK
 
 
@@ -96,7 +95,7 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
         print_json({"items": rows, "not_completed": incomplete})
         return ExitCode.OK
     for artifact in saved:
-        tell(str(artifact.path))
+        echo(str(artifact.path))
     left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""
-    say(f"{len(saved)} {'file' if len(saved) == 1 else 'files'} in {to}{left_out}")
+    echo_err(f"{len(saved)} {'file' if len(saved) == 1 else 'files'} in {to}{left_out}")
     return ExitCode.OK

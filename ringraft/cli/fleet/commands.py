@@ -23,8 +23,7 @@ from ringraft.cli.fleet.local import local
 from ringraft.cli.fleet.release import RELEASE, build, key, release_of
 from ringraft.cli.fleet.report import print_results, print_survey
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed, options
-from ringraft.cli.support.output import say
+from ringraft.cli.support.output import echo_err, options, with_output_options
 from ringraft.fleet.certificates import Certificates
 from ringraft.fleet.deploy import Deployment, covered, deploy, end
 from ringraft.fleet.fanout import Crowd, Result
@@ -65,14 +64,14 @@ class Operator:
         """The machines; connections are closed at the end."""
         from ringraft.fleet.ssh import connect
 
-        def tell(name: str, sentence: str) -> None:
-            say(f"{name}: {sentence}")
+        def echo(name: str, sentence: str) -> None:
+            echo_err(f"{name}: {sentence}")
 
         def keep_quiet(name: str, sentence: str) -> None:
             if self.is_verbose:
-                tell(name, sentence)
+                echo(name, sentence)
 
-        chatter = keep_quiet if self.as_json else tell
+        chatter = keep_quiet if self.as_json else echo
         async with Crowd(partial(connect, access=self.access), self.concurrency, chatter, self.access.prefix) as crowd:
             yield crowd
 
@@ -91,12 +90,12 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
         if not re.fullmatch(r"/[A-Za-z0-9_./-]+", prefix) or ".." in prefix:
             raise click.UsageError(f"--prefix {prefix}: an absolute path of letters, digits and _ . - /")
         for warning in cluster.warnings:
-            say(f"warning: {warning}")
+            echo_err(f"warning: {warning}")
         chosen = cluster.choose(name.strip() for name in nodes.split(",") if name.strip())
         access = Access(prefix.rstrip("/"), known_hosts.expanduser(), user, python, connect_timeout)
         return asyncio.run(function(Operator(cluster, chosen, access, max_concurrent, as_json, verbose), **rest))
 
-    command = formed(run)
+    command = with_output_options(run)
     for option in reversed(SHARED):
         command = option(command)
     return command
@@ -133,11 +132,11 @@ SETTLED = (
 def _told(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
     """For an option that changes nothing here: say why."""
 
-    def tell(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
+    def echo(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
         if is_given:
-            say(sentence)
+            echo_err(sentence)
 
-    return tell
+    return echo
 
 
 def _refused(_context: click.Context, parameter: click.Parameter, is_given: Any) -> None:
@@ -256,7 +255,7 @@ async def deploy_command(
                     )
                 restored = await refound(crowd, plan, backup)
                 if not all(result.is_ok for result in restored):
-                    say("nothing was started: every voter must have the backup first; then repeat this")
+                    echo_err("nothing was started: every voter must have the backup first; then repeat this")
                     return conclude(operator, restored, release=release.release_id)
             results = await deploy(crowd, operator.hosts, plan)
     return conclude(operator, results, release=release.release_id)
@@ -295,7 +294,7 @@ async def cover(
                     results = await covered(crowd, operator.hosts)
             percent = coverage_percent(sum(result.is_ok for result in results), len(results))
             is_enough = percent >= min_coverage
-            say(f"{percent:.0f} % of {len(results)} machines run a healthy node, {min_coverage:g} % are asked for")
+            echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node, {min_coverage:g} % are asked for")
             if not daemon and (is_enough or check_only or number == ROUNDS):
                 break
             await asyncio.sleep(interval_s)
@@ -442,7 +441,7 @@ async def restart_unwell(crowd: Crowd, hosts: Sequence[Host]) -> None:
 
 
 async def _rehearse(operator: Operator, crowd: Crowd, intent: str) -> int:
-    say(intent)
+    echo_err(intent)
     found = await survey(crowd, operator.hosts)
     print_survey(found, as_json=operator.as_json, intent=intent)
     return ExitCode.OK if all(result.is_ok for result in found) else ExitCode.ERROR

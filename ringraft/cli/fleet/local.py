@@ -8,7 +8,7 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import print_json, span, tell
+from ringraft.cli.support.output import echo, format_duration, print_json
 from ringraft.client import ApiError
 
 
@@ -31,7 +31,7 @@ async def local(target: Target, verbose: bool, issues_only: bool) -> int:
         print_json({"health": health, "status": status})
     elif not (issues_only and is_well):
         for line in lines(health, status, verbose=verbose):
-            tell(line)
+            echo(line)
     return ExitCode.OK if is_well else ExitCode.UNHEALTHY
 
 
@@ -39,7 +39,7 @@ def lines(health: dict[str, Any], status: dict[str, Any], *, verbose: bool) -> l
     """What is printed."""
     work = ", ".join(f"{count} {state.lower()}" for state, count in status["work"]["by_state"].items() if count)
     found = [
-        f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {span(health['uptime_s'])}",
+        f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {format_duration(health['uptime_s'])}",
         f"Leader: {status['leader_id'] or 'none'}",
         f"Alive: {status['alive_peers']} nodes, {status['voters_alive']} of {len(status['voters'])} voters",
         f"Work: {work or 'none'}",

@@ -12,8 +12,7 @@ from typing import Any
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import options
-from ringraft.cli.support.output import say
+from ringraft.cli.support.output import echo_err, options
 from ringraft.fleet.release import CannotBuild, Release, Source, make_release
 from ringraft.fleet.signing import NotSigned, check, make_key, read_release, sign, write_note
 from ringraft.tls.authority import write
@@ -53,7 +52,7 @@ def key(path: Path) -> int:
         write(public, shown, is_secret=False)
     except OSError as fault:
         raise CommandFailed(ExitCode.ERROR, f"{fault.filename} cannot be written: {fault.strerror}") from None
-    say(f"{path} signs releases, keep it here; {public} goes to who deploys them")
+    echo_err(f"{path} signs releases, keep it here; {public} goes to who deploys them")
     return ExitCode.OK
 
 

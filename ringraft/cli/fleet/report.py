@@ -11,7 +11,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from ringraft.cli.support.output import PLAIN_WIDTH, plain, print_json, span, tell
+from ringraft.cli.support.output import UNLIMITED_WIDTH, echo, escape_controls, format_duration, print_json
 from ringraft.fleet.fanout import Result
 
 SURVEY = ("NODE", "SSH", "NODE IS", "ROLE", "RELEASE", "UP", "DISK", "NAT", "CONT", "ADVICE")
@@ -36,15 +36,15 @@ def print_survey(
     sys.stdout.write(fitted(SURVEY, [survey_row(result) for result in found], terminal_width()))
     for result in found:
         if not result.is_ok:
-            tell(f"{result.name}: {result.detail}")
+            echo(f"{result.name}: {result.detail}")
     if differences is not None:
-        tell(
+        echo(
             f"leader {leader_id or 'none'}; list and cluster agree"
             if not differences
             else f"leader {leader_id or 'none'}"
         )
         for sentence in differences:
-            tell(sentence)
+            echo(sentence)
 
 
 def survey_row(result: Result) -> tuple[str, ...]:
@@ -61,7 +61,7 @@ def survey_row(result: Result) -> tuple[str, ...]:
         running,
         str(body["role"]) if body else "-",
         facts["current"] or "-",
-        (span(body["uptime_s"]) if body else None) or "-",
+        (format_duration(body["uptime_s"]) if body else None) or "-",
         f"{facts['disk_percent']:.0f} %",
         nat(facts),
         "yes" if facts["is_container"] else "no",
@@ -81,15 +81,15 @@ def print_results(results: Sequence[Result], *, as_json: bool, more: Mapping[str
     if as_json:
         print_json({"hosts": [result.as_json() for result in results], **more})
         return
-    rows = [(r.name, "ok" if r.is_ok else str(r.kind), span(r.took_s) or "-", r.detail) for r in results]
+    rows = [(r.name, "ok" if r.is_ok else str(r.kind), format_duration(r.took_s) or "-", r.detail) for r in results]
     sys.stdout.write(fitted(RESULTS, rows, terminal_width()))
     bad = sum(not result.is_ok for result in results)
-    tell(f"{len(results) - bad} of {len(results)} went well")
+    echo(f"{len(results) - bad} of {len(results)} went well")
 
 
 def terminal_width() -> int:
     """Columns to fit into; a file or a pipe is not cut."""
-    return shutil.get_terminal_size().columns if sys.stdout.isatty() else PLAIN_WIDTH
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else UNLIMITED_WIDTH
 
 
 def fitted(columns: Sequence[str], rows: Sequence[Sequence[str]], width: int) -> str:
@@ -100,7 +100,7 @@ def fitted(columns: Sequence[str], rows: Sequence[Sequence[str]], width: int) ->
         # The last column says what matters most and is cut last where it is short; a sentence gives way first.
         table.add_column(columns[i], no_wrap=True, overflow="ellipsis")
     for row in rows:
-        table.add_row(*(plain(" ".join(row[i].split())) for i in kept))
+        table.add_row(*(escape_controls(" ".join(row[i].split())) for i in kept))
     made = io.StringIO()
     Console(file=made, width=width, highlight=False, markup=False, emoji=False).print(table)
     return "".join(_trimmed(made.getvalue()))

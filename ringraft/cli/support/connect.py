@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from ringraft.base.credentials import CredentialError, parse_value, read_credentials
 from ringraft.cli.support import contexts
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
+from ringraft.cli.support.output import with_output_options
 from ringraft.client import Client
 
 DEFAULT_ADDRESS = "127.0.0.1:8770"
@@ -73,7 +73,7 @@ def cluster_command(function: Callable[..., Coroutine[Any, Any, int | None]]) ->
         rest = {name: value for name, value in given.items() if name not in FOUND_BY}
         return asyncio.run(function(target, **rest)) or ExitCode.OK
 
-    command: Callable[..., int] = formed(run)
+    command: Callable[..., int] = with_output_options(run)
     for option in reversed(OPTIONS):
         command = option(command)
     return command
@@ -101,7 +101,7 @@ def _path(text: str | None) -> Path | None:
     return None if text is None else Path(text)
 
 
-def _place(command: click.Context, name: str | None, addr: str | None) -> contexts.Place | None:
+def _place(command: click.Context, name: str | None, addr: str | None) -> contexts.NamedCluster | None:
     if name is not None:
         if _is_typed(command, "addr"):
             raise click.UsageError("--addr and --context both name a cluster; leave one out")

@@ -19,7 +19,7 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class NamedCluster:
     """What ``--addr``, ``--token-file`` and ``--ca-file`` would say of a cluster."""
 
     addr: str
@@ -31,10 +31,10 @@ class Place:
 class Contexts:
     """All that are known, and the one that counts where nothing else is said."""
 
-    places: Mapping[str, Place] = field(default_factory=dict)
+    places: Mapping[str, NamedCluster] = field(default_factory=dict)
     current: str | None = None
 
-    def named(self, name: str) -> Place:
+    def named(self, name: str) -> NamedCluster:
         """Raises CommandFailed for a name that nobody added."""
         if name not in self.places:
             known = ", ".join(self.places) or "none yet"
@@ -56,7 +56,7 @@ def read() -> Contexts:
     except (OSError, ValueError) as error:
         raise _unread(str(error)) from None
     try:
-        places = {str(name): Place(**place) for name, place in found["contexts"].items()}
+        places = {str(name): NamedCluster(**place) for name, place in found["contexts"].items()}
         return Contexts(places, None if found.get("current") is None else str(found["current"]))
     except (AttributeError, KeyError, TypeError) as error:
         raise _unread(f"{type(error).__name__}: {error}") from None

@@ -12,7 +12,8 @@ from typing import Any, Protocol
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, Client, Unreachable
 
 Item = dict[str, Any]
@@ -46,7 +47,7 @@ async def read(client: Reader, work_id: str) -> Item:
     except ApiError as error:
         if error.code != "not_found":
             raise
-        found = [item async for item in listed(client, {"prefix": work_id}, ALIKE_SHOWN + 1)]
+        found = [item async for item in paginate(client, {"prefix": work_id}, ALIKE_SHOWN + 1)]
         if len(found) > 1:
             some = ", ".join(item["work_id"] for item in found[:ALIKE_SHOWN])
             more = " and more" if len(found) > ALIKE_SHOWN else ""
@@ -56,7 +57,7 @@ async def read(client: Reader, work_id: str) -> Item:
         return found[0]
 
 
-async def listed(
+async def paginate(
     client: Reader, params: Mapping[str, Any], limit: int | None, path: str = "/work/items"
 ) -> AsyncIterator[Item]:
     """Items page by page, at most ``limit``."""
@@ -123,7 +124,7 @@ async def follow_log(client: Client, work_id: str, write: Callable[[str], None])
                 if error.code != "not_found" or item["state"] in FINAL:
                     raise
             except Unreachable as error:
-                say(f"{error}; from where the output still is:")
+                echo_err(f"{error}; from where the output still is:")
         elif item["state"] in FINAL:
             return
         await asyncio.sleep(POLL_S)
@@ -175,7 +176,7 @@ def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> Non
             print(item["work_id"])
         return
     columns = ("WORK ID", "TYPE", "STATE", "PRIO#", "TRY", "NODE", "AGE#", "ERROR", "+GROUP", "+CREATED", "+CONFIG")
-    data_console().print(table(columns, (_row(item) for item in found)))
+    print_table(columns, (_row(item) for item in found))
 
 
 def _row(item: dict[str, Any]) -> tuple[Any, ...]:
@@ -199,12 +200,12 @@ def _row(item: dict[str, Any]) -> tuple[Any, ...]:
     )
 
 
-def verdict(found: Iterable[Item]) -> ExitCode:
+def exit_code_of(found: Iterable[Item]) -> ExitCode:
     """0 when all are COMPLETED, else 3."""
     return ExitCode.OK if all(item["state"] == "COMPLETED" for item in found) else ExitCode.WORK_FAILED
 
 
-def pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
+def parse_pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
     """The members of a config, said as KEY=VALUE; what reads as JSON is taken so."""
     for word in words:
         name, equals, value = word.partition("=")
@@ -215,5 +216,7 @@ def pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
         except ValueError:
             if value.startswith(("{", "[")):
                 example = '{"a": 1}' if value.startswith("{") else '["a", "b"]'
-                say(f"warning: {name} is not JSON and is sent as text; for JSON, quote it as in '{name}={example}'")
+                echo_err(
+                    f"warning: {name} is not JSON and is sent as text; for JSON, quote it as in '{name}={example}'"
+                )
             yield name, value

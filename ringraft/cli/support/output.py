@@ -1,55 +1,132 @@
-"""Data to stdout, chatter to stderr; plain text where nobody watches."""
+"""Output formats and printing. Results go to stdout; messages and progress go to stderr.
+
+rich and yaml are imported where they are used, because ``--help`` imports this module.
+"""
 
 from __future__ import annotations
 
 import json
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any
+from enum import StrEnum
+from functools import wraps
+from typing import TYPE_CHECKING, Any
 
-import yaml
-from rich import box
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+import click
 
-from ringraft.cli.support.form import Form, asked_for, present_form
+if TYPE_CHECKING:
+    from rich.console import Console
+    from rich.progress import Progress
 
-PLAIN_WIDTH = 10_000
-"""Columns where stdout is a file or a pipe: wide enough that nothing is cut."""
+Command = Callable[..., Any]
+
+UNLIMITED_WIDTH = 1_000_000
+"""The console width for files, pipes and ``-o wide``."""
+FIELD_CHARS_MAX = 300
+"""The longest value that ``print_fields`` shows whole without ``-o wide``."""
 COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")
-LATE_CONTROLS = {code: f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
-"""Control characters that JSON leaves as they are, and some terminals obey."""
+C1_CONTROLS = {code: f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
+"""DEL and the C1 control characters. JSON does not escape them, but some terminals interpret them."""
+
+
+class OutputFormat(StrEnum):
+    """The values of ``-o``."""
+
+    TABLE = "table"
+    """Fitted to the terminal."""
+    WIDE = "wide"
+    """Every column, with nothing shortened."""
+    JSON = "json"
+    YAML = "yaml"
+    ID = "id"
+    """The first column only, for use as the arguments of another command."""
+
+
+@dataclass(slots=True)
+class OutputOptions:
+    """The output options of the running command. They are stored in the click context."""
+
+    format: OutputFormat = OutputFormat.TABLE
+    has_headings: bool = True
+
+    @property
+    def is_document(self) -> bool:
+        return self.format in (OutputFormat.JSON, OutputFormat.YAML)
+
+
+def output_options() -> OutputOptions:
+    """The running command's options, or the defaults outside a command."""
+    context = click.get_current_context(silent=True)
+    return (context.find_object(OutputOptions) if context is not None else None) or OutputOptions()
+
+
+def output_format() -> OutputFormat:
+    return output_options().format
+
+
+def with_output_options(function: Command) -> Command:
+    """Add ``-o``, ``--json`` and ``--no-header``. ``function`` receives ``as_json``: true for JSON and for YAML."""
+
+    @wraps(function)
+    def run(output: str | None, is_json: bool, no_header: bool, **given: Any) -> Any:
+        if is_json and output not in (None, OutputFormat.JSON):
+            raise click.UsageError(f"--json and -o {output} cannot be used together")
+        chosen = click.get_current_context().ensure_object(OutputOptions)
+        chosen.format = OutputFormat.JSON if is_json else OutputFormat(output or OutputFormat.TABLE)
+        chosen.has_headings = not no_header and chosen.format is not OutputFormat.ID
+        return function(as_json=chosen.is_document, **given)
+
+    output_option = click.option(
+        "-o", "--output", type=click.Choice([one.value for one in OutputFormat]), metavar="FORMAT",
+        help="table (default), wide (nothing hidden or shortened), id (first column only), json or yaml.",
+    )  # fmt: skip
+    json_option = click.option("--json", "is_json", is_flag=True, help="Same as -o json.")
+    header_option = click.option("--no-header", is_flag=True, help="Omit table headings.")
+    return output_option(json_option(header_option(run)))
+
+
+def options(*groups: Sequence[Callable[[Command], Command]]) -> Callable[[Command], Command]:
+    """Combine lists of click options into one decorator."""
+
+    def decorate(function: Command) -> Command:
+        for option in reversed([option for group in groups for option in group]):
+            function = option(function)
+        return function
+
+    return decorate
 
 
 def is_terminal() -> bool:
-    """Somebody watches stdout."""
+    """Whether stdout is a terminal."""
     return sys.stdout.isatty()
 
 
-def data_console() -> Console:
-    """stdout. Colours and boxes only on a terminal; NO_COLOR is honoured."""
+def stdout_console() -> Console:
+    """A console that uses colour only on a terminal, and honours NO_COLOR."""
     return _console(is_terminal(), stderr=False)
 
 
-def chatter_console() -> Console:
-    """stderr."""
+def stderr_console() -> Console:
     return _console(sys.stderr.isatty(), stderr=True)
 
 
-def _console(watched: bool, *, stderr: bool) -> Console:
-    # What nodes and workers say is text: no markup, no names of emoji.
-    width = None if watched and present_form() is not Form.WIDE else PLAIN_WIDTH
+def _console(is_tty: bool, *, stderr: bool) -> Console:
+    from rich.console import Console
+
+    width = None if is_tty and output_format() is not OutputFormat.WIDE else UNLIMITED_WIDTH
+    # Text from nodes and programs must not be interpreted as rich markup or emoji codes.
     return Console(stderr=stderr, width=width, highlight=False, markup=False, emoji=False, soft_wrap=True)
 
 
-def plain(text: str, keep: str = "") -> str:
-    """``text`` as a terminal may be given it: control characters, but those of ``keep``, are written out.
+def escape_controls(text: str, keep: str = "") -> str:
+    """Escape the control characters in ``text``, except those in ``keep``.
 
-    Errors and progress come from whatever ran on a worker; raw, they could move the cursor, rename the window
-    or forge a line.
+    Errors and progress come from programs on workers. Unescaped, they could move the cursor, retitle the window or
+    forge a line of output.
     """
     if text.isprintable():
         return text
@@ -57,62 +134,59 @@ def plain(text: str, keep: str = "") -> str:
 
 
 def log_text(text: str) -> str:
-    """A program's output for a terminal: its lines, colours and bars as it wrote them, nothing else."""
+    """Make a program's output safe for a terminal, keeping its lines, colours and progress bars."""
     parts = COLOUR.split(text)
-    return "".join(part if index % 2 else plain(part, "\n\t\r") for index, part in enumerate(parts))
+    return "".join(part if index % 2 else escape_controls(part, "\n\t\r") for index, part in enumerate(parts))
 
 
-def tell(text: str = "") -> None:
-    """Data for people on stdout, with ``plain`` lines."""
-    print(plain(text, "\n\t"), flush=True)
+def echo(text: str = "") -> None:
+    """Print a result on stdout, with control characters escaped."""
+    print(escape_controls(text, "\n\t"), flush=True)
 
 
-def say(sentence: str) -> None:
-    """One line of chatter."""
-    print(plain(sentence, "\n\t"), file=sys.stderr, flush=True)
+def echo_err(message: str) -> None:
+    """Print a message on stderr, with control characters escaped."""
+    print(escape_controls(message, "\n\t"), file=sys.stderr, flush=True)
 
 
 def print_json(value: Any) -> None:
-    """One document on stdout: JSON, indented on a terminal, or the same as YAML where ``-o yaml`` asks for it."""
-    print(document(value, indent=2 if sys.stdout.isatty() else None), flush=True)
+    """Print one JSON document, indented on a terminal. With ``-o yaml`` the document is YAML."""
+    if output_format() is OutputFormat.YAML:
+        import yaml
+
+        text = yaml.safe_dump(value, sort_keys=False, allow_unicode=True, explicit_start=True).removesuffix("\n")
+    else:
+        text = json.dumps(value, indent=2 if is_terminal() else None, ensure_ascii=False).translate(C1_CONTROLS)
+    print(text, flush=True)
 
 
-def document(value: Any, indent: int | None = None) -> str:
-    """``value`` as ``print_json`` prints it."""
-    if present_form() is Form.YAML:
-        text: str = yaml.safe_dump(value, sort_keys=False, allow_unicode=True, explicit_start=True)
-        return text.removesuffix("\n")
-    return json.dumps(value, indent=indent, ensure_ascii=False).translate(LATE_CONTROLS)
+def print_fields(fields: Iterable[tuple[str, Any]]) -> None:
+    """Print one name and value per line, with the values aligned. Empty values are omitted."""
+    shown = [(name, as_text(value)) for name, value in fields if value not in (None, "", [], {})]
+    width = max((len(name) for name, _ in shown), default=0)
+    for name, text in shown:
+        if len(text) > FIELD_CHARS_MAX and output_format() is not OutputFormat.WIDE:
+            text = f"{text[:FIELD_CHARS_MAX]}… ({len(text)} characters; -o wide shows all)"
+        echo(f"{name:<{width}}  " + text.rstrip("\n").replace("\n", "\n" + " " * (width + 2)))
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str | None = None) -> Table:
-    """A table without lines of its own; None shows as ``-``.
-
-    Columns whose name ends in ``#`` align right, those that begin with ``+`` are for ``-o wide`` only.
-    """
-    is_wide = present_form() is Form.WIDE
-    made = Table(
-        box=box.SIMPLE_HEAD if is_terminal() else None,
-        title=title, title_justify="left", pad_edge=False, collapse_padding=True, show_header=asked_for().has_headings,
-    )  # fmt: skip
-    shown = [index for index, column in enumerate(columns) if is_wide or not column.startswith("+")]
-    shown = shown[:1] if present_form() is Form.ID else shown
-    for column in (columns[index].removeprefix("+") for index in shown):
-        made.add_column(column.removesuffix("#"), justify="right" if column.endswith("#") else "left", no_wrap=True)
-    for row in rows:
-        made.add_row(*(Text("-" if row[index] is None else plain(str(row[index]))) for index in shown))
-    return made
+def as_text(value: Any) -> str:
+    """A string as it is, and any other value as JSON."""
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
 def ago(at: str | None) -> str | None:
-    """An RFC 3339 time as people say it: ``12 s ago``."""
-    if at is None:
-        return None
-    return f"{span((datetime.now(UTC) - datetime.fromisoformat(at)).total_seconds())} ago"
+    """Format an RFC 3339 time relative to now: ``12 s ago``."""
+    return None if at is None else f"{age(at)} ago"
 
 
-def span(seconds: float | None) -> str | None:
-    """A length of time in its largest fitting unit: ``340 ms``, ``12 s``, ``3 min``, ``2 h``, ``5 d``."""
+def age(at: str | None) -> str | None:
+    """Format the time since an RFC 3339 time: ``12 s``."""
+    return None if at is None else format_duration((datetime.now(UTC) - datetime.fromisoformat(at)).total_seconds())
+
+
+def format_duration(seconds: float | None) -> str | None:
+    """Format a duration in one unit: ``340 ms``, ``12 s``, ``3 min``, ``2 h``, ``5 d``."""
     if seconds is None:
         return None
     seconds = max(seconds, 0.0)
@@ -124,11 +198,27 @@ def span(seconds: float | None) -> str | None:
     return f"{seconds / 86_400:.0f} d"
 
 
-def counted(number: int, noun: str) -> str:
+def plural(number: int, noun: str) -> str:
     """``1 voter``, ``3 voters``."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def clip(text: str, columns: int) -> str:
-    """At most ``columns`` characters; ``…`` stands for what was cut."""
+    """Shorten ``text`` to at most ``columns`` characters, ending in ``…`` if it was longer."""
     return text if len(text) <= columns else text[: columns - 1] + "…"
+
+
+def byte_progress() -> Progress:
+    """A progress display for transfers. It is drawn on stderr, and only on a terminal."""
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
+
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), DownloadColumn(), TransferSpeedColumn())
+    return Progress(*columns, console=stderr_console(), transient=True, disable=not stderr_console().is_terminal)
+
+
+@contextmanager
+def transfer_bar(description: str) -> Iterator[Callable[[int, int], None]]:
+    """Show one progress bar, and yield the ``progress`` callback for the client's file methods."""
+    with byte_progress() as progress:
+        task = progress.add_task(escape_controls(description), total=None)
+        yield lambda done, total: progress.update(task, completed=done, total=total)

@@ -10,14 +10,13 @@ from dataclasses import dataclass
 from typing import Any
 
 import click
-from rich.table import Table
 
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.form import Form, present_form
-from ringraft.cli.support.output import clip, data_console, print_json, say, table, tell
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import OutputFormat, clip, echo, echo_err, output_format, print_json, stdout_console
+from ringraft.cli.support.tables import Table
+from ringraft.cli.support.watch import watchable
 
 Answer = Any
 Cell = str | Callable[[Any], Any]
@@ -44,10 +43,10 @@ class Rows:
         if isinstance(found, dict):
             found = [{"key": key, **each} for key, each in found.items()]
         cells = [[row[cell] if isinstance(cell, str) else cell(row) for cell in self.columns.values()] for row in found]
-        return table(tuple(self.columns), cells)
+        return Table(tuple(self.columns), cells)
 
 
-def reads(name: str, path: str, doc: str, *rows: Rows, options: tuple[Option, ...] = ()) -> click.Command:
+def get_command(name: str, path: str, doc: str, *rows: Rows, options: tuple[Option, ...] = ()) -> click.Command:
     """A command that shows what ``GET path`` answers: its plain members as lines, then ``rows``.
 
     ``{names}`` in the path are arguments of the command; what ``options`` give goes into the query.
@@ -60,10 +59,10 @@ def reads(name: str, path: str, doc: str, *rows: Rows, options: tuple[Option, ..
         show(answer, *rows, as_json=target.as_json)
         return ExitCode.OK
 
-    return _command(name, path, doc, cluster_command(watched(ask)), options)
+    return _command(name, path, doc, cluster_command(watchable(ask)), options)
 
 
-def writes(
+def post_command(
     name: str, path: str, doc: str, says: str, *, options: tuple[Option, ...] = (), asks: str = ""
 ) -> click.Command:
     """A command that sends its arguments and options as the body of ``POST path`` and ``says`` how it went.
@@ -73,21 +72,21 @@ def writes(
 
     async def ask(target: Target, yes: bool = False, **said: Any) -> int:
         if asks and not yes:
-            agree(asks)
+            ask_confirmation(asks)
         body = {key: value for key, value in said.items() if _is_query(path, key, value)}
         async with target.client() as client:
             answer = await client.post(path.format(**said), body, key=client.new_key())
         if target.as_json:
             print_json(answer)
         else:
-            say(says.format(**answer))
+            echo_err(says.format(**answer))
         return ExitCode.OK
 
     agreed = (click.option("--yes", is_flag=True, help="Do not ask before."),) if asks else ()
     return _command(name, path, doc, cluster_command(ask), (*options, *agreed))
 
 
-def agree(question: str) -> None:
+def ask_confirmation(question: str) -> None:
     """Go on only when somebody says yes. Raises UsageError where nobody can be asked."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"{question} Say --yes when nobody can be asked")
@@ -112,12 +111,12 @@ def show(answer: Answer, *rows: Rows, as_json: bool) -> None:
         print_json(answer)
         return
     tabled = {one.member for one in rows}
-    if isinstance(answer, dict) and present_form() is not Form.ID:
+    if isinstance(answer, dict) and output_format() is not OutputFormat.ID:
         for name, value in facts({key: value for key, value in answer.items() if key not in tabled}):
-            tell(f"{name:<22} {value if present_form() is Form.WIDE else clip(value, SHOWN_CHARS_MAX)}")
+            echo(f"{name:<22} {value if output_format() is OutputFormat.WIDE else clip(value, SHOWN_CHARS_MAX)}")
     for one in rows:
-        if one.of(answer).row_count or len(rows) == 1:
-            data_console().print(one.of(answer))
+        if one.of(answer) or len(rows) == 1:
+            stdout_console().print(one.of(answer))
 
 
 def facts(answer: Mapping[str, Any], before: str = "") -> Iterator[tuple[str, str]]:

@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from ringraft.cli.support.connect import Target
-from ringraft.cli.support.output import data_console, is_terminal, say
+from ringraft.cli.support.output import echo_err, is_terminal, stdout_console
 from ringraft.client import ClientError
 
 EVERY_S = 2.0
@@ -23,7 +23,7 @@ HOME, CLEAR_LINE, CLEAR_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
 Body = Callable[..., Coroutine[Any, Any, int | None]]
 
 
-def watched(function: Body) -> Body:
+def watchable(function: Body) -> Body:
     """Offer ``--watch`` on a command that only reads. It goes on while nobody answers, and ends with Ctrl-C."""
 
     @wraps(function)
@@ -32,7 +32,7 @@ def watched(function: Body) -> Body:
         if not watch:
             return await look()
         in_place = is_terminal() and not target.as_json
-        with data_console().screen() if in_place else nullcontext():
+        with stdout_console().screen() if in_place else nullcontext():
             while True:
                 if in_place:
                     sys.stdout.write(await _frame(look))
@@ -52,7 +52,7 @@ async def _look(look: Callable[[], Awaitable[int | None]]) -> None:
     try:
         await look()
     except ClientError as error:
-        say(str(error))
+        echo_err(str(error))
 
 
 class _Frame(io.StringIO):

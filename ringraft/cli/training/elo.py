@@ -8,8 +8,9 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 
 AGENT_CHARS = 24
 """Of a model's name in a table; --json has all of it."""
@@ -35,7 +36,7 @@ def _query(config: str | None, limit: int) -> dict[str, Any]:
 @CONFIG
 @LIMIT
 @cluster_command
-@watched
+@watchable
 async def leaderboard(target: Target, config: str | None, limit: int) -> int:
     """Show the agents, the strongest of each configuration first."""
     async with target.client() as client:
@@ -50,7 +51,7 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
         for row in found["items"]
     ]  # fmt: skip
     columns = ("config", "rank#", "agent", "elo#", "±#", "games#", "wins#", "draws#", "losses#")
-    data_console().print(table(columns, rows))
+    print_table(columns, rows)
     return ExitCode.OK
 
 
@@ -58,7 +59,7 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
 @CONFIG
 @LIMIT
 @cluster_command
-@watched
+@watchable
 async def history(target: Target, config: str | None, limit: int) -> int:
     """Show the results, the newest first."""
     async with target.client() as client:
@@ -71,7 +72,7 @@ async def history(target: Target, config: str | None, limit: int) -> int:
          "yes" if row["is_rated"] else "no", row["work_id"])
         for row in found["items"]
     ]  # fmt: skip
-    data_console().print(table(("config", "ended", "agents", "result", "rated", "work_id"), rows))
+    print_table(("config", "ended", "agents", "result", "rated", "work_id"), rows)
     return ExitCode.OK
 
 
@@ -121,7 +122,7 @@ async def result(
     else:
         print(done["work_id"])
         if done["status"] == "exists":
-            say("these games were in the log already")
+            echo_err("these games were in the log already")
     return ExitCode.OK
 
 
@@ -142,6 +143,6 @@ async def sync(target: Target) -> int:
         print_json(found)
     else:
         rows = [(row["node_id"], row["results"], row["pulled"], row["error"] or "") for row in found["voters"]]
-        say(f"{found['node_id']} has {found['results']} results")
-        data_console().print(table(("voter", "results#", "pulled#", "error"), rows))
+        echo_err(f"{found['node_id']} has {found['results']} results")
+        print_table(("voter", "results#", "pulled#", "error"), rows)
     return ExitCode.ERROR if any(row["error"] for row in found["voters"]) else ExitCode.OK

@@ -12,8 +12,15 @@ from pathlib import Path
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.form import formed
-from ringraft.cli.support.output import counted, data_console, log_text, print_json, say, table, tell
+from ringraft.cli.support.output import (
+    echo,
+    echo_err,
+    log_text,
+    plural,
+    print_json,
+    with_output_options,
+)
+from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_registry
 from ringraft.games import check as checking
 from ringraft.games import manifest
@@ -30,7 +37,7 @@ def game() -> None:
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
 @click.option("--name", default="nim", show_default=True, help="The game's name, which is its board_type.")
-@formed
+@with_output_options
 def init(directory: Path, name: str, as_json: bool) -> int:
     """Write a small working game into DIR: Nim, in plain Python, with every stage."""
     if not manifest.NAME.fullmatch(name) or len(name) > manifest.NAME_CHARS_MAX:
@@ -50,9 +57,9 @@ def init(directory: Path, name: str, as_json: bool) -> int:
         print_json({"name": name, "directory": str(directory), "files": list(TEMPLATE_FILES)})
     else:
         quoted = shlex.quote(str(directory))
-        tell(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}")
-        say(f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}")
-        say(f"  ringraft loop start board_type={name} --wait")
+        echo(f"wrote {' and '.join(TEMPLATE_FILES)} to {directory}")
+        echo_err(f"next:\n  ringraft game check {quoted}\n  ringraft game add {quoted}")
+        echo_err(f"  ringraft loop start board_type={name} --wait")
     return ExitCode.OK
 
 
@@ -61,7 +68,7 @@ def init(directory: Path, name: str, as_json: bool) -> int:
 @click.option("--games", "num_games", type=click.IntRange(1, GAMES_MAX), metavar="N", default=checking.GAMES,
               show_default=True, help="{num_games} of each run.")  # fmt: skip
 @click.option("--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override one of params; again for more.")
-@formed
+@with_output_options
 def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool) -> int:
     """Run the setup and each stage of the game in DIR here, as a worker would, without a cluster.
 
@@ -72,7 +79,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool
     def show(data: bytes) -> None:
         print(log_text(decoder.decode(data)), end="", file=sys.stderr, flush=True)
 
-    options = checking.Options(lambda name: say(f"== {name}"), show, num_games, _params(directory, pairs))
+    options = checking.Options(lambda name: echo_err(f"== {name}"), show, num_games, _params(directory, pairs))
     report = checking.check(directory, options)
     if as_json:
         print_json({"ok": report.ok, **asdict(report)})
@@ -80,15 +87,15 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool
         rows = [
             (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
         ]
-        data_console().print(table(("STEP", "STATE", "SECONDS#", "DETAIL"), dict.fromkeys(rows)))
+        print_table(("STEP", "STATE", "SECONDS#", "DETAIL"), dict.fromkeys(rows))
         for step in report.steps:
             if step.state != "ok":
-                say(f"{step.state}: {step.name}: {step.detail}")
+                echo_err(f"{step.state}: {step.name}: {step.detail}")
         for warning in report.warnings:
-            say(f"warning: {warning}")
+            echo_err(f"warning: {warning}")
     if not report.ok:
         failed = sum(step.state == "failed" for step in report.steps)
-        raise CommandFailed(ExitCode.ERROR, f"{counted(failed, 'problem')} in {directory}")
+        raise CommandFailed(ExitCode.ERROR, f"{plural(failed, 'problem')} in {directory}")
     return ExitCode.OK
 
 

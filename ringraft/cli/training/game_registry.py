@@ -14,10 +14,9 @@ from ringraft.base.bundle import Bundle, BundleError, pack, read_member
 from ringraft.cli.demo.dev import approved_bundles_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, counted, print_json, say, tell
-from ringraft.cli.support.progress import transfer_bar
-from ringraft.cli.support.request import Rows, reads, show, writes
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo, echo_err, plural, print_json, transfer_bar
+from ringraft.cli.support.request import Rows, get_command, post_command, show
+from ringraft.cli.support.watch import watchable
 from ringraft.client import Client, Queue
 from ringraft.games import manifest
 
@@ -59,14 +58,14 @@ async def add(target: Target, directory: Path) -> int:
             deadline_s = max(REGISTER_S, target.timeout_s)
             added = await client.post("/games", {"bundle": bundle.sha256}, key=client.new_key(), deadline_s=deadline_s)
     for warning in added["warnings"]:
-        say(f"warning: {warning}")
+        echo_err(f"warning: {warning}")
     if target.as_json:
         print_json({**added, "files": bundle.files, "size_bytes": bundle.size_bytes})
         return ExitCode.OK
     change = "added" if added["status"] == "added" else "unchanged"
-    tell(f"{game.name} version {added['version']} {change} ({counted(bundle.files, 'file')})")
+    echo(f"{game.name} version {added['version']} {change} ({plural(bundle.files, 'file')})")
     if {"selfplay", "train", "match"} <= game.stages.keys():
-        say(f"next: ringraft loop start board_type={game.name} --wait")
+        echo_err(f"next: ringraft loop start board_type={game.name} --wait")
     return ExitCode.OK
 
 
@@ -102,7 +101,7 @@ async def _check_allowed(client: Client) -> None:
 
 @click.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_games(target: Target) -> int:
     """Show the registered games, then the built-in ones."""
     async with target.client() as client:
@@ -114,8 +113,8 @@ async def list_games(target: Target) -> int:
 COMMANDS: Final = (
     add,
     list_games,
-    reads("show", "/games/{name}", "Show a game's players, stages, agents, parameters and version."),
-    writes(
+    get_command("show", "/games/{name}", "Show a game's players, stages, agents, parameters and version."),
+    post_command(
         "remove",
         "/games/{name}/remove",
         "Remove a registered game. Its items finish; its models stay.",

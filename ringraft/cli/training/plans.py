@@ -11,11 +11,10 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.items import pairs
-from ringraft.cli.support.output import chatter_console, plain, print_json, say
-from ringraft.cli.support.request import Rows, reads, show
-from ringraft.cli.work.failures import Troubles
-from ringraft.cli.work.missing_models import warn_of_missing_models
+from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.output import echo_err, escape_controls, print_json, stderr_console
+from ringraft.cli.support.request import Rows, get_command, show
+from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
 from ringraft.client import ApiError, Client, ClientError
 
 POLL_S = 1.0
@@ -38,28 +37,28 @@ def plan(name: str, doc: str, example: str, advance: Advance, *rows: Rows) -> cl
 
     async def start(target: Target, config: tuple[str, ...], wait: bool) -> int:
         async with target.client() as client:
-            body = dict(pairs(config))
+            body = dict(parse_pairs(config))
             started = await client.post(f"/{name}/start", body, key=client.new_key())
             await warn_of_missing_models(client, body)
             for warning in started.get("warnings", ()):
-                say(f"warning: {warning}")
+                echo_err(f"warning: {warning}")
             if not wait:
                 print_json(started) if target.as_json else print(started["id"])
                 return ExitCode.OK
-            say(f"started {started['id']}, waiting")
+            echo_err(f"started {started['id']}, waiting")
             report = await _follow(client, name, started["id"], advance)
         show(report, *rows, as_json=target.as_json)
         if report["state"] == "done":
             return ExitCode.OK
         why = report.get("why") or report["error"]
-        say(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
+        echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
         return ExitCode.WORK_FAILED
 
     run = click.option("--wait", is_flag=True, help="Until it ends; exit 3 when it failed.")(cluster_command(start))
     run = click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")(run)
     begins = click.command("start", help=f"Start one and print its id: ringraft {name} start {example}")(run)
     given = click.argument("id", metavar="ID")
-    tells = reads("status", f"/{name}/status", "Show how far one is.", *rows, options=(given,))
+    tells = get_command("status", f"/{name}/status", "Show how far one is.", *rows, options=(given,))
     return click.Group(name, help=doc, commands=[begins, tells])
 
 
@@ -68,21 +67,21 @@ async def _follow(client: Client, name: str, plan_id: str, advance: Advance) -> 
 
     Both get a warning when an item fails or cannot run, because the plan may go on retrying or waiting for long.
     """
-    console = chatter_console()
+    console = stderr_console()
     columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, said, troubles = bar.add_task("", total=None), "", Troubles(client, plan_id)
+        task, said, troubles = bar.add_task("", total=None), "", GroupWarnings(client, plan_id)
         while (report := await _status(client, name, plan_id))["state"] not in ENDED:
             if report["state"] == "running" and "items" in report:
                 done, total, doing = advance(report)
                 items = report["items"]
                 ended = sum(items.get(state, 0) for state in ("COMPLETED", "FAILED", "CANCELLED"))
                 detail = f"{doing}, {ended} of {sum(items.values())} items ended"
-                bar.update(task, completed=done, total=total, description=plain(detail))
+                bar.update(task, completed=done, total=total, description=escape_controls(detail))
                 if doing != said and not console.is_terminal:
-                    say(said := doing)
+                    echo_err(said := doing)
             for warning in await troubles.new():
-                console.print(f"warning: {plain(warning)}")
+                console.print(f"warning: {escape_controls(warning)}")
             await asyncio.sleep(POLL_S)
     return report
 

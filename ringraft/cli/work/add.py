@@ -12,9 +12,9 @@ import click
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import clip, print_json, say
-from ringraft.cli.work.missing_models import warn_of_missing_models
-from ringraft.cli.work.requirements import needing
+from ringraft.cli.support.output import clip, echo_err, print_json
+from ringraft.cli.work.requirements import with_requirements
+from ringraft.cli.work.warnings import warn_of_missing_models
 from ringraft.client import Client
 
 BATCH_MAX = 1000
@@ -60,7 +60,7 @@ class When(click.types.StringParamType):
 @click.option("--target-node", shell_complete=completion.node_ids, help="Only this node may run it.")
 @click.option("--exclude-node", "excluded_nodes", multiple=True, shell_complete=completion.node_ids,
               help="This node may not; may be repeated.")  # fmt: skip
-@needing
+@with_requirements
 @click.option("--gang", "gang_size", type=click.IntRange(2), metavar="SIZE", help="Run by so many workers at once.")
 @click.option("--gang-timeout-s", type=click.FloatRange(0, min_open=True), help="How long they may take to gather.")
 @click.option("--strict", is_flag=True, help="Refuse it when no registered node could run it.")
@@ -84,18 +84,18 @@ async def add(target: Target, count: int, wait: bool, local: bool, **said: Any) 
         work_ids = [answer["work_id"] for answer in answers]
         for answer in answers:
             for warning in answer.get("warnings") or ():
-                say(f"warning: {warning}")
+                echo_err(f"warning: {warning}")
         if "board_type" in item["config"]:
             await warn_of_missing_models(client, item["config"])
         if not wait:
             _print_added(target, answers)
             return ExitCode.OK
-        say(f"added {len(work_ids)}, waiting")
+        echo_err(f"added {len(work_ids)}, waiting")
         found = [await items.wait_final(client, work_id) for work_id in work_ids]
     items.print_items(found, as_json=target.as_json)
     if len(found) == 1 and found[0].get("result") and not target.as_json:
-        say(f"result: {clip(json.dumps(found[0]['result'], ensure_ascii=False), RESULT_CHARS_SHOWN)}")
-    return items.verdict(found)
+        echo_err(f"result: {clip(json.dumps(found[0]['result'], ensure_ascii=False), RESULT_CHARS_SHOWN)}")
+    return items.exit_code_of(found)
 
 
 def _item(said: dict[str, Any]) -> dict[str, Any]:
@@ -105,7 +105,7 @@ def _item(said: dict[str, Any]) -> dict[str, Any]:
         said["gang"] = {name: value for name, value in gang.items() if value is not None}
     elif gang["timeout_s"] is not None:
         raise click.UsageError("--gang-timeout-s is for a --gang")
-    config = dict(items.pairs(said.pop("config")))
+    config = dict(items.parse_pairs(said.pop("config")))
     item: dict[str, Any] = {"work_type": said.pop("work_type"), "config": config}
     for name, value in said.items():
         if value is not None and value is not False and value not in ((), {}):
@@ -121,7 +121,9 @@ async def _add_locally(target: Target, client: Client, item: dict[str, Any]) -> 
     elif target.as_json:
         print_json(kept)
     else:
-        say(f"no majority: {kept['node_id']} keeps it and hands it in by {kept['hand_in_by']}; ringraft work local")
+        echo_err(
+            f"no majority: {kept['node_id']} keeps it and hands it in by {kept['hand_in_by']}; ringraft work local"
+        )
         print(kept["key"])
     return ExitCode.OK
 
@@ -143,4 +145,4 @@ def _print_added(target: Target, answers: list[dict[str, Any]]) -> None:
     for answer in answers:
         print(answer["work_id"])
         if answer.get("status") == "exists":
-            say(f"{answer['work_id']} exists already")
+            echo_err(f"{answer['work_id']} exists already")

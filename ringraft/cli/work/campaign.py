@@ -9,10 +9,11 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.items import pairs
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
-from ringraft.cli.work.requirements import needing
+from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.work.requirements import with_requirements
 
 PAGE = 1000
 
@@ -33,7 +34,7 @@ def campaign() -> None:
 @click.option("--share", type=click.IntRange(1, 1000), help="Beside campaigns of its config; 10 when left out.")
 @click.option("--max-attempts", type=click.IntRange(1), help="Tries of an item before it is made anew.")
 @click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Longest run of one attempt.")
-@needing
+@with_requirements
 @click.option("--until-elo", type=int, help="End when somebody of its config is rated so high.")
 @click.option("--sprt", metavar="ELO0,ELO1", help="End when the test of these over its games is decided.")
 @click.option("--min-games", type=click.IntRange(1), help="Trainings: new games before each.")
@@ -53,15 +54,15 @@ async def create(target_: Target, **said: Any) -> int:
     else:
         print(done["campaign_id"])
         if done["status"] == "exists":
-            say("it was there already")
+            echo_err("it was there already")
         for warning in done.get("warnings", ()):
-            say(f"warning: {warning}")
+            echo_err(f"warning: {warning}")
     return ExitCode.OK
 
 
 def _body(said: dict[str, Any]) -> dict[str, Any]:
     plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
-    body: dict[str, Any] = {"work_type": said["work_type"], "config": dict(pairs(said["config"]))}
+    body: dict[str, Any] = {"work_type": said["work_type"], "config": dict(parse_pairs(said["config"]))}
     body |= {name: said[name] for name in plain if said[name] is not None}
     if said["requirements"]:
         body["requirements"] = said["requirements"]
@@ -83,7 +84,7 @@ def _test(text: str) -> dict[str, float]:
 
 @campaign.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_campaigns(target: Target) -> int:
     """Show the campaigns."""
     found: list[dict[str, Any]] = []
@@ -110,7 +111,7 @@ def _table(found: list[dict[str, Any]]) -> None:
         for one in found
     ]  # fmt: skip
     columns = ("campaign", "type", "config", "state", "done#", "open#", "target#", "unit", "live#", "failed#", "made")
-    data_console().print(table(columns, rows))
+    print_table(columns, rows)
 
 
 def _is_held(one: dict[str, Any]) -> bool:
@@ -120,7 +121,7 @@ def _is_held(one: dict[str, Any]) -> bool:
 @campaign.command()
 @click.argument("campaign_id", shell_complete=completion.campaign_ids)
 @cluster_command
-@watched
+@watchable
 async def show(target: Target, campaign_id: str) -> int:
     """Show how far one is."""
     async with target.client() as client:
@@ -130,12 +131,12 @@ async def show(target: Target, campaign_id: str) -> int:
         return ExitCode.OK
     _table([found])
     if found["why"]:
-        say(found["why"])
+        echo_err(found["why"])
     if _is_held(found):
-        say("enough waits without campaigns: they give work only to nodes that would be idle")
+        echo_err("enough waits without campaigns: they give work only to nodes that would be idle")
     rule = found["training"]
     if rule is not None:
-        say(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")
+        echo_err(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")
     return ExitCode.OK
 
 
@@ -145,7 +146,7 @@ async def _steer(target: Target, campaign_id: str, verb: str, body: dict[str, An
     if target.as_json:
         print_json(done)
     else:
-        say(f"{done['campaign_id']} is {done['status']}")
+        echo_err(f"{done['campaign_id']} is {done['status']}")
     return ExitCode.OK
 
 

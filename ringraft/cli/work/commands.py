@@ -9,15 +9,24 @@ from typing import Any
 
 import click
 
-from ringraft.cli.cluster.reset import reset_queue
+from ringraft.cli.cluster.nodes import reset_queue
 from ringraft.cli.files import transfer
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, data_console, is_terminal, log_text, print_json, say, span, table, tell
-from ringraft.cli.support.request import agree
-from ringraft.cli.support.watch import watched
-from ringraft.cli.work import control, limits
+from ringraft.cli.support.output import (
+    ago,
+    echo,
+    echo_err,
+    format_duration,
+    is_terminal,
+    log_text,
+    print_json,
+)
+from ringraft.cli.support.request import ask_confirmation
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.work import policy
 from ringraft.cli.work.add import add
 
 SHOWN_CHARS_MAX = 300
@@ -32,19 +41,19 @@ def work() -> None:
 
 work.add_command(add)
 work.add_command(transfer.download)
-work.add_command(control.pause)
+work.add_command(policy.pause)
 work.add_command(reset_queue)
-work.add_command(control.resume)
-work.add_command(control.weights)
-work.add_command(limits.limits)
-work.add_command(limits.shares)
-work.add_command(limits.quarantine)
-work.add_command(limits.lift)
+work.add_command(policy.resume)
+work.add_command(policy.weights)
+work.add_command(policy.limits)
+work.add_command(policy.shares)
+work.add_command(policy.quarantine)
+work.add_command(policy.lift)
 
 
 @work.command("local")
 @cluster_command
-@watched
+@watchable
 async def local_adds(target: Target) -> int:
     """Show what the asked node keeps for a majority that is away, and what of it was refused."""
     found: list[dict[str, Any]] = []
@@ -64,7 +73,7 @@ async def local_adds(target: Target) -> int:
         (one["key"], one["state"], one["count"], ago(one["taken_at"]), one["hand_in_by"], one["detail"])
         for one in found
     )
-    data_console().print(table(columns, rows))
+    print_table(columns, rows)
     return ExitCode.OK
 
 
@@ -77,7 +86,7 @@ async def local_adds(target: Target) -> int:
 @click.option("-q", "--quiet", is_flag=True, help="Only the ids.")
 @click.option("--history", is_flag=True, help="What has ended instead, the newest first, however long ago.")
 @cluster_command
-@watched
+@watchable
 async def list_items(target: Target, limit: int, quiet: bool, history: bool, **filters: Any) -> int:
     """List items, oldest first."""
     if filters["state"]:
@@ -85,7 +94,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     params = {name: value for name, value in filters.items() if value}
     async with target.client() as client:
         path = "/work/history" if history else "/work/items"
-        found = [item async for item in items.listed(client, params, limit, path)]
+        found = [item async for item in items.paginate(client, params, limit, path)]
     if target.as_json:
         print_json({"items": found})
     else:
@@ -96,7 +105,7 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
 @work.command()
 @click.argument("work_id", shell_complete=completion.work_ids)
 @cluster_command
-@watched
+@watchable
 async def show(target: Target, work_id: str) -> int:
     """Show one item with its history."""
     async with target.client() as client:
@@ -106,15 +115,15 @@ async def show(target: Target, work_id: str) -> int:
         return ExitCode.OK
     plain = {name: value for name, value in item.items() if name != "history" and value not in (None, [], {})}
     for name, value in plain.items():
-        tell(f"{name:<22} {_shortened(_cell(value))}")
+        echo(f"{name:<22} {_shortened(_cell(value))}")
     if item.get("history"):
         columns = ("TRY#", "NODE", "TOKEN#", "OUTCOME", "WHEN", "REASON")
         rows = (
             (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h.get("reason"))
             for h in item["history"]
         )
-        tell()
-        data_console().print(table(columns, rows))
+        echo()
+        print_table(columns, rows)
     return ExitCode.OK
 
 
@@ -131,7 +140,7 @@ def _cell(value: Any) -> str:
 @work.command()
 @click.argument("work_id", shell_complete=completion.work_ids)
 @cluster_command
-@watched
+@watchable
 async def why(target: Target, work_id: str) -> int:
     """Say why an item is not running. Exit 0: nothing stands in its way, 1: something does, 255: cannot tell."""
     async with target.client() as client:
@@ -140,14 +149,14 @@ async def why(target: Target, work_id: str) -> int:
     if target.as_json:
         print_json(answer)
     else:
-        tell(f"{answer['work_id']} is {answer['state']}")
+        echo(f"{answer['work_id']} is {answer['state']}")
         for reason in answer["reasons"]:
-            tell(f"  {reason['code']}: {reason['detail']}")
+            echo(f"  {reason['code']}: {reason['detail']}")
         for node, code in (answer.get("rejections") or {}).items():
-            tell(f"  {node} cannot take it: {code}")
+            echo(f"  {node} cannot take it: {code}")
         if answer.get("position") is not None:
-            estimate = span(answer.get("estimate_s"))
-            tell(f"  position {answer['position']}" + (f", about {estimate} to go" if estimate else ""))
+            estimate = format_duration(answer.get("estimate_s"))
+            echo(f"  position {answer['position']}" + (f", about {estimate} to go" if estimate else ""))
     if not answer["reasons"]:
         return ExitCode.CANNOT_TELL if answer["state"] in ("PENDING", "BLOCKED") else ExitCode.OK
     return ExitCode.OK if {r["code"] for r in answer["reasons"]} <= READY_CODES else ExitCode.ERROR
@@ -166,7 +175,7 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
         for work_id in await _named(client, work_ids, group):
             found.append(await items.wait_final(client, work_id))
     items.print_items(found, as_json=target.as_json, quiet=quiet)
-    return items.verdict(found)
+    return items.exit_code_of(found)
 
 
 @work.command()
@@ -183,8 +192,8 @@ async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wa
             if target.as_json:
                 print(json.dumps(item, ensure_ascii=False), flush=True)
             else:
-                tell("  ".join(_progress(item)))
-    return items.verdict(found.values())
+                echo("  ".join(_progress(item)))
+    return items.exit_code_of(found.values())
 
 
 def _progress(item: dict[str, Any]) -> Iterator[str]:
@@ -203,7 +212,7 @@ async def _named(client: items.Reader, work_ids: tuple[str, ...], group: str | N
         raise click.UsageError("name items, or a --group")
     if group is None:
         return [(await items.read(client, work_id))["work_id"] for work_id in work_ids]
-    found = [item["work_id"] async for item in items.listed(client, {"group": group}, None)]
+    found = [item["work_id"] async for item in items.paginate(client, {"group": group}, None)]
     if not found:
         raise CommandFailed(ExitCode.NOT_FOUND, f"no items in group {group}")
     return found
@@ -240,7 +249,7 @@ def _write(part: str) -> None:
 async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, yes: bool) -> int:
     """Cancel items for good; a running one is stopped."""
     if group is not None and not yes:
-        agree(f"Cancel all live items of group {group}?")
+        ask_confirmation(f"Cancel all live items of group {group}?")
     return await _change(target, "/work/cancel", work_ids, group)
 
 
@@ -275,5 +284,5 @@ async def _change(target: Target, path: str, work_ids: tuple[str, ...], group: s
     if target.as_json:
         print_json(answers[0] if len(answers) == 1 else {"items": answers})
     else:
-        say(f"{answers[0]['status']} {sum(answer['count'] for answer in answers)}")
+        echo_err(f"{answers[0]['status']} {sum(answer['count'] for answer in answers)}")
     return ExitCode.OK

@@ -21,7 +21,8 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import counted, data_console, print_json, say, table
+from ringraft.cli.support.output import echo_err, plural, print_json
+from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError, Client
 
 WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
@@ -80,18 +81,18 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
 
 
 def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
-    data_console().print(table(("THERE", "ITEMS#"), sorted(found.by_status.items())))
+    print_table(("THERE", "ITEMS#"), sorted(found.by_status.items()))
     for sentence in found.changed:
-        say(sentence)
+        echo_err(sentence)
     for status in sorted(set(found.ended.values())):
         names = [work_id for work_id, its in found.ended.items() if its == status]
         more = f" and {len(names) - NAMED_MAX} more (--json names all)" if len(names) > NAMED_MAX else ""
-        say(f"not brought over, {status} already: {', '.join(names[:NAMED_MAX])}{more}")
+        echo_err(f"not brought over, {status} already: {', '.join(names[:NAMED_MAX])}{more}")
     for work_id, reason in found.skipped.items():
-        say(f"{work_id} is not brought over: {reason}")
+        echo_err(f"{work_id} is not brought over: {reason}")
     ended = f", {len(found.ended)} had ended" if found.ended else ""
     verb = "would be added" if dry_run else f"to add: {added} added, {existing} were here already"
-    say(f"{counted(len(found.items), 'item')} {verb}; {len(found.skipped)} left out{ended}")
+    echo_err(f"{plural(len(found.items), 'item')} {verb}; {len(found.skipped)} left out{ended}")
 
 
 def read_queue(path: Path) -> Found:

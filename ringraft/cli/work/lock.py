@@ -12,8 +12,9 @@ import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import data_console, print_json, say, span, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import echo_err, format_duration, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 from ringraft.client import Lock
 from ringraft.client.lock import TTL_S
 from ringraft.config import environment_with
@@ -80,7 +81,7 @@ def _show_grant(target: Target, grant: Grant) -> None:
     if target.as_json:
         print_json(grant)
     else:
-        say(f"{grant['name']} is held by {grant['holder']} for {span(grant['expires_in_s'])}")
+        echo_err(f"{grant['name']} is held by {grant['holder']} for {format_duration(grant['expires_in_s'])}")
         print(grant["token"])
 
 
@@ -95,14 +96,14 @@ async def release(target: Target, name: str, of_grant: int) -> int:
     if target.as_json:
         print_json(done)
     else:
-        say(f"{name} is released")
+        echo_err(f"{name} is released")
     return ExitCode.OK
 
 
 @lock.command()
 @click.argument("name")
 @cluster_command
-@watched
+@watchable
 async def show(target: Target, name: str) -> int:
     """Show who holds a lock; exit 4 when nobody does."""
     async with target.client() as client:
@@ -110,7 +111,7 @@ async def show(target: Target, name: str) -> int:
     if target.as_json:
         print_json(found)
     elif found["holder"] is None:
-        say(f"nobody holds {name}")
+        echo_err(f"nobody holds {name}")
     else:
         _show([found])
     return ExitCode.OK if found["holder"] is not None else ExitCode.NOT_FOUND
@@ -118,7 +119,7 @@ async def show(target: Target, name: str) -> int:
 
 @lock.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_locks(target: Target) -> int:
     """Show the locks that are held."""
     found: list[Grant] = []
@@ -138,8 +139,8 @@ async def list_locks(target: Target) -> int:
 
 
 def _show(found: list[Grant]) -> None:
-    rows = [(one["name"], one["holder"], one.get("token"), span(one["expires_in_s"])) for one in found]
-    data_console().print(table(("name", "holder", "token#", "left"), rows))
+    rows = [(one["name"], one["holder"], one.get("token"), format_duration(one["expires_in_s"])) for one in found]
+    print_table(("name", "holder", "token#", "left"), rows)
 
 
 @lock.command(context_settings={"ignore_unknown_options": True})
@@ -165,7 +166,7 @@ async def _under(held: Lock, command: tuple[str, ...]) -> int:
     try:
         process = await asyncio.create_subprocess_exec(*command, env=environment)
     except OSError as error:
-        say(f"ringraft: {command[0]} cannot be started: {error.strerror}")
+        echo_err(f"ringraft: {command[0]} cannot be started: {error.strerror}")
         return NOT_STARTED
     ended = asyncio.create_task(process.wait())
     lost = asyncio.create_task(held.lost.wait())

@@ -27,7 +27,7 @@ OPTIONS = (
 )
 
 
-def needing(function: Callable[..., Any]) -> Callable[..., Any]:
+def with_requirements(function: Callable[..., Any]) -> Callable[..., Any]:
     """Offer the options. ``function`` is told ``requirements`` as the API takes them, empty when nothing is needed."""
 
     @wraps(function)

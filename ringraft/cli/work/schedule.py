@@ -9,9 +9,10 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.items import pairs
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
 
 PAGE = 1000
 
@@ -38,7 +39,7 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
     """Add an item again and again: ``ringraft schedule create sync --cron '0 3 * * *'``. Prints its name."""
     if (said["cron"] is None) == (said["every_s"] is None):
         raise CommandFailed(ExitCode.USAGE, "give --cron or --every-s, one of them")
-    item: dict[str, Any] = {"work_type": work_type, "config": dict(pairs(config))}
+    item: dict[str, Any] = {"work_type": work_type, "config": dict(parse_pairs(config))}
     if priority is not None:
         item["priority"] = priority
     body = {name: value for name, value in said.items() if value is not None} | {"item": item}
@@ -49,13 +50,13 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
     else:
         print(done["schedule_id"])
         if done["status"] == "exists":
-            say("it was there already")
+            echo_err("it was there already")
     return ExitCode.OK
 
 
 @schedule.command("list")
 @cluster_command
-@watched
+@watchable
 async def list_schedules(target: Target) -> int:
     """Show the schedules."""
     found: list[dict[str, Any]] = []
@@ -82,13 +83,13 @@ def _table(found: list[dict[str, Any]]) -> None:
         for one in found
     ]  # fmt: skip
     columns = ("schedule", "type", "when", "zone", "next", "last", "fired#", "skipped#", "missed#", "refused#")
-    data_console().print(table(columns, rows))
+    print_table(columns, rows)
 
 
 @schedule.command()
 @click.argument("schedule_id", shell_complete=completion.schedule_ids)
 @cluster_command
-@watched
+@watchable
 async def show(target: Target, schedule_id: str) -> int:
     """Show one of them."""
     async with target.client() as client:
@@ -98,7 +99,7 @@ async def show(target: Target, schedule_id: str) -> int:
         return ExitCode.OK
     _table([found])
     if found["why"]:
-        say(f"its item was refused: {found['why']}")
+        echo_err(f"its item was refused: {found['why']}")
     return ExitCode.OK
 
 
@@ -108,7 +109,7 @@ async def _steer(target: Target, schedule_id: str, verb: str) -> int:
     if target.as_json:
         print_json(done)
     else:
-        say(f"{done['schedule_id']}: {done['status']} {done.get('work_id') or ''}".rstrip())
+        echo_err(f"{done['schedule_id']}: {done['status']} {done.get('work_id') or ''}".rstrip())
     return ExitCode.OK
 
 
@@ -146,5 +147,5 @@ async def delete(target: Target, schedule_id: str) -> int:
     if target.as_json:
         print_json(done)
     else:
-        say(f"{done['schedule_id']} is deleted")
+        echo_err(f"{done['schedule_id']} is deleted")
     return ExitCode.OK

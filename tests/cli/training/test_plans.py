@@ -3,7 +3,7 @@
 import pytest
 
 from ringraft.cli.training import plans
-from ringraft.cli.work import failures
+from ringraft.cli.work import warnings
 from tests.cli.fake_node import FakeNode, item
 
 START = ("loop", "start", "board_type=mine")
@@ -13,7 +13,7 @@ START = ("loop", "start", "board_type=mine")
 def node(monkeypatch):
     """A node whose loop runs for four polls."""
     monkeypatch.setattr(plans, "POLL_S", 0)
-    monkeypatch.setattr(failures, "LOOK_EVERY_S", 0)
+    monkeypatch.setattr(warnings, "LOOK_EVERY_S", 0)
     reports = iter([{"state": "running"}] * 4)
     with FakeNode() as fake:
         fake.answers["POST", "/loop/start"] = (200, {"id": "l"})

@@ -152,7 +152,7 @@ def test_refusals_have_their_exit_codes(node: FakeNode, run: Any, status: int, p
     code, out, err = run("add", "selfplay")
     assert (code, out) == (expected, "")
     assert f"refused with {problem}" in err
-    assert ("It may have been done" in err) == (expected == 6)
+    assert ("The request may have been applied" in err) == (expected == 6)
 
 
 def test_nobody_there_is_unhealthy(run: Any) -> None:

@@ -1,4 +1,4 @@
-"""``ringraft work limits | shares | quarantine | lift``: what holds work back by rule."""
+"""``ringraft work pause | resume | weights``: what a user says about work that waits."""
 
 from __future__ import annotations
 
@@ -7,8 +7,63 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, data_console, print_json, say, table
-from ringraft.cli.support.watch import watched
+from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+
+
+@click.command()
+@click.argument("work_type", shell_complete=completion.work_types)
+@cluster_command
+async def pause(target: Target, work_type: str) -> int:
+    """Hold a work type back: nothing of it is granted until it is resumed; what runs goes on."""
+    return await _hold_back(target, work_type, "pause")
+
+
+@click.command()
+@click.argument("work_type", shell_complete=completion.work_types)
+@cluster_command
+async def resume(target: Target, work_type: str) -> int:
+    """Grant a work type again."""
+    return await _hold_back(target, work_type, "resume")
+
+
+async def _hold_back(target: Target, work_type: str, verb: str) -> int:
+    async with target.client() as client:
+        told = await client.post(f"/work/types/{work_type}/{verb}")
+    if target.as_json:
+        print_json(told)
+    else:
+        echo_err(f"{told['work_type']} is {told['status']}")
+    return ExitCode.OK
+
+
+@click.command()
+@click.option("--type", "types", multiple=True, metavar="TYPE=WEIGHT", help="Of a work type; may be repeated.")
+@click.option("--config", "configs", multiple=True, metavar="CONFIG=WEIGHT", help="Of a config such as hex8_2p.")
+@cluster_command
+async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ...]) -> int:
+    """Show how grants are shared between classes, or change it. A WEIGHT is 1 to 100; 10 is the usual one."""
+    body = {"types": dict(map(_weight, types)), "configs": dict(map(_weight, configs))}
+    async with target.client() as client:
+        if types or configs:
+            await client.post("/work/weights", body)
+        # What is shown after a change must have the change.
+        found = await client.get("/work/weights", params={"consistency": "linearizable"})
+    if target.as_json:
+        print_json(found)
+        return ExitCode.OK
+    rows = [(of, name, weight) for of in ("types", "configs") for name, weight in found[of].items()]
+    print_table(("OF", "NAME", "WEIGHT#"), rows)
+    echo_err(f"everything else has {found['default']}")
+    return ExitCode.OK
+
+
+def _weight(word: str) -> tuple[str, int]:
+    name, _, number = word.rpartition("=")
+    if not name or not number.isascii() or not number.isdigit():
+        raise click.UsageError(f"{word!r}: write a weight as NAME=NUMBER")
+    return name, int(number)
 
 
 @click.command()
@@ -30,7 +85,7 @@ async def limits(target: Target, said: tuple[str, ...], node: str | None) -> int
     for one in found["items"]:
         held = ", ".join(f"{name} {count}" for name, count in one["held"].items() if count)
         rows.append((one["node_id"] or "every node", one["work_type"], one["limit"], held))
-    data_console().print(table(("NODE", "TYPE", "LIMIT#", "HELD"), rows))
+    print_table(("NODE", "TYPE", "LIMIT#", "HELD"), rows)
     return ExitCode.OK
 
 
@@ -75,7 +130,7 @@ async def shares(target: Target, submitter: str | None, **parts: str | None) -> 
     ]
     usual = found["default"]
     rows.append(("everybody else", usual["weight"], "", _most(usual["items_max"]), "", _most(usual["leases_max"])))
-    data_console().print(table(("SUBMITTER", "WEIGHT#", "ITEMS#", "AT MOST#", "LEASES#", "AT MOST#"), rows))
+    print_table(("SUBMITTER", "WEIGHT#", "ITEMS#", "AT MOST#", "LEASES#", "AT MOST#"), rows)
     return ExitCode.OK
 
 
@@ -91,7 +146,7 @@ def _most(value: int | None) -> str | int:
 
 @click.command()
 @cluster_command
-@watched
+@watchable
 async def quarantine(target: Target) -> int:
     """List the configs that fail fast: in quarantine, or suspected."""
     async with target.client() as client:
@@ -106,7 +161,7 @@ async def quarantine(target: Target) -> int:
         )
         for one in found["items"]
     ]
-    data_console().print(table(("TYPE", "CONFIG", "STATE", "SINCE", "FAILURES#", "NODES", "ERROR"), rows))
+    print_table(("TYPE", "CONFIG", "STATE", "SINCE", "FAILURES#", "NODES", "ERROR"), rows)
     return ExitCode.OK
 
 
@@ -121,5 +176,5 @@ async def lift(target: Target, work_type: str, config: str) -> int:
     if target.as_json:
         print_json(told)
     else:
-        say(f"{told['work_type']}/{told['config']} is granted again")
+        echo_err(f"{told['work_type']}/{told['config']} is granted again")
     return ExitCode.OK

@@ -1,0 +1,38 @@
+"""Command groups whose help has sections, and hidden aliases for renamed commands."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+
+class SectionedGroup(click.Group):
+    """Lists its commands under headings. A command that no section names goes at the end of the first section."""
+
+    def __init__(self, *args: Any, sections: Mapping[str, Sequence[str]], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.sections = sections
+
+    def summaries(self, context: click.Context) -> dict[str, str]:
+        """The one-line description of each visible command."""
+        return {name: one.get_short_help_str(limit=200) for name, one in self.commands.items() if not one.hidden}
+
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        summaries = self.summaries(context)
+        listed = {name for names in self.sections.values() for name in names}
+        unlisted = [name for name in summaries if name not in listed]
+        width = max(map(len, summaries))
+        for heading, names in self.sections.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in (*names, *unlisted)])
+            unlisted = []
+
+
+def add_alias(group: click.Group, command: click.Command, name: str) -> None:
+    """Keep the former ``name`` of a command working, without listing it in the help."""
+    alias = copy.copy(command)
+    alias.name, alias.hidden = name, True
+    group.add_command(alias)

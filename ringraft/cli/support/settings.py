@@ -1,0 +1,37 @@
+"""Translates command-line flags and ``--set`` into settings overrides."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+FLAG_KEYS = {
+    "node_id": "node.node_id",
+    "bind": "node.bind",
+    "port": "node.port",
+    "advertise": "node.advertise",
+    "data_dir": "node.data_dir",
+    "priority": "node.priority",
+    "peers": "cluster.voters",
+    "join": "cluster.join",
+    "token_file": "auth.token_file",
+    "insecure_transport": "auth.insecure_transport",
+    "cert_file": "tls.cert_file",
+    "key_file": "tls.key_file",
+    "ca_file": "tls.ca_file",
+}
+
+
+def overrides(given: Mapping[str, Any], assignments: tuple[str, ...], roles: Mapping[str, str]) -> dict[str, str]:
+    """The settings that the flags name. UsageError for a --set without '=' or against a flag."""
+    found = {key: given[flag] for flag, key in FLAG_KEYS.items() if given.get(flag) is not None}
+    for assignment in assignments:
+        key, equals, value = assignment.partition("=")
+        if not equals:
+            raise click.UsageError(f"--set {assignment}: write it as KEY=VALUE")
+        if key in found:
+            raise click.UsageError(f"{key} is set twice on the command line")
+        found[key.strip()] = value
+    return {**roles, **found}
