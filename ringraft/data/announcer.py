@@ -1,7 +1,7 @@
-"""Every node's part in keeping files: it tells the leader what lies here, and does what it is asked to.
+"""Reports this node's files to the leader and carries out the leader's replication orders.
 
-Asked for is only what a node can do by itself: fetch a file, or forget one. So a node that takes no connections
-takes part like any other, and nobody writes to its disk.
+The orders are to fetch a file or to delete one. The node opens every connection itself, so replication also works
+behind NAT.
 """
 
 from __future__ import annotations
@@ -14,90 +14,90 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from ringraft.client import ClientError
-from ringraft.data.download import Place
+from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.inventory import Inventory, differences
 from ringraft.data.store import StoreError
-from ringraft.data.transfer import COPY, Courier, NotCarried
+from ringraft.data.transfer import COPY, TransferFailed, Transfers
 
 log = logging.getLogger(__name__)
 
 PATH: Final = "/data/announce"
-FILES_PER_WORD: Final = 2000
-"""About 200 KiB of JSON."""
+FILES_PER_ANNOUNCEMENT: Final = 2000
+"""About 200 KiB of JSON per announcement."""
 FETCHES_AT_ONCE: Final = 2
-FAULTS_TOLD_MAX: Final = 64
+FAULTS_ANNOUNCED_MAX: Final = 64
 FAULT_CHARS_MAX: Final = 300
 
 
 class Leader(Protocol):
-    """What it uses of a client of the cluster."""
+    """The part of the cluster client that the announcer uses."""
 
     async def post(self, path: str, body: Mapping[str, Any]) -> Any: ...
 
 
 class Announcer:
-    """Of one node."""
+    """The replication loop of one node."""
 
     def __init__(
         self,
         node_id: str,
         files: Files,
-        courier: Courier,
+        transfers: Transfers,
         leader: Leader,
         *,
-        place: Callable[[str], Place | None],
+        locate: Callable[[str], Peer | None],
         every_s: float,
     ) -> None:
-        """``place`` says how a node is asked; None when nobody knows."""
+        """``locate`` returns the address of a node, or None if it is unknown."""
         self._node_id = node_id
         self._files = files
-        self.courier = courier
+        self.transfers = transfers
         self._leader = leader
-        self._place = place
+        self._locate = locate
         self._every_s = every_s
         self._inventory = Inventory(files.store)
         self._catalog: str | None = None
-        """The memory that ``_told`` was told to; None before the first word."""
-        self._told: dict[str, float] = {}
-        """When each file had come or been used."""
+        """The id of the leader's catalog that has received ``_announced``; None before the first announcement."""
+        self._announced: dict[str, float] = {}
+        """The announced files, each with the time it was stored or last used."""
         self._faults: list[dict[str, str]] = []
         self._fetching: dict[str, asyncio.Task[None]] = {}
-        self._turns = asyncio.Semaphore(FETCHES_AT_ONCE)
-        self._news = asyncio.Event()
+        self._fetch_slots = asyncio.Semaphore(FETCHES_AT_ONCE)
+        self._changed = asyncio.Event()
         self.trainers: tuple[str, ...] = ()
-        """Where files of games are wanted first, as the leader says."""
+        """The nodes that should get self-play files first, according to the leader."""
 
     def has(self, sha256: str) -> bool:
-        """Whether a file lies here, as it was when this node looked last; reads no disk."""
+        """Whether the file was in the store at the last scan. Does not read the disk."""
         return sha256 in self._files.newest() or self._inventory.had(sha256)
 
     async def run(self) -> None:
-        """Tell and do, until cancelled."""
+        """Announce and carry out orders until cancelled."""
         try:
             while True:
-                if not await self.tell():
-                    self._news.clear()
+                if not await self.announce():
+                    self._changed.clear()
                     try:
                         async with asyncio.timeout(self._every_s):
-                            await self._news.wait()
+                            await self._changed.wait()
                     except TimeoutError:
                         pass
         finally:
             for task in self._fetching.values():
                 task.cancel()
 
-    async def tell(self) -> bool:
-        """Say what is new and take the answer; whether there is more to say at once."""
+    async def announce(self) -> bool:
+        """Send the changes since the last announcement and apply the answer. Returns whether more changes wait."""
         try:
-            lying = await self._files.on_disk(self._inventory.look)
+            present = await self._files.on_disk(self._inventory.look)
             room_bytes = await self._files.on_disk(self._files.store.room_bytes)
         except OSError as fault:
-            log.error("the files here cannot be listed action=files_unlisted fault=%s", fault)
+            log.error("cannot list the content store action=files_unlisted fault=%s", fault)
             return False
-        new, gone = await self._files.on_disk(differences, lying, self._told)
-        some = dict(islice(new.items(), FILES_PER_WORD))
-        gone, faults = gone[:FILES_PER_WORD], self._faults[:FAULTS_TOLD_MAX]
+        new, gone = await self._files.on_disk(differences, present, self._announced)
+        some = dict(islice(new.items(), FILES_PER_ANNOUNCEMENT))
+        gone, faults = gone[:FILES_PER_ANNOUNCEMENT], self._faults[:FAULTS_ANNOUNCED_MAX]
         now_s = time.time()
         body = {
             "node_id": self._node_id,
@@ -114,21 +114,21 @@ class Announcer:
         try:
             answer = await self._leader.post(PATH, body)
         except ClientError as fault:
-            log.info("nobody hears what lies here action=announce_waits error=%s", fault)
+            log.info("cannot announce files to the leader action=announce_waits error=%s", fault)
             return False
         if not answer["is_known"]:
-            # Another leader: it is told everything from the beginning.
-            self._catalog, self._told = None, {}
+            # The leader has changed, and the new one needs the full inventory.
+            self._catalog, self._announced = None, {}
             return True
         self._catalog = answer["catalog"]
-        self._told |= {name: each.used_wall_s for name, each in some.items()}
+        self._announced |= {name: each.used_wall_s for name, each in some.items()}
         for name in gone:
-            del self._told[name]
+            del self._announced[name]
         del self._faults[: len(faults)]
-        await self._do(answer)
+        await self._carry_out(answer)
         return len(some) < len(new)
 
-    async def _do(self, answer: Mapping[str, Any]) -> None:
+    async def _carry_out(self, answer: Mapping[str, Any]) -> None:
         self.trainers = tuple(answer["trainers"])
         for order in answer["fetch"]:
             if order["sha256"] not in self._fetching:
@@ -136,17 +136,17 @@ class Announcer:
                 self._fetching[order["sha256"]] = task
         for sha256 in answer["remove"]:
             if await self._files.expire(sha256):
-                log.info("forgot a file action=file_removed sha256=%s", sha256)
-                self._news.set()
+                log.info("deleted a file action=file_removed sha256=%s", sha256)
+                self._changed.set()
 
     async def _fetch(self, sha256: str, source: str) -> None:
         try:
-            async with self._turns:
-                place = self._place(source)
-                await self.courier.fetch(sha256, first=() if place is None else (place,), why=COPY)
-        except (NotCarried, StoreError) as fault:
-            log.warning("a copy was not made action=copy_failed sha256=%s fault=%s", sha256, fault)
+            async with self._fetch_slots:
+                peer = self._locate(source)
+                await self.transfers.fetch(sha256, first=() if peer is None else (peer,), why=COPY)
+        except (TransferFailed, StoreError) as fault:
+            log.warning("cannot fetch a replica action=copy_failed sha256=%s fault=%s", sha256, fault)
             self._faults.append({"sha256": sha256, "detail": str(fault)[:FAULT_CHARS_MAX]})
         finally:
             del self._fetching[sha256]
-            self._news.set()
+            self._changed.set()

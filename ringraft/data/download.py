@@ -1,7 +1,6 @@
-"""One file on its way here, from several places at once: pieces come in any order and are written in theirs.
+"""Downloads one file from several peers in parallel. Pieces arrive in any order and are written sequentially.
 
-Nobody knows who was wrong when a file that several have brought does not hash to its name; whoever needs to
-know takes it from each of them alone.
+A hash mismatch does not show which peer sent bad data. The caller finds out by downloading from one peer at a time.
 """
 
 from __future__ import annotations
@@ -19,38 +18,38 @@ from ringraft.data.files import Files
 from ringraft.data.store import CHUNK_BYTES
 
 PIECE_BYTES: Final = 4 * CHUNK_BYTES
-"""Sent at once: small enough to arrive within the deadline of a body on a slow link."""
+"""The size of one request: small enough to arrive within the body timeout on a slow link."""
 SOURCES_MAX: Final = 4
-"""Places asked at once for one file; more would only share this node's link."""
+"""Peers used in parallel for one file. More would only compete for this node's link."""
 WINDOW_PIECES: Final = 2 * SOURCES_MAX
-"""So many pieces may be asked for or in memory behind the first that is not here."""
+"""How many pieces may be requested or buffered beyond the first missing one."""
 LATE_S: Final = 3.0
-"""Who has nothing else to ask for asks for a piece again that another place has not brought in this time."""
+"""After this time, an idle peer is asked for a piece that another peer has not delivered yet."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
-    """A node to ask: its URL, and its id where that is known."""
+class Peer:
+    """Another node: its URL, and its id if known."""
 
     url: str
     node_id: str | None = None
 
     @property
     def label(self) -> str:
-        """What answers call it."""
+        """The name of the peer in API answers."""
         return self.node_id or self.url
 
 
 class Refused(Exception):
-    """A node answered, and not with what was asked for."""
+    """A peer answered with an error or with unexpected data."""
 
 
 FAULTS: Final = (aiohttp.ClientError, TimeoutError, UnicodeError, Refused)
-"""What asking a place may end with: another place is asked then. UnicodeError: its host can be no name."""
+"""Errors after which the next peer is tried. UnicodeError is raised for an invalid host name."""
 
 
 class Download:
-    """A file of ``size`` bytes, of which the first ``offset`` are here."""
+    """The download of a file of ``size`` bytes, resumed at ``offset``."""
 
     def __init__(
         self,
@@ -58,10 +57,10 @@ class Download:
         sha256: str,
         size: int,
         offset: int,
-        ask: Callable[[Place, int], Awaitable[bytes]],
+        ask: Callable[[Peer, int], Awaitable[bytes]],
         name: FileName | None = None,
     ) -> None:
-        """``ask`` gives a place's bytes from an offset on, a whole piece or all that are left. Raises FAULTS."""
+        """``ask`` returns one piece from a peer, starting at an offset. It raises one of FAULTS."""
         self._files = files
         self._sha256 = sha256
         self._size = size
@@ -69,32 +68,32 @@ class Download:
         self._name = name
         self._written = offset
         self._next = offset
-        """Where the first piece begins that nobody was asked for."""
-        self._again: list[int] = []
-        """Where pieces begin that somebody was asked for and has not brought, as a heap."""
+        """The offset of the first piece that has not been requested."""
+        self._failed_offsets: list[int] = []
+        """A heap of the offsets of pieces whose requests failed."""
         self._open: dict[int, int] = {}
-        """How many places are asked for the piece that begins there."""
-        self._came: dict[int, bytes] = {}
-        """Pieces behind one that is still on its way."""
+        """By offset, the number of requests in flight for the piece."""
+        self._buffered: dict[int, bytes] = {}
+        """Pieces that wait for an earlier piece."""
         self._moved = asyncio.Condition()
-        self.brought_by: set[Place] = set()
-        self.faults: dict[Place, str] = {}
+        self.sources: set[Peer] = set()
+        self.faults: dict[Peer, str] = {}
 
-    async def run(self, places: Sequence[Place]) -> bool:
-        """Bring it, the first places before the others; whether it is whole now. Raises StoreError."""
-        left = iter(places)
-        drawing = [asyncio.create_task(self._draw(left)) for _ in places[:SOURCES_MAX]]
-        all_drawn = asyncio.gather(*drawing)
+    async def run(self, peers: Sequence[Peer]) -> bool:
+        """Download, preferring the first peers. Returns whether the file is complete. Raises StoreError."""
+        left = iter(peers)
+        downloads = [asyncio.create_task(self._download_from(left)) for _ in peers[:SOURCES_MAX]]
+        all_done = asyncio.gather(*downloads)
         whole = asyncio.create_task(self._until_whole())
         try:
-            # Who is still asked when the file is whole may never answer.
-            await asyncio.wait((all_drawn, whole), return_when=asyncio.FIRST_COMPLETED)
-            if all_drawn.done():
-                all_drawn.result()
+            # Do not wait for outstanding requests once the file is complete: a peer may never answer.
+            await asyncio.wait((all_done, whole), return_when=asyncio.FIRST_COMPLETED)
+            if all_done.done():
+                all_done.result()
         finally:
-            for task in (*drawing, whole):
+            for task in (*downloads, whole):
                 task.cancel()
-            await asyncio.gather(*drawing, all_drawn, whole, return_exceptions=True)
+            await asyncio.gather(*downloads, all_done, whole, return_exceptions=True)
         return self._is_whole
 
     @property
@@ -105,23 +104,23 @@ class Download:
         async with self._moved:
             await self._moved.wait_for(lambda: self._is_whole)
 
-    async def _draw(self, places: Iterator[Place]) -> None:
-        """Bring pieces from one place, and from the next one left once that place fails."""
-        for place in places:
-            while (start := await self._turn()) is not None:
+    async def _download_from(self, peers: Iterator[Peer]) -> None:
+        """Download pieces from one peer, and move on to the next unused peer when it fails."""
+        for peer in peers:
+            while (start := await self._next_offset()) is not None:
                 try:
-                    piece = await self._ask(place, start)
+                    piece = await self._ask(peer, start)
                 except FAULTS as fault:
-                    self.faults[place] = str(fault) or type(fault).__name__
+                    self.faults[peer] = str(fault) or type(fault).__name__
                     await self._failed(start)
                     break
-                self.brought_by.add(place)
+                self.sources.add(peer)
                 await self._take(start, piece)
             else:
                 return
 
-    async def _turn(self) -> int | None:
-        """Where the next piece to ask for begins, once there is one; None when the file is whole."""
+    async def _next_offset(self) -> int | None:
+        """Wait for a piece to request and return its offset; None when the file is complete."""
         is_late = False
         async with self._moved:
             while not self._is_whole:
@@ -137,8 +136,8 @@ class Download:
         return None
 
     def _wanted(self, *, is_late: bool) -> int | None:
-        if self._again:
-            return heapq.heappop(self._again)
+        if self._failed_offsets:
+            return heapq.heappop(self._failed_offsets)
         if self._next < min(self._size, self._written + WINDOW_PIECES * PIECE_BYTES):
             self._next += PIECE_BYTES
             return self._next - PIECE_BYTES
@@ -150,15 +149,15 @@ class Download:
                 self._open[start] -= 1
                 if not self._open[start]:
                     del self._open[start]
-                    heapq.heappush(self._again, start)
+                    heapq.heappush(self._failed_offsets, start)
             self._moved.notify_all()
 
     async def _take(self, start: int, piece: bytes) -> None:
         async with self._moved:
             if self._open.pop(start, None) is None:
-                return  # Somebody else was quicker.
-            self._came[start] = piece
-            while (following := self._came.pop(self._written, None)) is not None:
+                return  # Another peer delivered this piece first.
+            self._buffered[start] = piece
+            while (following := self._buffered.pop(self._written, None)) is not None:
                 taken = await self._files.append(self._sha256, self._written, self._size, following, self._name)
                 self._written = taken.offset
             self._moved.notify_all()

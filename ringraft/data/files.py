@@ -1,4 +1,4 @@
-"""The store of a running node: its disk work in threads of its own, one transfer of a file at a time."""
+"""The asynchronous interface to a node's store. Disk work runs in threads, with one writer per file."""
 
 from __future__ import annotations
 
@@ -17,52 +17,52 @@ from ringraft.data.store import NoRoom, Store, Stored, StoreError
 
 T = TypeVar("T")
 NEWEST_MAX: Final = 128
-"""Files that a node names to the others: the newest, since those are wanted."""
+"""How many of its newest files a node advertises by gossip. New files are the ones in demand."""
 THREADS: Final = 2
-"""Enough for a disk; more would only make everything slow at once."""
+"""Two threads keep a disk busy; more would slow every transfer down."""
 
 
 class Busy(StoreError):
-    """Somebody else brings this very file."""
+    """Another transfer is writing the same file."""
 
 
 class DiskFault(StoreError):
-    """The disk did not do what was asked; the message says what it said."""
+    """A disk operation failed. The message has the operating system's error."""
 
 
 class Gap(StoreError):
-    """The bytes do not begin where the last ones ended; ``offset`` is where they have to."""
+    """A piece does not start where the previous one ended. ``offset`` is the expected start."""
 
     def __init__(self, offset: int, began: int) -> None:
-        super().__init__(f"{offset} bytes are here, and these begin at {began}: go on from {offset}")
+        super().__init__(f"this piece starts at byte {began}, but {offset} bytes are stored; resume at {offset}")
         self.offset = offset
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
-    """How far a file is."""
+class Appended:
+    """The state of an upload after a piece was written."""
 
     offset: int
     is_whole: bool
 
 
 class Files:
-    """A store whose calls do not block the loop."""
+    """A store whose calls do not block the event loop."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._arriving: set[str] = set()
         self._newest: dict[str, int] = {}
-        """The newest files with their bytes, the newest last; what the node tells others of."""
+        """The sizes of the newest files, oldest first."""
 
     async def look(self) -> None:
-        """Find the newest files that an earlier life of the node has left. Raises OSError."""
+        """Load the list of the newest files from disk. Raises OSError."""
         for stored in await self.on_disk(self.store.newest, NEWEST_MAX):
             self._note(stored)
 
     def newest(self) -> dict[str, int]:
-        """The newest ``NEWEST_MAX`` files with their bytes. What others are told may be gone when they ask."""
+        """The sizes of the newest ``NEWEST_MAX`` files. A listed file may be deleted before a peer requests it."""
         return dict(self._newest)
 
     def _note(self, stored: Stored) -> None:
@@ -72,25 +72,25 @@ class Files:
             del self._newest[next(iter(self._newest))]
 
     def close(self) -> None:
-        """Begin nothing new; what runs ends by itself."""
+        """Cancel queued disk work. Calls that are running finish."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
     async def on_disk(self, call: Callable[..., T], *arguments: object) -> T:
-        """What a blocking call gives, from a thread."""
+        """Run a blocking call in one of the store's threads."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, call, *arguments)
 
-    async def _tried(self, call: Callable[..., T], *arguments: object) -> T:
-        """As ``on_disk``, with the disk's own faults as StoreErrors."""
+    async def _on_disk_checked(self, call: Callable[..., T], *arguments: object) -> T:
+        """Like ``on_disk``, but raises StoreError instead of OSError."""
         try:
             return await self.on_disk(call, *arguments)
         except OSError as fault:
             if fault.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise NoRoom(f"the disk is full: {fault}") from fault
-            raise DiskFault(f"the disk refuses: {fault}") from fault
+            raise DiskFault(f"disk error: {fault}") from fault
 
     async def keep(self, source: Path, uid: int | None = None) -> Stored:
-        """Take a copy of a file of this machine, with ``uid`` only of that user's. Raises StoreError."""
-        stored = await self._tried(self.store.keep, source, uid)
+        """Copy a local file into the store. With ``uid``, the file must belong to that user. Raises StoreError."""
+        stored = await self._on_disk_checked(self.store.keep, source, uid)
         self._note(stored)
         return stored
 
@@ -99,41 +99,41 @@ class Files:
         return await self.on_disk(self.store.name, sha256)
 
     async def set_name(self, sha256: str, name: FileName | None) -> None:
-        """Record the original name of a file that is here. Raises StoreError."""
-        await self._tried(self.store.set_name, sha256, name)
+        """Record the original name of a stored file. Raises StoreError."""
+        await self._on_disk_checked(self.store.set_name, sha256, name)
 
     async def has(self, sha256: str) -> bool:
-        """Whether the whole file is here."""
+        """Whether the complete file is stored."""
         return await self.on_disk(self.store.has, sha256)
 
     async def open(self, sha256: str) -> BinaryIO:
-        """The whole file for reading, never through a link. Raises NoSuchFile."""
+        """Open a stored file for reading, without following a symbolic link. Raises NoSuchFile."""
         return await self.on_disk(self.store.open, sha256)
 
     async def use(self, sha256: str) -> bool:
-        """Whether the whole file is here; if so, it stays for the item that needs it."""
+        """Whether the complete file is stored. If so, it is marked as used, which delays its expiry."""
         return await self.on_disk(self.store.use, sha256)
 
     async def expire(self, sha256: str) -> bool:
-        """Forget a file that nothing keeps any more; False when it came or was used a moment ago."""
+        """Delete an unreferenced file. Returns False, and keeps it, if it was stored or used recently."""
         is_gone = await self.on_disk(self.store.expire, sha256, time.time())
         if is_gone:
             self._newest.pop(sha256, None)
         return is_gone
 
     async def arrived(self, sha256: str, size_bytes: int) -> int:
-        """How many bytes of it have come so far; ``size_bytes`` when it is whole. Raises StoreError."""
-        return await self._tried(self._arrived, sha256, size_bytes)
+        """The number of bytes received so far; ``size_bytes`` if the file is complete. Raises StoreError."""
+        return await self._on_disk_checked(self._arrived, sha256, size_bytes)
 
     async def append(
         self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None = None
-    ) -> Taken:
-        """Take the bytes from ``offset`` on of a file of ``size_bytes``. Raises StoreError."""
+    ) -> Appended:
+        """Write the piece at ``offset`` of a file of ``size_bytes``. Raises StoreError."""
         if sha256 in self._arriving:
-            raise Busy(f"file {sha256} is being brought by somebody else")
+            raise Busy(f"file {sha256} is being written by another transfer")
         self._arriving.add(sha256)
         try:
-            taken = await self._tried(self._append, sha256, offset, size_bytes, chunk, name)
+            taken = await self._on_disk_checked(self._append, sha256, offset, size_bytes, chunk, name)
             if taken.is_whole:
                 self._note(Stored(sha256, taken.offset))
             return taken
@@ -141,13 +141,13 @@ class Files:
             self._arriving.discard(sha256)
 
     async def discard(self, sha256: str) -> None:
-        """Throw away what has come of a file that is not whole. Raises StoreError."""
+        """Delete the received part of an incomplete file. Raises StoreError."""
         if sha256 in self._arriving:
-            raise Busy(f"file {sha256} is being brought by somebody else")
-        await self._tried(self.store.discard, sha256)
+            raise Busy(f"file {sha256} is being written by another transfer")
+        await self._on_disk_checked(self.store.discard, sha256)
 
     async def listing(self, after: str, limit: int) -> list[Stored]:
-        """The next ``limit`` files behind the name ``after``."""
+        """Up to ``limit`` files whose hashes sort after ``after``."""
         return await self.on_disk(lambda: list(itertools.islice(self.store.files(after), limit)))
 
     def _arrived(self, sha256: str, size_bytes: int) -> int:
@@ -159,17 +159,17 @@ class Files:
         finally:
             partial.close()
 
-    def _append(self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None) -> Taken:
-        if self.store.use(sha256):  # Whoever brings it again needs it: it must not go as the old file that it is.
+    def _append(self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None) -> Appended:
+        if self.store.use(sha256):  # A repeated upload shows that the file is needed, so its age is reset.
             self.store.set_name(sha256, name)
-            return Taken(self.store.size(sha256), True)
+            return Appended(self.store.size(sha256), True)
         partial = self.store.begin(sha256, size_bytes)
         try:
             if offset != partial.offset:
                 raise Gap(partial.offset, offset)
             partial.write(chunk)
             if partial.offset < size_bytes:
-                return Taken(partial.offset, False)
-            return Taken(partial.finish(name).size_bytes, True)
+                return Appended(partial.offset, False)
+            return Appended(partial.finish(name).size_bytes, True)
         finally:
             partial.close()

@@ -1,7 +1,7 @@
-"""Which copies of files are to be made and which to be taken away. Pure: what is known goes in, a plan comes out.
+"""Plans which copies of files to make and which to delete. A pure function of the leader's catalog.
 
-A file has enough copies when ``copies`` nodes hold it, ``LASTING_MIN`` of them nodes that keep the log: whoever
-rents a worker may say what he likes of what lies there, and take it away. Nothing is sent everywhere.
+A file is fully replicated when ``copies`` nodes hold it and ``VOTER_COPIES_MIN`` of them are voters. Workers alone are
+not enough: a rented machine can report anything, and can disappear.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
-LASTING_MIN: Final = 2
-"""Copies at voters, as the log itself survives the loss of one of three disks."""
+VOTER_COPIES_MIN: Final = 2
+"""Copies on voters. With two, a file survives the loss of one voter's disk, as the Raft log does."""
 COPIES_PLANNED_MAX: Final = 10_000
-"""In one plan; what is left comes into the next."""
+"""The most copies in one plan. The rest is left to the next plan."""
 
 Link = tuple[str, str]
 """(from, to)"""
@@ -21,46 +21,45 @@ Link = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What is to hold."""
+    """The replication settings."""
 
     copies: int
     retention_s: float
-    """What nothing keeps may go after this time."""
+    """Unreferenced files expire after this time."""
     spare_bytes: int
-    """No copy is sent to a node that would have less room then; one that has less gives away what is elsewhere."""
+    """Free space to preserve. A node with less receives no copies, and deletes its surplus ones."""
     link_bytes: int
-    """What may go from one node to another until the next plan. A file is never cut: it may go beyond once."""
+    """The byte budget of a link for one plan. Files are not split, so the last one may exceed the budget."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A node that holds files or could."""
+    """A node that can hold files."""
 
     node_id: str
     room_bytes: int
-    """What it would still take."""
-    is_lasting: bool = False
-    """It keeps the log."""
+    """The space that is available for files."""
+    is_voter: bool = False
     is_trainer: bool = False
     is_up: bool = True
-    """What lies at one that was here a moment ago counts, and nothing is asked of it."""
+    """The copies on a node that went down recently still count, but the node gets no orders."""
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file and who has it."""
+    """A file and its holders."""
 
     sha256: str
     size_bytes: int
     age_s: float
     holders: frozenset[str]
     coming: frozenset[str] = frozenset()
-    """Nodes that have been asked to fetch it."""
+    """Nodes that have an order to fetch the file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """Have ``to`` fetch a file."""
+    """An order for node ``to`` to fetch a file."""
 
     sha256: str
     size_bytes: int
@@ -70,25 +69,26 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """Have ``at`` forget a file."""
+    """An order for node ``at`` to delete a file."""
 
     sha256: str
     size_bytes: int
     at: str
     why: str
-    """``expired``: nothing keeps it any longer; ``surplus``: the node is short of room and enough others have it."""
+    """``expired``: nothing refers to the file; ``surplus``: the node is short of space and enough other copies exist.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to do, and how much is wrong."""
+    """The orders of one round, and the number of under-replicated files."""
 
     copies: tuple[Copy, ...] = ()
     removals: tuple[Removal, ...] = ()
     lacking: int = 0
-    """Files that have fewer copies than they should, those on their way not counted as there."""
+    """Files with too few copies. Copies in transit do not count."""
     waiting: int = 0
-    """Of those, how many no copy is planned for now: no room, no link or nobody who has it."""
+    """Under-replicated files for which no copy can be planned, for lack of space, link budget or a source."""
 
 
 def plan(
@@ -99,19 +99,19 @@ def plan(
     links: Mapping[Link, int],
     kept: Set[str] | None = None,
 ) -> Plan:
-    """What to do next. ``links`` says what is left of ``link_bytes`` where some is used up.
+    """Plan the next round. ``links`` has the remaining budget of the links that were used recently.
 
-    ``kept`` are the files that stay whatever their age. None: nobody has looked, so nothing is taken away, and
-    what is old is not copied either.
+    ``kept`` are the referenced files, which never expire. If it is None the references are unknown: nothing is deleted,
+    and files past their retention are not copied.
     """
-    desk = _Desk(sites, rules, links)
+    placer = _Placer(sites, rules, links)
     living = [file for file in files if file.age_s <= rules.retention_s or (kept is not None and file.sha256 in kept)]
-    lacking = [file for file in living if desk.lacks(file, file.holders)]
+    lacking = [file for file in living if placer.lacks(file, file.holders)]
     lacking.sort(key=lambda file: (len(file.holders), file.age_s, file.sha256))
     copies: list[Copy] = []
     waiting = 0
     for file in lacking:
-        found = list(desk.copies(file)) if len(copies) < COPIES_PLANNED_MAX else []
+        found = list(placer.copies(file)) if len(copies) < COPIES_PLANNED_MAX else []
         copies += found
         waiting += not found and not file.coming
     removals: list[Removal] = []
@@ -121,31 +121,31 @@ def plan(
     return Plan(tuple(copies), tuple(removals), len(lacking), waiting)
 
 
-class _Desk:
-    """The room and the links that are left while a plan is made."""
+class _Placer:
+    """Places copies, and tracks the space and link budget that remain."""
 
     def __init__(self, sites: Mapping[str, Site], rules: Rules, links: Mapping[Link, int]) -> None:
         self._sites = sites
         self._rules = rules
         self._links = dict(links)
         self._room = {name: site.room_bytes - rules.spare_bytes for name, site in sites.items() if site.is_up}
-        self._lasting = {name for name, site in sites.items() if site.is_lasting}
+        self._voters = {name for name, site in sites.items() if site.is_voter}
         self._copies = min(rules.copies, len(sites))
-        self._lasting_min = min(rules.copies, LASTING_MIN, len(self._lasting))
+        self._voter_copies = min(rules.copies, VOTER_COPIES_MIN, len(self._voters))
 
     def lacks(self, file: File, holders: Set[str]) -> bool:
-        """Whether it should have more copies than at ``holders``."""
+        """Whether the file needs more copies than those on ``holders``."""
         there = holders & self._sites.keys()
-        return len(there) < self._copies or len(there & self._lasting) < self._lasting_min
+        return len(there) < self._copies or len(there & self._voters) < self._voter_copies
 
     def copies(self, file: File) -> Iterable[Copy]:
-        """The copies to make of a file now, as far as room and links allow."""
+        """The copies of a file that space and link budget allow now."""
         holders = file.holders | file.coming
         sources = [name for name in file.holders if name in self._room]
         while sources and self.lacks(file, holders):
             found = None
-            if len(holders & self._lasting) < self._lasting_min:
-                found = self._place(file, holders, sources, self._lasting)
+            if len(holders & self._voters) < self._voter_copies:
+                found = self._place(file, holders, sources, self._voters)
             if found is None and len(holders & self._sites.keys()) < self._copies:
                 found = self._place(file, holders, sources, self._room.keys())
             if found is None:
@@ -159,7 +159,7 @@ class _Desk:
     def _place(
         self, file: File, holders: Set[str], sources: Collection[str], allowed: Collection[str]
     ) -> tuple[str, str] | None:
-        """(from, to) for the next copy: trainers first, then where there is most room."""
+        """The source and target of the next copy. Trainers are preferred, then the node with the most space."""
         open_to = [name for name in allowed if name not in holders and self._room.get(name, -1) >= file.size_bytes]
         for to in sorted(open_to, key=lambda name: (not self._sites[name].is_trainer, -self._room[name], name)):
             source = max(sources, key=lambda name: (self._left((name, to)), name))
@@ -172,9 +172,9 @@ class _Desk:
 
 
 def are_enough(holders: Set[str], sites: Mapping[str, Site], rules: Rules) -> bool:
-    """Whether a file that lies at ``holders``, which are all up, needs no other copy."""
-    lasting = sum(sites[name].is_lasting for name in holders)
-    return len(holders) >= rules.copies and lasting >= min(rules.copies, LASTING_MIN)
+    """Whether the copies on ``holders``, which must all be up, satisfy the rules."""
+    on_voters = sum(sites[name].is_voter for name in holders)
+    return len(holders) >= rules.copies and on_voters >= min(rules.copies, VOTER_COPIES_MIN)
 
 
 def _expired(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kept: Set[str]) -> Iterable[Removal]:
@@ -186,9 +186,9 @@ def _expired(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kep
 
 
 def _surplus(files: Iterable[File], sites: Mapping[str, Site], rules: Rules, kept: Set[str]) -> Iterable[Removal]:
-    """Copies beyond those that are wanted, at nodes that are short of room: what nothing names first, then the oldest.
+    """Surplus copies on nodes that are short of space: unreferenced files first, then the oldest.
 
-    What something names goes as well: whatever runs has read it, and whoever needs it again fetches it.
+    Referenced files may be deleted too. A running item has already read its inputs, and a later one fetches them again.
     """
     short = {name: rules.spare_bytes - site.room_bytes for name, site in sites.items() if site.is_up}
     short = {name: bytes_ for name, bytes_ in short.items() if bytes_ > 0}

@@ -1,9 +1,8 @@
-"""Files by content: ``files/ab/abcd…`` holds the bytes whose SHA-256 that is, or nothing.
+"""The content store on disk: ``files/ab/abcd…`` holds the bytes with that SHA-256.
 
-A name can therefore not lie: what is here was verified before it got its name, and whoever copies it
-verifies again. Unfinished files lie in ``files/partial`` under the name they want to have, so that a broken
-transfer goes on where it stopped. ``files/names/abcd…`` holds a file's original name, where it has one.
-All calls block on the disk: they belong in a thread.
+A file is verified before it is renamed into place, and again by every node that copies it. Incomplete files are in
+``files/partial`` under their expected hash, so an interrupted transfer can resume. ``files/names/abcd…`` holds a file's
+original name, if it has one. All calls block on the disk.
 """
 
 from __future__ import annotations
@@ -26,48 +25,48 @@ from ringraft.base.filenames import FileName
 SHA256: Final = re.compile(r"[0-9a-f]{64}\Z")
 CHUNK_BYTES: Final = 1 << 20
 FILE_BYTES_MAX: Final = 16 << 30
-"""A training set is split into many files; one of this size is a mistake."""
+"""Training sets consist of many files, so a single file of this size is most likely a mistake."""
 FREE_BYTES_MIN: Final = 512 << 20
-"""Left on the disk for the log, which must never meet a full one because of data."""
+"""Disk space reserved for the Raft log."""
 PARTIAL: Final = "partial"
 NAMES: Final = "names"
 PARTIALS_MAX: Final = 1024
-"""Files that may be on their way at once, so that beginning ever new ones fills no disk."""
+"""The most incomplete files at a time, so that abandoned uploads cannot fill the disk."""
 PARTIAL_KEPT_S: Final = 86_400.0
-"""What was not gone on with for so long is begun anew, if anybody still wants it."""
+"""An incomplete file that was not written to for this long is deleted."""
 IDLE_S: Final = 3600.0
-"""An item that has just been given a file may not have opened it yet."""
+"""A file that was used this recently is not deleted: the item that needs it may not have opened it yet."""
 OWN: Final = re.compile(r"own-(\d{1,9})-[0-9a-f]+\Z")
-"""A copy that a process of this machine is making."""
+"""The name of a temporary file of a local process, with its process id."""
 FILE_MODE: Final = 0o440
 
 
 class StoreError(Exception):
-    """The file was not taken; nothing of it is under its name."""
+    """A store operation failed. No partial data is visible under the file's hash."""
 
 
 class NoSuchFile(StoreError):
-    """This store does not hold it."""
+    """The store does not hold the file."""
 
 
-class NotThatContent(StoreError):
-    """The bytes are not those of the name; they are thrown away."""
+class HashMismatch(StoreError):
+    """The received bytes do not match the hash, and were discarded."""
 
 
 class NoRoom(StoreError):
-    """It would fill the disk, or is larger than any file here may be."""
+    """The file would fill the disk, or exceeds the size limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A file of the store."""
+    """A stored file."""
 
     sha256: str
     size_bytes: int
 
 
 class Store:
-    """The files of one node."""
+    """The content store of one node."""
 
     def __init__(
         self, root: Path, *, file_bytes_max: int = FILE_BYTES_MAX, free_bytes_min: int = FREE_BYTES_MIN
@@ -78,26 +77,26 @@ class Store:
         (root / PARTIAL).mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def path(self, sha256: str) -> Path:
-        """Where the file is or would be. Raises ValueError for what is no SHA-256 in lower case."""
+        """The path of a file, whether or not it exists. Raises ValueError unless ``sha256`` is a lower-case hash."""
         return self.root / checked(sha256)[:2] / sha256
 
     def has(self, sha256: str) -> bool:
-        """Whether the whole file is here."""
+        """Whether the complete file is stored."""
         return self.path(sha256).is_file()
 
     def size(self, sha256: str) -> int:
-        """In bytes. Raises NoSuchFile."""
+        """The size in bytes. Raises NoSuchFile."""
         try:
             return self.path(sha256).stat().st_size
         except FileNotFoundError as fault:
-            raise NoSuchFile(f"there is no file {sha256} here") from fault
+            raise NoSuchFile(f"file {sha256} is not on this node") from fault
 
     def open(self, sha256: str) -> BinaryIO:
-        """The file for reading, never through a link. Raises NoSuchFile."""
+        """Open a file for reading, without following a symbolic link. Raises NoSuchFile."""
         return open_plain(self.path(sha256))
 
     def name(self, sha256: str) -> FileName | None:
-        """The original name of a file; None for one that came without."""
+        """The original name of a file, if one was recorded."""
         try:
             with open_plain(self.root / NAMES / checked(sha256)) as file:
                 return FileName.of(file.read(CHUNK_BYTES).decode(errors="replace"))
@@ -119,50 +118,50 @@ class Store:
         _sync_directory(self.root / NAMES)
 
     def files(self, after: str = "") -> Iterator[Stored]:
-        """The whole files behind the name ``after``, in the order of their names."""
+        """The complete files whose hashes sort after ``after``, in order."""
         for folder in sorted(self.root.iterdir()):
             if len(folder.name) != 2 or folder.name < after[:2]:
                 continue
             for path in sorted(folder.iterdir()):
                 if SHA256.match(path.name) and path.name > after:
-                    with contextlib.suppress(FileNotFoundError):  # forgotten meanwhile
+                    with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
                         yield Stored(path.name, path.stat().st_size)
 
     def newest(self, count: int) -> list[Stored]:
-        """The files that came last, the newest at the end."""
+        """The most recently stored files, oldest first."""
         found = heapq.nlargest(
             count, ((self.path(each.sha256).stat().st_mtime_ns, each) for each in self.files()), key=_when
         )
         return [stored for _, stored in reversed(found)]
 
     def folders(self) -> dict[str, float]:
-        """When each folder of files has changed last, by name."""
+        """The modification time of each hash-prefix directory."""
         with os.scandir(self.root) as found:
             return {entry.name: entry.stat().st_mtime for entry in found if len(entry.name) == 2}
 
     def folder(self, name: str) -> list[tuple[str, int, float]]:
-        """(name, bytes, when it came or was last used by the wall clock) of the whole files in one folder."""
-        lying = []
+        """The hash, size and wall time of last use of each complete file in one directory."""
+        present = []
         with os.scandir(self.root / name) as found:
             for entry in found:
-                with contextlib.suppress(FileNotFoundError):  # forgotten meanwhile
+                with contextlib.suppress(FileNotFoundError):  # deleted meanwhile
                     if SHA256.match(entry.name):
-                        lying.append((entry.name, (known := entry.stat()).st_size, known.st_mtime))
-        return lying
+                        present.append((entry.name, (known := entry.stat()).st_size, known.st_mtime))
+        return present
 
     def use(self, sha256: str) -> bool:
-        """Whether the whole file is here; if so, it is not removed for ``IDLE_S``, and is as young as a new one."""
+        """Whether the complete file is stored. If so, its age is reset, which protects it for ``IDLE_S``."""
         path = self.path(sha256)
         try:
             os.utime(path)
             if time.time() - path.parent.stat().st_mtime > IDLE_S:
-                os.utime(path.parent)  # Only what lies in a folder that changed is looked at again.
+                os.utime(path.parent)  # The inventory rereads only directories that changed.
         except FileNotFoundError:
             return False
         return True
 
     def expire(self, sha256: str, now_s: float) -> bool:
-        """Forget the file unless it came or was used a moment ago; whether it is gone. ``now_s`` by the wall clock."""
+        """Delete the file unless it was used within ``IDLE_S`` of wall time ``now_s``. Returns whether it is gone."""
         with contextlib.suppress(FileNotFoundError):
             if now_s - self.path(sha256).stat().st_mtime < IDLE_S:
                 return False
@@ -170,18 +169,20 @@ class Store:
         return True
 
     def room_bytes(self) -> int:
-        """What may still come; negative when more is used than should be."""
+        """The space available for files; negative when the reserve is already in use."""
         usage = os.statvfs(self.root)
         return usage.f_bavail * usage.f_frsize - self._free_bytes_min
 
     def remove(self, sha256: str) -> None:
-        """Forget the file; one that is not here is forgotten already."""
+        """Delete the file if it exists."""
         self.path(sha256).unlink(missing_ok=True)
         (self.root / NAMES / sha256).unlink(missing_ok=True)
 
     def keep(self, source: Path, uid: int | None = None) -> Stored:
-        """Take a copy of a file that lies elsewhere on this machine, with ``uid`` only of that user's. It keeps its
-        name. Raises StoreError."""
+        """Copy a local file into the store and record its name. Raises StoreError.
+
+        With ``uid``, the file must belong to that user.
+        """
         self.sweep(time.time())
         with open_plain(source, uid) as file:
             size = os.fstat(file.fileno()).st_size
@@ -200,26 +201,26 @@ class Store:
                 temporary.unlink(missing_ok=True)
 
     def begin(self, sha256: str, size_bytes: int) -> Partial:
-        """Take a file from elsewhere in pieces, going on where an earlier try stopped. Raises StoreError."""
+        """Start or resume receiving a file in pieces. Raises StoreError."""
         self.check_room(size_bytes, sha256)
         path = self.root / PARTIAL / checked(sha256)
         if not path.exists() and self._partials() >= PARTIALS_MAX:
             self.sweep(time.time())
             if self._partials() >= PARTIALS_MAX:
-                raise NoRoom(f"{PARTIALS_MAX} files are on their way already; bring them to their end first")
+                raise NoRoom(f"{PARTIALS_MAX} uploads are incomplete, which is the limit; finish some of them first")
         return Partial(self, path, sha256, size_bytes)
 
     def discard(self, sha256: str) -> None:
-        """Throw away what has come of a file so far: it is begun anew."""
+        """Delete the received part of an incomplete file."""
         (self.root / PARTIAL / checked(sha256)).unlink(missing_ok=True)
 
     def _partials(self) -> int:
         return len(os.listdir(self.root / PARTIAL))
 
     def sweep(self, now_s: float) -> None:
-        """Remove copies whose process was killed, and files that nobody went on with; ``now_s`` by the wall clock."""
+        """Delete the temporary files of dead processes, and abandoned uploads. ``now_s`` is wall time."""
         for path in (self.root / PARTIAL).iterdir():
-            with contextlib.suppress(FileNotFoundError):  # it is whole by now, or another sweep was first
+            with contextlib.suppress(FileNotFoundError):  # completed meanwhile, or deleted by another sweep
                 own = OWN.match(path.name)
                 is_left = not _is_running(int(own[1])) if own else now_s - path.lstat().st_mtime > PARTIAL_KEPT_S
                 if is_left:
@@ -228,16 +229,19 @@ class Store:
     def check_room(self, size_bytes: int, name: str) -> None:
         """Raises NoRoom unless a file of this size may be written."""
         if size_bytes > self._file_bytes_max:
-            raise NoRoom(f"{name} has {size_bytes} bytes, the most of a file is {self._file_bytes_max}")
+            raise NoRoom(
+                f"{name} has {size_bytes} bytes, and the limit is {self._file_bytes_max} (data.file_bytes_max)"
+            )
         usage = os.statvfs(self.root)
         free = usage.f_bavail * usage.f_frsize
         if free - size_bytes < self._free_bytes_min:
             raise NoRoom(
-                f"{name} has {size_bytes} bytes, {free} are free and {self._free_bytes_min} stay so; free the disk"
+                f"{name} has {size_bytes} bytes, but {free} are free and {self._free_bytes_min} are reserved; "
+                "free disk space"
             )
 
     def _name(self, temporary: Path, sha256: str) -> Stored:
-        """Give a whole, synced file its name, durably."""
+        """Rename a complete, fsynced file into place, durably."""
         path = self.path(sha256)
         folder_is_new = not path.parent.exists()
         path.parent.mkdir(exist_ok=True, mode=0o700)
@@ -250,7 +254,7 @@ class Store:
 
 
 class Partial:
-    """A file on its way into the store; used by one transfer at a time."""
+    """An incomplete file. Only one transfer may use it at a time."""
 
     def __init__(self, store: Store, path: Path, sha256: str, size_bytes: int) -> None:
         self._store = store
@@ -260,23 +264,23 @@ class Partial:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         self._file = os.fdopen(descriptor, "r+b")
         if os.fstat(descriptor).st_size > size_bytes:
-            self._file.truncate(0)  # Somebody said another size; the hash decides who was right.
+            self._file.truncate(0)  # An earlier transfer declared a larger size. Start again; the hash decides.
         self._file.seek(0, os.SEEK_END)
 
     @property
     def offset(self) -> int:
-        """How many bytes are here: where to go on."""
+        """The number of bytes received, which is the offset of the next piece."""
         return self._file.tell()
 
     def write(self, chunk: bytes) -> None:
-        """Append the next bytes. Raises NotThatContent when they are more than was said."""
+        """Append a piece. Raises HashMismatch if it exceeds the declared size."""
         if self.offset + len(chunk) > self._size_bytes:
             self.discard()
-            raise NotThatContent(f"{self._sha256} was said to have {self._size_bytes} bytes, and more came")
+            raise HashMismatch(f"{self._sha256} is longer than its declared size of {self._size_bytes} bytes")
         self._file.write(chunk)
 
     def finish(self, name: FileName | None = None) -> Stored:
-        """Verify and give it its name. Raises NotThatContent, and what was wrong is gone."""
+        """Verify the file and move it into the store. Raises HashMismatch, after discarding bad data."""
         self._file.flush()
         os.fsync(self._file.fileno())
         self._file.seek(0)
@@ -286,16 +290,16 @@ class Partial:
         if digest.hexdigest() != self._sha256:
             size = self.offset
             self.discard()
-            raise NotThatContent(f"{size} bytes came for {self._sha256}, and they hash to {digest.hexdigest()}")
+            raise HashMismatch(f"the {size} bytes received for {self._sha256} hash to {digest.hexdigest()}")
         if not self._is_mine():
             self._file.close()
-            raise NotThatContent(f"{self._sha256} was begun anew by somebody else meanwhile")
+            raise HashMismatch(f"{self._sha256} was restarted by another transfer")
         self._file.close()
         self._store.set_name(self._sha256, name)
         return self._store._name(self._path, self._sha256)
 
     def _is_mine(self) -> bool:
-        """Whether the bytes that were verified are still what lies under the path."""
+        """Whether the path still refers to the file that was verified."""
         try:
             there = self._path.lstat()
         except FileNotFoundError:
@@ -303,11 +307,11 @@ class Partial:
         return os.path.samestat(os.fstat(self._file.fileno()), there) and there.st_size == self._file.tell()
 
     def close(self) -> None:
-        """Leave what has come for the next try."""
+        """Close the file and keep the received part for a later transfer."""
         self._file.close()
 
     def discard(self) -> None:
-        """Throw away what has come."""
+        """Close the file and delete the received part."""
         self._file.close()
         self._path.unlink(missing_ok=True)
 
@@ -317,26 +321,28 @@ def _when(entry: tuple[int, Stored]) -> int:
 
 
 def checked(sha256: str) -> str:
-    """``sha256`` itself. Raises ValueError for anything that is not 64 hexadecimal digits in lower case."""
+    """Return ``sha256``. Raises ValueError unless it is 64 lower-case hexadecimal digits."""
     if not SHA256.match(sha256):
-        raise ValueError(f"{sha256[:80]!r} is no SHA-256: 64 digits of 0-9a-f")
+        raise ValueError(f"{sha256[:80]!r} is not a SHA-256; expected 64 digits of 0-9a-f")
     return sha256
 
 
 def open_plain(path: Path, uid: int | None = None) -> BinaryIO:
-    """Open an ordinary file for reading, with ``uid`` only one of that user; a link or a device is refused. Raises
-    NoSuchFile."""
+    """Open a regular file for reading. Raises NoSuchFile, also for a symbolic link or a device.
+
+    With ``uid``, the file must belong to that user.
+    """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except FileNotFoundError as fault:
-        raise NoSuchFile(f"there is no file {path.name} here") from fault
+        raise NoSuchFile(f"file {path.name} does not exist") from fault
     except OSError as fault:
-        raise NoSuchFile(f"{path.name} is no ordinary file: {fault.strerror}") from fault
+        raise NoSuchFile(f"{path.name} cannot be opened as a regular file: {fault.strerror}") from fault
     found = os.fstat(descriptor)
     if not stat.S_ISREG(found.st_mode) or uid not in (None, found.st_uid):
         os.close(descriptor)
-        told = "no ordinary file" if not stat.S_ISREG(found.st_mode) else "another user's"
-        raise NoSuchFile(f"{path.name} is {told}")
+        reason = "is not a regular file" if not stat.S_ISREG(found.st_mode) else "belongs to another user"
+        raise NoSuchFile(f"{path.name} {reason}")
     return os.fdopen(descriptor, "rb")
 
 

@@ -1,4 +1,4 @@
-"""The work type ``sync``: have the sync plan carried out now, or files brought to the worker that runs it."""
+"""The built-in work type ``sync``: runs a replication round now, or fetches files to the worker that claims it."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ ARGUMENTS: Final = schema.Object(
     {
         "files": schema.Field(
             schema.Array(schema.String(64, 64, "^[0-9a-f]{64}$", "a SHA-256 in hexadecimal"), FILES_MAX, 1),
-            "Bring these files to the worker, and no more; name it with target_node.",
+            "Only fetch these files to the worker. Choose the worker with target_node.",
         ),
         "wait_s": schema.Field(
-            schema.Number(0, WAIT_S_MAX), f"How long to wait for copies that lack; {WAIT_S:g} when left out."
+            schema.Number(0, WAIT_S_MAX), f"How long to wait for missing copies; default {WAIT_S:g}."
         ),
     }
 )
 
 
 class Cluster(Protocol):
-    """What it uses of a client."""
+    """The part of the cluster client that ``run`` uses."""
 
     async def get(self, path: str) -> Any: ...
 
@@ -37,12 +37,12 @@ class Cluster(Protocol):
 
 
 async def run(cluster: Cluster, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Wait until no file lacks a copy, or nothing can be done about it; what was found.
+    """Wait until every file is fully replicated or no further copy is possible, and return the counts.
 
-    Raises ClientError when nobody could say so for ``wait_s``.
+    Raises ClientError if the cluster does not answer within ``wait_s``.
     """
     if "files" in config:
-        # They were fetched before this began, as what any item names.
+        # The worker has already fetched the files, as the item's inputs.
         return {"files": len(config["files"]), "lacking": 0}
     ends_s = asyncio.get_running_loop().time() + config.get("wait_s", WAIT_S)
     first: dict[str, Any] | None = None
@@ -54,7 +54,7 @@ async def run(cluster: Cluster, config: Mapping[str, Any]) -> dict[str, Any]:
                 first = await cluster.post("/sync/plan", {})
                 status = await cluster.get("/sync/status")
         except ClientError:
-            # Leaders come and go; the next one knows as much after a round.
+            # The leader may have changed. The next one rebuilds its catalog within one round.
             if is_over:
                 raise
         else:

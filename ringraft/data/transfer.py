@@ -1,7 +1,7 @@
-"""Bringing files from node to node: in pieces that can be taken up again, from whoever has the right bytes.
+"""Transfers files between nodes in resumable pieces.
 
-A name is the hash of what it names, so nobody has to be trusted: what does not hash to its name is thrown
-away, and whoever sent it is asked last from then on.
+No peer has to be trusted, because a file's name is its hash. Data that does not match is discarded, and its sender is
+tried last for a while.
 """
 
 from __future__ import annotations
@@ -22,351 +22,360 @@ import aiohttp
 from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.data import download
-from ringraft.data.download import FAULTS, Download, Place, Refused
+from ringraft.data.download import FAULTS, Download, Peer, Refused
 from ringraft.data.files import Busy, Files, Gap
-from ringraft.data.store import NotThatContent, StoreError
+from ringraft.data.store import HashMismatch, StoreError
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
 
 PIECE_TIMEOUT_S: Final = 30.0
-"""How long a piece may take; the next try goes on behind the last whole one."""
+"""The timeout for one piece. A retry resumes after the last complete piece."""
 BAD_S: Final = 3600.0
-"""Who has sent what was not asked for is asked after all others for so long."""
+"""How long a peer that sent corrupt data is tried last."""
 PATIENCE_S: Final = 30.0
-"""How long a file is offered to nodes that are up and do not answer, before fewer copies will do."""
-OFFER_S: Final = 1.0
-"""Between two offers."""
-TURNS_MAX: Final = 8
-"""How often a fetch goes on behind what somebody else brings of the same file meanwhile."""
+"""How long uploads to live but unresponsive nodes are retried before fewer copies are accepted."""
+RETRY_S: Final = 1.0
+"""The pause between two upload attempts."""
+RESUMES_MAX: Final = 8
+"""How often a download resumes after a concurrent upload of the same file has moved the offset."""
 SEARCH_S: Final = 5.0
-"""How long all nodes together have to say whether they hold a file."""
+"""The timeout for asking all peers whether they hold a file."""
 
 SIZE_DIGITS_MAX: Final = 15
 ANSWER_BYTES_MAX: Final = 65_536
 ANSWER_SHOWN_MAX: Final = 200
 
 INPUT: Final = "input"
-"""Why a file moves: an item that runs here needs it."""
+"""Reason for a transfer: an item on this node needs the file."""
 COPY: Final = "copy"
-"""The sync plan wants one more copy, here."""
+"""Reason for a transfer: the leader ordered a replica on this node."""
 RESULT: Final = "result"
-"""It was made here, and others keep it."""
+"""Reason for a transfer: the file was created on this node and is uploaded to others."""
 
 
-class NotCarried(Exception):
-    """No node could give, or take, the file; the message says what each of them said."""
+class TransferFailed(Exception):
+    """No peer could send or accept the file. The message lists each peer's error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """A part of a file, as another node has sent it."""
+    """A part of a file, received from a peer."""
 
     data: bytes
     file_bytes: int
     name: FileName | None
-    place: Place
+    peer: Peer
 
 
-Credential = Callable[[Place, str, str, bytes], Mapping[str, str]]
-"""(node, method, path, body) to the headers by which the node knows who asks."""
+Credential = Callable[[Peer, str, str, bytes], Mapping[str, str]]
+"""Maps (peer, method, path, body) to the authentication headers of a request."""
 
 
-class Courier:
-    """Fetches files to this node's store, and brings them to others'."""
+class Transfers:
+    """Downloads files into this node's store and uploads them to other nodes."""
 
     def __init__(
         self,
         files: Files,
         session: aiohttp.ClientSession,
         *,
-        nodes: Callable[[], Sequence[Place]],
-        holders: Callable[[str], Sequence[Place]] = lambda sha256: (),
-        homes: Callable[[str], Sequence[Place]] | None = None,
-        trainers: Callable[[], Sequence[Place]] = lambda: (),
+        nodes: Callable[[], Sequence[Peer]],
+        holders: Callable[[str], Sequence[Peer]] = lambda sha256: (),
+        targets: Callable[[str], Sequence[Peer]] | None = None,
+        trainers: Callable[[], Sequence[Peer]] = lambda: (),
         credential: Credential,
         copies: int,
-        outlives: bool,
+        is_durable: bool,
         clock: Clock | None = None,
         channel: Channel = CLEAR,
     ) -> None:
-        """``nodes`` gives whom to ask, the likeliest first; ``holders`` the nodes that say they have a file: a
-        hint, asked first. ``copies`` of a file are made, or as many as can be: at ``homes``, which are up and stay,
-        and for what is learned from at one of ``trainers``.
+        """``nodes`` returns the peers to download from, the likeliest first. ``holders`` returns the peers that
+        advertise a file; they are tried before the others.
 
-        ``outlives``: a file is safe on this node, which counts as one of them.
+        Uploads aim for ``copies`` copies on ``targets``, which are live voters. Training data also goes to one of
+        ``trainers``. With ``is_durable``, this node's own copy counts as one of the copies.
         """
         self.files = files
         self._session = session
         self._nodes = nodes
         self._holders = holders
-        self._homes = homes or (lambda sha256: nodes())
+        self._targets = targets or (lambda sha256: nodes())
         self._trainers = trainers
         self._credential = credential
-        self._copies = copies - outlives
-        self._outlives = outlives
+        self._copies = copies - is_durable
+        self._is_durable = is_durable
         self._clock = clock or SystemClock()
         self._bad: dict[str, float] = {}
-        """By URL: until when a place that sent something else is asked last."""
+        """By URL: until when a peer that sent corrupt data is tried last."""
         self._channel = channel
         self._fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """One fetch of a file at a time: two would stand in each other's way."""
+        """One download per file at a time, since both would write the same partial file."""
         self.synced_bytes = Counter(dict.fromkeys((INPUT, COPY, RESULT), 0))
-        """Of files, moved between this node and others, by why."""
+        """Bytes transferred, by reason."""
 
-    async def fetch(self, sha256: str, *, first: Sequence[Place] = (), why: str = INPUT) -> None:
-        """Have the file here, from ``first`` if that has it. Raises NotCarried."""
+    async def fetch(self, sha256: str, *, first: Sequence[Peer] = (), why: str = INPUT) -> None:
+        """Download the file unless it is stored already, trying ``first`` first. Raises TransferFailed."""
         turn = self._fetching.setdefault(sha256, asyncio.Lock())
         async with turn:
             if not await self.files.use(sha256):
                 self.synced_bytes[why] += await self._fetch(sha256, first)
 
-    async def _fetch(self, sha256: str, first: Sequence[Place]) -> int:
-        """The file's size. From all at once; where that does not hash to its name, from one after the other, from
-        the beginning."""
-        places = sorted(_each_once((*first, *self._holders(sha256), *self._nodes())), key=self._is_bad)
-        said: dict[str, str] = {}
+    async def _fetch(self, sha256: str, first: Sequence[Peer]) -> int:
+        """Download from all peers in parallel and return the size. After a hash mismatch, try each peer alone."""
+        peers = sorted(_unique((*first, *self._holders(sha256), *self._nodes())), key=self._is_bad)
+        errors: dict[str, str] = {}
         try:
-            size = await self._fetch_from(places, sha256, said)
+            size = await self._fetch_from(peers, sha256, errors)
             if size is not None:
                 return size
-        except NotThatContent:
-            for place in sorted(places, key=self._is_bad):
+        except HashMismatch:
+            for peer in sorted(peers, key=self._is_bad):
                 try:
                     await self.files.discard(sha256)
-                    size = await self._fetch_from([place], sha256, said)
+                    size = await self._fetch_from([peer], sha256, errors)
                     if size is not None:
                         return size
                 except StoreError as fault:
-                    said[place.url] = str(fault)
+                    errors[peer.url] = str(fault)
         except StoreError as fault:
-            said["this node"] = str(fault)
-        told = "; ".join(f"{who}: {what}" for who, what in said.items())
-        raise NotCarried(f"file {sha256} cannot be fetched: {told or 'no node is known'}")
+            errors["this node"] = str(fault)
+        details = "; ".join(f"{who}: {what}" for who, what in errors.items())
+        raise TransferFailed(f"file {sha256} cannot be fetched: {details or 'no node is known'}")
 
-    async def _fetch_from(self, places: Sequence[Place], sha256: str, said: dict[str, str]) -> int | None:
-        """The file's size once it is here, else None; ``said`` is told why a place did not give it. Raises
-        StoreError."""
-        for number, place in enumerate(places):
+    async def _fetch_from(self, peers: Sequence[Peer], sha256: str, errors: dict[str, str]) -> int | None:
+        """Return the file's size once it is stored, else None. Peers' errors go into ``errors``. Raises StoreError."""
+        for number, peer in enumerate(peers):
             try:
-                piece = await self._piece(place, sha256, 0)
+                piece = await self._piece(peer, sha256, 0)
             except FAULTS as fault:
-                said[place.url] = str(fault) or type(fault).__name__
+                errors[peer.url] = str(fault) or type(fault).__name__
                 continue
-            if await self._fetch_rest(places[number:], sha256, piece, said):
+            if await self._fetch_rest(peers[number:], sha256, piece, errors):
                 return piece.file_bytes
         return None
 
-    async def _fetch_rest(self, places: Sequence[Place], sha256: str, first: Piece, said: dict[str, str]) -> bool:
-        """With the first piece, which the first place has sent, go on behind what is here already."""
+    async def _fetch_rest(self, peers: Sequence[Peer], sha256: str, first: Piece, errors: dict[str, str]) -> bool:
+        """Download what is still missing. ``first`` is the first piece, from the first peer."""
         size = first.file_bytes
 
-        async def ask(place: Place, offset: int) -> bytes:
-            piece = first if offset == 0 and place is places[0] else await self._piece(place, sha256, offset)
+        async def ask(peer: Peer, offset: int) -> bytes:
+            piece = first if offset == 0 and peer is peers[0] else await self._piece(peer, sha256, offset)
             if piece.file_bytes != size:
-                raise Refused(f"says it has {piece.file_bytes} bytes where {places[0].url} says {size}")
+                raise Refused(f"reports {piece.file_bytes} bytes, but {peers[0].url} reports {size}")
             return piece.data
 
-        for _ in range(TURNS_MAX):
+        for _ in range(RESUMES_MAX):
             offset = await self.files.arrived(sha256, size)
             coming = Download(self.files, sha256, size, offset, ask, first.name)
             try:
                 if offset == size:
                     return (await self.files.append(sha256, size, size, b"", first.name)).is_whole
-                is_whole = await coming.run(places)
+                is_whole = await coming.run(peers)
             except (Busy, Gap):
-                continue  # Somebody brings it here at the same time: go on behind that.
-            except NotThatContent:
-                if offset == 0 and len(coming.brought_by) == 1:
-                    self._distrust(coming.brought_by.pop(), sha256)
+                continue  # A concurrent upload has moved the offset; resume from there.
+            except HashMismatch:
+                if offset == 0 and len(coming.sources) == 1:
+                    self._distrust(coming.sources.pop(), sha256)
                 raise
-            said |= {place.url: fault for place, fault in coming.faults.items()}
+            errors |= {peer.url: fault for peer, fault in coming.faults.items()}
             if is_whole:
-                log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(coming.brought_by))
+                log.info("fetched a file action=file_fetched sha256=%s from=%s", sha256, _urls(coming.sources))
             return is_whole
         return False
 
     async def read(self, sha256: str, offset: int, length: int, *, skip: Collection[str] = ()) -> Piece:
-        """Up to ``length`` bytes of a file from another node, without storing them. Raises NotCarried.
+        """Read up to ``length`` bytes of a file from a peer, without storing them. Raises TransferFailed.
 
-        All nodes but those in ``skip`` are asked at once who has the file, so a silent one delays nothing.
+        All peers except those in ``skip`` are probed in parallel, so an unresponsive one causes no delay.
         """
-        places = [one for one in _each_once((*self._holders(sha256), *self._nodes())) if one.label not in skip]
-        asked = [asyncio.create_task(self._piece(place, sha256, 0, 1)) for place in places]
+        peers = [one for one in _unique((*self._holders(sha256), *self._nodes())) if one.label not in skip]
+        asked = [asyncio.create_task(self._piece(peer, sha256, 0, 1)) for peer in peers]
         try:
             for answer in asyncio.as_completed(asked, timeout=SEARCH_S):
                 with contextlib.suppress(*FAULTS):
                     probe = await answer
                     if offset >= probe.file_bytes:
                         return replace(probe, data=b"")
-                    return await self._piece(probe.place, sha256, offset, min(length, download.PIECE_BYTES))
+                    return await self._piece(probe.peer, sha256, offset, min(length, download.PIECE_BYTES))
         finally:
             for task in asked:
                 task.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
-        raise NotCarried(f"no node that answers has file {sha256}")
+        raise TransferFailed(f"no reachable node has file {sha256}")
 
     async def replicate(self, sha256: str, name: FileName | None, *, needs_other: bool) -> list[str]:
-        """Deliver a file that a user has uploaded, as ``deliver`` does. Its ``name`` replaces an earlier one, also at
-        the nodes that are known to hold it already. With ``needs_other``, raises NotCarried when no copy is made."""
+        """Replicate a file that a user has uploaded, like ``deliver``.
+
+        ``name`` replaces an earlier name, also on peers that already hold the file. With ``needs_other``, raises
+        TransferFailed if no copy is made.
+        """
         await self.files.set_name(sha256, name)
-        said: dict[str, str] = {}
-        have = await self._bring_home(sha256, self._copies, said, renames=name is not None)
+        errors: dict[str, str] = {}
+        have = await self._upload_to_voters(sha256, self._copies, errors, renames=name is not None)
         if not have and self._copies and needs_other:
-            told = "; ".join(f"{url}: {why}" for url, why in said.items())
-            raise NotCarried(f"no other node has taken a copy of file {sha256}: {told or 'no other voter is up'}")
+            details = "; ".join(f"{url}: {why}" for url, why in errors.items())
+            raise TransferFailed(f"no other node accepted a copy of file {sha256}: {details or 'no other voter is up'}")
         if name is not None:
-            others = [place for place in self._holders(sha256) if place.url not in have]
+            others = [peer for peer in self._holders(sha256) if peer.url not in have]
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SEARCH_S):
-                    await asyncio.gather(*(self._bring(place, sha256, {}, renames=True) for place in others))
+                    await asyncio.gather(*(self._upload(peer, sha256, {}, renames=True) for peer in others))
         return have
 
-    def _distrust(self, place: Place, sha256: str) -> None:
-        log.warning("a node sent something else action=bad_source url=%s sha256=%s", place.url, sha256)
-        self._bad[place.url] = self._clock.monotonic_s() + BAD_S
+    def _distrust(self, peer: Peer, sha256: str) -> None:
+        log.warning("a peer sent corrupt data action=bad_source url=%s sha256=%s", peer.url, sha256)
+        self._bad[peer.url] = self._clock.monotonic_s() + BAD_S
 
-    def _is_bad(self, place: Place) -> bool:
-        return self._bad.get(place.url, 0.0) > self._clock.monotonic_s()
+    def _is_bad(self, peer: Peer) -> bool:
+        return self._bad.get(peer.url, 0.0) > self._clock.monotonic_s()
 
-    async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> list[str]:
-        """Have the file at ``copies`` nodes; the URLs of the others that have it.
+    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> list[str]:
+        """Upload the file until ``copies`` nodes hold it. Returns the URLs of the peers that hold it.
 
-        Fewer will do where there are no more, where they refuse, and where they are up and do not answer for
-        ``PATIENCE_S``: the sync plan makes up for it. Raises NotCarried when it would lie on this node only and that
-        may go away with it.
+        Fewer copies are accepted if there are too few peers, or if peers refuse or do not answer for ``PATIENCE_S``.
+        The leader's plan adds the rest later. Raises TransferFailed if no durable node holds the file.
         """
         have: list[str] = []
-        said: dict[str, str] = {}
+        errors: dict[str, str] = {}
         wanted = self._copies
-        if is_learned_from:
-            homes = {place.url for place in self._homes(sha256)}
-            for place in self._trainers():
-                if place.url in homes:
-                    break  # It is one of those that are brought it anyway.
-                if await self._bring(place, sha256, said):
+        if is_training_data:
+            targets = {peer.url for peer in self._targets(sha256)}
+            for peer in self._trainers():
+                if peer.url in targets:
+                    break  # This trainer is one of the upload targets anyway.
+                if await self._upload(peer, sha256, errors):
                     wanted = max(1, wanted - 1)
-                    have.append(place.url)
+                    have.append(peer.url)
                     break
-        stay = await self._bring_home(sha256, wanted, said)
-        if not stay and not self._outlives:
-            told = "; ".join(f"{url}: {why}" for url, why in said.items())
-            raise NotCarried(f"file {sha256} cannot be brought to anybody: {told or 'no node is known'}")
-        if len(stay) < wanted:
-            log.info("fewer copies than wanted action=copies_lack sha256=%s copies=%d", sha256, len(stay) + len(have))
-        return have + stay
+        durable = await self._upload_to_voters(sha256, wanted, errors)
+        if not durable and not self._is_durable:
+            details = "; ".join(f"{url}: {why}" for url, why in errors.items())
+            raise TransferFailed(f"file {sha256} cannot be uploaded to any node: {details or 'no node is known'}")
+        if len(durable) < wanted:
+            log.info(
+                "a file has fewer copies than configured action=copies_lack sha256=%s copies=%d",
+                sha256,
+                len(durable) + len(have),
+            )
+        return have + durable
 
-    async def _bring_home(self, sha256: str, wanted: int, said: dict[str, str], *, renames: bool = False) -> list[str]:
-        """The URLs of up to ``wanted`` nodes that stay and have it now."""
+    async def _upload_to_voters(
+        self, sha256: str, wanted: int, errors: dict[str, str], *, renames: bool = False
+    ) -> list[str]:
+        """Upload to up to ``wanted`` voters and return the URLs of those that hold the file."""
         have: list[str] = []
         ends_s = self._clock.monotonic_s() + PATIENCE_S
         while True:
-            homes = [place for place in _each_once(self._homes(sha256)) if place.url not in have]
+            targets = [peer for peer in _unique(self._targets(sha256)) if peer.url not in have]
             silent = 0
-            while homes and len(have) < wanted:
-                some, homes = homes[: wanted - len(have)], homes[wanted - len(have) :]
-                done = await asyncio.gather(*(self._bring(place, sha256, said, renames=renames) for place in some))
-                have += [place.url for place, has_it in zip(some, done, strict=True) if has_it]
+            while targets and len(have) < wanted:
+                some, targets = targets[: wanted - len(have)], targets[wanted - len(have) :]
+                done = await asyncio.gather(*(self._upload(peer, sha256, errors, renames=renames) for peer in some))
+                have += [peer.url for peer, has_it in zip(some, done, strict=True) if has_it]
                 silent += sum(has_it is None for has_it in done)
             if len(have) >= wanted or not silent or self._clock.monotonic_s() >= ends_s:
                 return have
-            await asyncio.sleep(OFFER_S)
+            await asyncio.sleep(RETRY_S)
 
-    async def _bring(self, place: Place, sha256: str, said: dict[str, str], *, renames: bool = False) -> bool | None:
-        """Whether ``place`` has the file now; None when it did not answer. ``said`` is told why it has not."""
+    async def _upload(self, peer: Peer, sha256: str, errors: dict[str, str], *, renames: bool = False) -> bool | None:
+        """Upload to one peer.
+
+        Returns whether it holds the file, or None without an answer. Errors go into ``errors``.
+        """
         try:
-            await self._bring_to(place, sha256, renames)
+            await self._upload_pieces(peer, sha256, renames)
         except Refused as fault:
-            said[place.url] = str(fault)
+            errors[peer.url] = str(fault)
             return False
         except FAULTS as fault:
-            said[place.url] = str(fault) or type(fault).__name__
+            errors[peer.url] = str(fault) or type(fault).__name__
             return None
         return True
 
-    async def _piece(self, place: Place, sha256: str, offset: int, length: int | None = None) -> Piece:
-        """The bytes from ``offset`` on: ``length`` of them, by default a whole piece, or all that are left."""
+    async def _piece(self, peer: Peer, sha256: str, offset: int, length: int | None = None) -> Piece:
+        """Request ``length`` bytes from ``offset``, by default one piece. The last piece may be shorter."""
         length = length or download.PIECE_BYTES
         path = f"/data/file/{sha256}"
         headers = {
-            **self._credential(place, "GET", path, b""),
+            **self._credential(peer, "GET", path, b""),
             "Range": f"bytes={offset}-{offset + length - 1}",
         }
         async with (
             asyncio.timeout(PIECE_TIMEOUT_S),
             self._session.get(
-                place.url + path, headers=headers, allow_redirects=False, **self._channel.towards(place.node_id)
+                peer.url + path, headers=headers, allow_redirects=False, **self._channel.towards(peer.node_id)
             ) as answer,
         ):
-            said = answer.headers.get("Content-Range", "")
+            content_range = answer.headers.get("Content-Range", "")
             name = FileName.parse(answer.headers.get(HEADER))
-            if answer.status == 416 and said == "bytes */0":
-                return Piece(b"", 0, name, place)
-            size = said.rpartition("/")[2]
+            if answer.status == 416 and content_range == "bytes */0":
+                return Piece(b"", 0, name, peer)
+            size = content_range.rpartition("/")[2]
             if answer.status != 206 or not (size.isascii() and size.isdigit() and len(size) <= SIZE_DIGITS_MAX):
-                raise Refused(f"answers {answer.status} with the range {said!r}")
+                raise Refused(f"answers {answer.status} with the range {content_range!r}")
             piece = b""
             async for part in answer.content.iter_any():
                 piece += part
                 if len(piece) > length:
                     raise Refused("sends more than was asked for")
         if len(piece) != min(length, int(size) - offset):
-            # One that sends byte by byte would never be given up.
+            # Short pieces are refused, or a peer that sends single bytes would never time out.
             raise Refused(f"sends {len(piece)} bytes of {size} from {offset} on")
-        return Piece(piece, int(size), name, place)
+        return Piece(piece, int(size), name, peer)
 
-    async def _bring_to(self, place: Place, sha256: str, renames: bool) -> None:
+    async def _upload_pieces(self, peer: Peer, sha256: str, renames: bool) -> None:
         name = await self.files.name(sha256)
         name = name and replace(name, renames=renames)
         size = await self.files.on_disk(self.files.store.size, sha256)
         with await self.files.on_disk(self.files.store.open, sha256) as file:
             offset = 0
-            # Where it goes on is for the other node to say; one that only goes round in circles is given up.
+            # The peer chooses the next offset. The loop is bounded in case it never advances.
             for _ in range(2 * (size // download.PIECE_BYTES + 2)):
                 piece = await self.files.on_disk(_read, file, offset)
-                offset = await self._put(place, sha256, offset, size, piece, name)
+                offset = await self._put(peer, sha256, offset, size, piece, name)
                 if offset >= size:
                     return
-        raise Refused("does not take it in")
+        raise Refused("the upload makes no progress")
 
-    async def _put(self, place: Place, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None) -> int:
-        """Bring a piece; where to go on, ``size`` when the file is whole there."""
+    async def _put(self, peer: Peer, sha256: str, offset: int, size: int, piece: bytes, name: FileName | None) -> int:
+        """Upload one piece. Returns the next offset, or ``size`` once the peer has the complete file."""
         path = f"/data/file/{sha256}"
-        headers = {**self._credential(place, "PUT", path, piece), "Content-Type": "application/octet-stream"}
+        headers = {**self._credential(peer, "PUT", path, piece), "Content-Type": "application/octet-stream"}
         headers |= name_header(name)
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
         async with (
             asyncio.timeout(PIECE_TIMEOUT_S),
             self._session.put(
-                place.url + path,
+                peer.url + path,
                 data=io.BytesIO(piece),  # aiohttp warns of large plain bytes
                 headers=headers,
                 allow_redirects=False,
-                **self._channel.towards(place.node_id),
+                **self._channel.towards(peer.node_id),
             ) as answer,
         ):
             try:
                 body = json.loads(await answer.content.read(ANSWER_BYTES_MAX))
                 following = size if body.get("is_whole") is True else body.get("offset")
             except (ValueError, AttributeError) as fault:
-                raise Refused(f"answers {answer.status}, and that is no object of JSON") from fault
+                raise Refused(f"answers {answer.status} with a body that is not a JSON object") from fault
         self.synced_bytes[RESULT] += len(piece)
         if answer.status not in (200, 409) or not isinstance(following, int) or not 0 <= following <= size:
             raise Refused(f"answers {answer.status}: {str(body.get('detail', ''))[:ANSWER_SHOWN_MAX]}")
         return following
 
 
-def _each_once(places: Sequence[Place]) -> list[Place]:
-    """Without those whose URL came before."""
-    found: dict[str, Place] = {}
-    for place in places:
-        found.setdefault(place.url, place)
+def _unique(peers: Sequence[Peer]) -> list[Peer]:
+    """Remove peers with a repeated URL, keeping the order."""
+    found: dict[str, Peer] = {}
+    for peer in peers:
+        found.setdefault(peer.url, peer)
     return list(found.values())
 
 
-def _urls(places: Iterable[Place]) -> str:
-    return ",".join(sorted(place.url for place in places))
+def _urls(peers: Iterable[Peer]) -> str:
+    return ",".join(sorted(peer.url for peer in peers))
 
 
 def _read(file: BinaryIO, offset: int) -> bytes:

@@ -180,7 +180,7 @@ class Keeper:
             name: Site(
                 name,
                 told.room_bytes,
-                is_lasting=name.lower() in tables.voters,
+                is_voter=name.lower() in tables.voters,
                 is_trainer=name.lower() in trainers,
                 is_up=name.lower() in is_up,
             )
@@ -249,8 +249,8 @@ class Keeper:
     async def take(self, said: Mapping[str, Any]) -> dict[str, Any]:
         """Process a node's announcement and return its orders."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
-        is_lasting = said["node_id"].lower() in self._replica.machine.tables.voters
-        is_known = catalog.take(said, now_s, is_lasting=is_lasting)
+        is_voter = said["node_id"].lower() in self._replica.machine.tables.voters
+        is_known = catalog.take(said, now_s, is_voter=is_voter)
         copies, removals = catalog.orders(said["node_id"], now_s) if is_known else ((), ())
         going: list[str] = []
         if removals:

@@ -27,7 +27,7 @@ from ringraft.consensus.voters import Self
 from ringraft.data.announcer import Announcer
 from ringraft.data.files import Files
 from ringraft.data.store import Store
-from ringraft.data.transfer import Courier
+from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import Keeper
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.guest import GuestMembership
@@ -163,9 +163,9 @@ class Node:
         return self._files
 
     @property
-    def courier(self) -> Courier:
+    def transfers(self) -> Transfers:
         """Moves files between this node and others."""
-        return self.announcer.courier
+        return self.announcer.transfers
 
     @property
     def load(self) -> Load:
@@ -523,7 +523,7 @@ class Node:
                 config=settings.worker,
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
-                staging=Staging(self.files, self.announcer.courier, wait_s=settings.data.wait_s),
+                staging=Staging(self.files, self.announcer.transfers, wait_s=settings.data.wait_s),
                 built_in=built_in_executors(None if settings.knows_callers else settings.auth.approved_bundles_dir),
                 admitted=self._admitted,
                 on_registered=self._app[SERVICE].registered,

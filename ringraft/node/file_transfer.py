@@ -13,8 +13,8 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import split_address
 from ringraft.client import Client
 from ringraft.data.announcer import Announcer
-from ringraft.data.download import Place
-from ringraft.data.transfer import Courier
+from ringraft.data.download import Peer
+from ringraft.data.transfer import Transfers
 from ringraft.membership.base import MemberState
 from ringraft.node.relay import listening_at
 
@@ -45,26 +45,26 @@ def build_announcer(node: Node, client: Client) -> Announcer:
     return Announcer(
         node.identity.node_id,
         node.files,
-        _build_courier(node),
+        _build_transfers(node),
         client,
-        place=lambda name: next(iter(_places(node, [name])), None),
+        locate=lambda name: next(iter(_places(node, [name])), None),
         every_s=node.settings.data.sync_s,
     )
 
 
-def _places(node: Node, names: Iterable[str]) -> list[Place]:
+def _places(node: Node, names: Iterable[str]) -> list[Peer]:
     """Return the routes to these nodes, leaving out this node and unknown ones."""
     found = [node.way_to(name) for name in names if name != node.identity.node_id]
-    return [Place(way.base, way.node_id) for way in found if way is not None]
+    return [Peer(way.base, way.node_id) for way in found if way is not None]
 
 
-def _build_courier(node: Node) -> Courier:
+def _build_transfers(node: Node) -> Transfers:
     settings, own_id = node.settings, node.identity.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
     trusted = {node.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
     signer = NodeSigner(*settings.auth.keys())
 
-    def credential(place: Place, method: str, target: str, body: bytes) -> Mapping[str, str]:
+    def credential(place: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
         # An address that a node advertises is not trusted. Credentials are sent only to configured addresses.
         if secret is not None and place.node_id is not None:
             principal = Principal(own_id, Role.PEER, own_id)
@@ -82,13 +82,13 @@ def _build_courier(node: Node) -> Courier:
         shown = secret or (token.reveal() if token is not None else None)
         return {"Authorization": f"Bearer {shown}"} if shown is not None and origin(place.url) in trusted else {}
 
-    def nodes() -> Sequence[Place]:
+    def nodes() -> Sequence[Peer]:
         leader_id = node.leader().node_id
         voters = [name for name, member in node.membership.members().items() if "voter" in member.roles]
         names = dict.fromkeys([*([leader_id] if leader_id else []), *node.voter_addresses(), *voters])
-        return [*_places(node, names), *(Place(node.channel.url(address)) for address in settings.cluster.join)]
+        return [*_places(node, names), *(Peer(node.channel.url(address)) for address in settings.cluster.join)]
 
-    def homes(sha256: str) -> Sequence[Place]:
+    def targets(sha256: str) -> Sequence[Peer]:
         members = node.membership.members().values()
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
         # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
@@ -98,16 +98,16 @@ def _build_courier(node: Node) -> Courier:
     def origin(url: str) -> str:
         return node.channel.url(urlsplit(url).netloc)
 
-    return Courier(
+    return Transfers(
         node.files,
         node.client,
         nodes=nodes,
         holders=lambda sha256: _places(node, node.gossip.holders(sha256)),
-        homes=homes,
+        targets=targets,
         trainers=lambda: _places(node, node.announcer.trainers),
         credential=credential,
         channel=node.channel,
         copies=settings.data.copies,
-        outlives=node.voter is not None,
+        is_durable=node.voter is not None,
         clock=node.clock,
     )

@@ -81,7 +81,7 @@ def metrics_snapshot(node: Node) -> Snapshot:
             "worker_spooled_reports": float(worker["spooled"]),
             "worker_held_reports": float(len(worker["held_reports"])),
         }
-    synced = node.announcer.courier.synced_bytes
+    synced = node.announcer.transfers.synced_bytes
     if node.detection.swim is not None:
         gauges["local_health_score"] = float(node.detection.swim.status()["counters"].get("local_health", 0))
     none = {state.value: 0 for state in MemberState}

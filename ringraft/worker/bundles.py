@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 from ringraft.base.bundle import ENVIRONMENT_MARKERS, unpack
 from ringraft.data.store import StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor, Setup
 from ringraft.worker.logs import ItemLog, printable
@@ -135,7 +135,7 @@ class Bundles:
         return failed is not None and time.monotonic() - failed.failed_s < FAILURE_TTL_S
 
     async def prepare(self, sha256: str, read_setup: ReadSetup, work_id: str, log: ItemLog) -> Prepared:
-        """Return the bundle, ready to run. Raises SetupFailed, NotCarried, BundleError, ArgumentError.
+        """Return the bundle, ready to run. Raises SetupFailed, TransferFailed, BundleError, ArgumentError.
 
         Concurrent items share one setup, which is cancelled when no item waits for it. They also share its failure, but
         a new attempt of the same item runs the setup again.
@@ -171,7 +171,7 @@ class Bundles:
                 log.note(text)
 
         if missing := await self._staging.fetch([sha256], note):
-            raise NotCarried(f"the bundle is missing: {missing[sha256]}")
+            raise TransferFailed(f"the bundle is missing: {missing[sha256]}")
         entry = self._root / sha256
         try:
             try:

@@ -13,7 +13,7 @@ from ringraft.base.bundle import BundleError
 from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.telemetry import trace
 from ringraft.worker.bundles import Bundles, SetupFailed
 from ringraft.worker.executors import Executor, Resolved
@@ -204,9 +204,9 @@ class Run:
             if await self._failover.should_release(self._item):
                 return self._pass_on()
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": True}
-        except (NotCarried, BundleError, ArgumentError) as error:
+        except (TransferFailed, BundleError, ArgumentError) as error:
             log.note(str(error))
-            return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, NotCarried)}
+            return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, TransferFailed)}
         await self._bundles.evict()
         return None
 
@@ -236,13 +236,13 @@ class Run:
         return False
 
     async def _stage_inputs(self, log: ItemLog) -> None:
-        """Fetch and stage the item's input files. Waits are noted in its log. Raises NotCarried."""
+        """Fetch and stage the item's input files. Waits are noted in its log. Raises TransferFailed."""
         assert self._executor is not None
         note = log.note
         config = self._item.get("config") or {}
         missing = await self._staging.fetch(self._executor.files(config), note)
         if missing and not self._executor.can_do_without(config, missing):
-            raise NotCarried("; ".join(list(missing.values())[:FAULTS_SHOWN]))
+            raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
         for name in missing:
             note(f"continuing without file {name}")
             logger.warning(
@@ -273,8 +273,8 @@ class Run:
     async def _replicate(self, files: Sequence[str]) -> None:
         while True:
             try:
-                return await self._staging.send(files, is_learned_from=self.work_type in TRAINING_DATA_TYPES)
-            except NotCarried as error:
+                return await self._staging.send(files, is_training_data=self.work_type in TRAINING_DATA_TYPES)
+            except TransferFailed as error:
                 message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
                 logger.warning(message, self.work_id, error)
             await asyncio.sleep(REPLICATE_RETRY_S)
@@ -312,7 +312,7 @@ class Run:
     async def _send(self, progress: Any) -> None:
         try:
             await self._staging.send(named_files(progress))
-        except (NotCarried, StoreError) as error:
+        except (TransferFailed, StoreError) as error:
             logger.warning(
                 "a checkpoint is not replicated yet action=not_carried work_id=%s error=%s", self.work_id, error
             )
@@ -349,7 +349,7 @@ class Run:
             return self._stopped_ending()
         except ArgumentError as error:
             return "fail", {"error": str(error), "retryable": False}
-        except (NotCarried, StoreError) as error:
+        except (TransferFailed, StoreError) as error:
             logger.warning("a file is missing action=file_missing work_id=%s error=%s", self.work_id, error)
             return "fail", {"error": str(error), "retryable": True}
         except ApiError as error:

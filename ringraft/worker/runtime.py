@@ -23,7 +23,7 @@ from ringraft.client import ApiError, ClientError
 from ringraft.client.work import UNFIT
 from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.worker import resources
 from ringraft.worker.bundles import Bundles
 from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
@@ -290,7 +290,7 @@ class Worker:
             finished = leftover.finished
             try:
                 artifacts = await self._store_artifacts(leftover)
-            except (StoreError, NotCarried) as error:
+            except (StoreError, TransferFailed) as error:
                 await self._reports.put("fail", leftover.work_id, leftover.token, storage_failure(error))
             else:
                 body = replace(finished, artifacts=artifacts).body()
@@ -298,7 +298,7 @@ class Worker:
             await self._reports.on_disk(remove_tree, leftover.directory)
 
     async def _store_artifacts(self, leftover: Leftover) -> Any:
-        """Store and replicate a leftover's artifacts. Raises StoreError, or NotCarried once the lease is lost."""
+        """Store and replicate a leftover's artifacts. Raises StoreError, or TransferFailed once the lease is lost."""
         context = self._context(leftover.directory.name)
         if not context.output.is_dir():
             context = replace(context, output=self._output_dir)
@@ -307,7 +307,7 @@ class Worker:
             try:
                 await self._staging.send(kept.files)
                 return kept.artifacts
-            except NotCarried as error:
+            except TransferFailed as error:
                 if await self._is_lost(leftover):
                     raise
                 message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 from ringraft.base.endings import ERROR_CHARS_MAX
 from ringraft.data.files import Files
 from ringraft.data.store import SHA256, StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.worker.artifacts import BadArtifacts, Sources, find_artifacts
 from ringraft.worker.output import mark
 from ringraft.worker.workdir import copy_file
@@ -30,7 +30,7 @@ class Transfer(Protocol):
 
     async def fetch(self, sha256: str) -> None: ...
 
-    async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> Sequence[str]: ...
+    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> Sequence[str]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class Staging:
             async with turns:
                 try:
                     await transfer.fetch(name)
-                except (NotCarried, StoreError) as fault:
+                except (TransferFailed, StoreError) as fault:
                     missing[name] = str(fault)
 
         async with asyncio.TaskGroup() as group:
@@ -112,13 +112,13 @@ class Staging:
         path.parent.chmod(0o555)
         return path
 
-    async def send(self, names: Sequence[str], *, is_learned_from: bool = False) -> None:
-        """Replicate files to other nodes. Raises NotCarried, StoreError."""
+    async def send(self, names: Sequence[str], *, is_training_data: bool = False) -> None:
+        """Replicate files to other nodes. Raises TransferFailed, StoreError."""
         if self._transfer is None:
             return
         for first in range(0, len(names), TRANSFERS_MAX):
             some = names[first : first + TRANSFERS_MAX]
-            sent = (self._transfer.deliver(name, is_learned_from=is_learned_from) for name in some)
+            sent = (self._transfer.deliver(name, is_training_data=is_training_data) for name in some)
             for outcome in await asyncio.gather(*sent, return_exceptions=True):
                 if isinstance(outcome, BaseException):
                     raise outcome

@@ -30,10 +30,10 @@ from ringraft.base.clock import TurnableClock
 from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
 from ringraft.consensus.base import Indeterminate, Logged, Made, NotLeader, Role, Status, Unavailable, VoterStatus
-from ringraft.data.download import Place
+from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import Store
-from ringraft.data.transfer import Courier
+from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import Keeper
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
@@ -280,7 +280,7 @@ class FakeNode:
     metrics: Any = None
     history: Any = None
     files: Any = None
-    courier: Any = None
+    transfers: Any = None
     book: Book = field(default_factory=lambda: Book(time.monotonic))
     gossip: Any = None
     channel: Channel = CLEAR
@@ -447,13 +447,13 @@ class FakeCluster:
             node.results = Results(node.shelf)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()
-        node.courier = Courier(
+        node.transfers = Transfers(
             node.files,
             node.client,
-            nodes=lambda: [Place(other.url, name) for name, other in self.nodes.items() if other is not node],
+            nodes=lambda: [Peer(other.url, name) for name, other in self.nodes.items() if other is not node],
             credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
             copies=3,
-            outlives=True,
+            is_durable=True,
         )
         node.metrics = Metrics(node, version="test", node_id=node_id)
         node.history = History(Path("/nonexistent/metrics.json"), node.metrics_snapshot, node.rates, self.clock)

@@ -42,10 +42,10 @@ def test_it_knows_who_has_what_as_told_last(drawn: list[tuple[str, str, set[str]
     catalog, truth = a_catalog(), dict[str, set[str]]()
     for node_id, verb, new, gone in drawn:
         if verb == "anew":
-            assert catalog.take(said(node_id, None, *sorted(new)), 1.0, is_lasting=False)
+            assert catalog.take(said(node_id, None, *sorted(new)), 1.0, is_voter=False)
             truth[node_id] = set(new)
         elif verb == "more":
-            is_known = catalog.take(said(node_id, "1-1", *sorted(new), gone=tuple(gone)), 1.0, is_lasting=False)
+            is_known = catalog.take(said(node_id, "1-1", *sorted(new), gone=tuple(gone)), 1.0, is_voter=False)
             assert is_known == (node_id in truth)
             if is_known:
                 truth[node_id] = (truth[node_id] | new) - gone
@@ -64,23 +64,23 @@ def test_it_knows_who_has_what_as_told_last(drawn: list[tuple[str, str, set[str]
 
 def test_what_was_told_to_another_leader_is_asked_for_anew() -> None:
     catalog = a_catalog()
-    assert not catalog.take(said("n1", "1-0", "a"), 0.0, is_lasting=True)
+    assert not catalog.take(said("n1", "1-0", "a"), 0.0, is_voter=True)
     assert len(catalog) == 0
 
 
 def test_a_file_is_as_old_as_its_youngest_copy_at_a_voter() -> None:
     catalog = a_catalog()
-    catalog.take(said("w1", None, "a", "b", age_s=1e9), 0.0, is_lasting=False)
-    catalog.take(said("n1", None, "a", age_s=5), 0.0, is_lasting=True)
-    catalog.take(said("n2", None, "a", age_s=1e9), 0.0, is_lasting=True)
+    catalog.take(said("w1", None, "a", "b", age_s=1e9), 0.0, is_voter=False)
+    catalog.take(said("n1", None, "a", age_s=5), 0.0, is_voter=True)
+    catalog.take(said("n2", None, "a", age_s=1e9), 0.0, is_voter=True)
     ages = {file.sha256: file.age_s for file in files_of(catalog.rows(), {}, 10.0)}
     assert ages == {"a": 15.0, "b": 1e9 + 10}
 
 
 def test_a_single_voter_whose_clock_is_wrong_makes_nothing_old() -> None:
     catalog = a_catalog()
-    catalog.take(said("n1", None, "a", age_s=1e9), 0.0, is_lasting=True)
-    catalog.take(said("w1", None, "a", age_s=5), 0.0, is_lasting=False)
+    catalog.take(said("n1", None, "a", age_s=1e9), 0.0, is_voter=True)
+    catalog.take(said("w1", None, "a", age_s=5), 0.0, is_voter=False)
     [file] = files_of(catalog.rows(), {}, 10.0, is_lone=True)
     assert file.age_s == 15.0
     assert files_of(catalog.rows(), {}, 10.0)[0].age_s == 1e9 + 10, "among several a worker's word does not count"
@@ -89,14 +89,14 @@ def test_a_single_voter_whose_clock_is_wrong_makes_nothing_old() -> None:
 def test_an_order_stands_until_it_is_done_failed_or_late() -> None:
     catalog = a_catalog()
     for name in NODES:
-        catalog.take(said(name, None, *("abc" if name == "n1" else "")), 0.0, is_lasting=True)
+        catalog.take(said(name, None, *("abc" if name == "n1" else "")), 0.0, is_voter=True)
     copies = tuple(Copy(name, 7, "n1", "n2") for name in "abc")
     removal = Removal("a", 7, "n1", "expired")
     catalog.order(Plan(copies, (removal,)), 0.0)
     assert catalog.orders("n2", 1.0) == (list(copies), [])
     assert catalog.orders("n1", 1.0) == ([], [removal])
     assert catalog.orders("n1", REMOVAL_S + 1) == ([], []), "by now an item may name it"
-    catalog.take(said("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_lasting=True)
+    catalog.take(said("n2", "1-1", "a") | {"faults": [{"sha256": "b", "detail": "no"}]}, 1.0, is_voter=True)
     assert [copy.sha256 for copy in catalog.orders("n2", 1.0)[0]] == ["c"]
     assert catalog.faults == [{"node_id": "n2", "sha256": "b", "detail": "no"}]
     assert catalog.coming(1.0) == {"c": frozenset({"n2"})}
@@ -105,11 +105,11 @@ def test_an_order_stands_until_it_is_done_failed_or_late() -> None:
 
 def test_nothing_is_asked_for_that_a_node_has_done_while_the_plan_was_made() -> None:
     catalog = a_catalog()
-    catalog.take(said("n1", None, "a", "b"), 0.0, is_lasting=True)
-    catalog.take(said("n2", None), 0.0, is_lasting=True)
+    catalog.take(said("n1", None, "a", "b"), 0.0, is_voter=True)
+    catalog.take(said("n2", None), 0.0, is_voter=True)
     plan = Plan((Copy("a", 7, "n1", "n2"),), (Removal("b", 7, "n1", "expired"),))
-    catalog.take(said("n2", "1-1", "a"), 1.0, is_lasting=True)
-    catalog.take(said("n1", "1-1", gone=("b",)), 1.0, is_lasting=True)
+    catalog.take(said("n2", "1-1", "a"), 1.0, is_voter=True)
+    catalog.take(said("n1", "1-1", gone=("b",)), 1.0, is_voter=True)
     catalog.order(plan, 2.0)
     assert catalog.orders("n2", 2.0) == catalog.orders("n1", 2.0) == ([], [])
     assert catalog.links(2.0) == {}

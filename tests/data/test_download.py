@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.data.download import Download, Place
+from ringraft.data.download import Download, Peer
 from ringraft.data.store import StoreError
 
 
@@ -18,7 +18,7 @@ async def test_a_disk_that_refuses_ends_what_others_are_still_asked_for() -> Non
     async def refuse(*_: object) -> None:
         raise StoreError("full")
 
-    async def ask(place: Place, start: int) -> bytes:
+    async def ask(place: Peer, start: int) -> bytes:
         if place.url == "quick":
             return b"x"
         try:
@@ -29,5 +29,5 @@ async def test_a_disk_that_refuses_ends_what_others_are_still_asked_for() -> Non
 
     files: Any = SimpleNamespace(append=refuse)
     with pytest.raises(StoreError, match="full"):
-        await Download(files, "0" * 64, 1 << 30, 0, ask).run([Place("slow"), Place("quick")])
+        await Download(files, "0" * 64, 1 << 30, 0, ask).run([Peer("slow"), Peer("quick")])
     assert ended == ["slow"]

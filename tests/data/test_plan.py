@@ -7,7 +7,7 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.data.plan import LASTING_MIN, File, Plan, Rules, Site, plan
+from ringraft.data.plan import VOTER_COPIES_MIN, File, Plan, Rules, Site, plan
 from tests.breadth import examples
 
 RULES = Rules(copies=3, retention_s=100, spare_bytes=10, link_bytes=50)
@@ -15,7 +15,7 @@ NAMES = ["n1", "n2", "n3", "w1", "w2", "w3"]
 
 
 def site(name: str, room: int = 1000, **fields: bool) -> Site:
-    return Site(name, room, is_lasting=name.startswith("n"), is_trainer=name == "w3", **fields)
+    return Site(name, room, is_voter=name.startswith("n"), is_trainer=name == "w3", **fields)
 
 
 def sites(*names: str, room: int = 1000) -> dict[str, Site]:
@@ -132,7 +132,7 @@ def test_carried_out_round_after_round_a_plan_keeps_its_word_and_comes_to_an_end
             left[removal.at] += removal.size_bytes
             if removal.why == "surplus":
                 there = holders[removal.sha256]
-                assert len(there) >= copies and sum(name[0] == "n" for name in there) >= min(copies, LASTING_MIN)
+                assert len(there) >= copies and sum(name[0] == "n" for name in there) >= min(copies, VOTER_COPIES_MIN)
             else:
                 assert drawn[removal.sha256][1] > rules.retention_s and removal.sha256 not in kept
     else:
@@ -141,6 +141,6 @@ def test_carried_out_round_after_round_a_plan_keeps_its_word_and_comes_to_an_end
         is_kept = age_s <= rules.retention_s or name in kept
         assert is_kept == bool(holders[name])
         if is_kept:
-            assert len(holders[name] - before) <= copies + LASTING_MIN, "more was copied than is wanted"
+            assert len(holders[name] - before) <= copies + VOTER_COPIES_MIN, "more was copied than is wanted"
             could = [other for other in NAMES if other not in holders[name] and left[other] - size >= rules.spare_bytes]
             assert len(holders[name]) >= copies or not could, "there was room for a copy that is lacking"

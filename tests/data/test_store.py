@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringraft.data.store import NoRoom, NoSuchFile, NotThatContent, Store, Stored
+from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, Store, Stored
 
 
 def sha256(data: bytes) -> str:
@@ -65,10 +65,10 @@ def test_a_broken_transfer_goes_on_where_it_stopped(pieces: list[bytes], stop: i
 def test_other_content_gets_no_name(store: Store, tmp_path: Path) -> None:
     partial = store.begin(sha256(b"model"), 5)
     partial.write(b"virus")
-    with pytest.raises(NotThatContent, match="hash to"):
+    with pytest.raises(HashMismatch, match="hash to"):
         partial.finish()
     partial = store.begin(sha256(b"model"), 5)
-    with pytest.raises(NotThatContent, match="more came"):
+    with pytest.raises(HashMismatch, match="longer than its declared size"):
         partial.write(b"model and more")
     assert list(store.files()) == [] and leftovers(tmp_path) == []
 
@@ -79,7 +79,7 @@ def test_what_somebody_began_anew_does_not_get_the_name_of_what_was_verified(sto
     first.write(data)
     store.discard(sha256(data))
     second = store.begin(sha256(data), len(data))
-    with pytest.raises(NotThatContent, match="begun anew"):
+    with pytest.raises(HashMismatch, match="restarted by another"):
         first.finish()
     assert not store.has(sha256(data))
     second.write(data)
@@ -97,7 +97,7 @@ def test_a_wrong_size_said_before_does_not_stand_in_the_way(store: Store) -> Non
 
 
 def test_large_files_and_full_disks_are_refused_before_a_byte_is_written(store: Store, tmp_path: Path) -> None:
-    with pytest.raises(NoRoom, match="the most of a file is 1000"):
+    with pytest.raises(NoRoom, match="the limit is 1000"):
         store.begin(sha256(b""), 1001)
     full = Store(tmp_path / "full", free_bytes_min=1 << 60)
     with pytest.raises(NoRoom, match="free the disk"):
@@ -113,18 +113,18 @@ def test_large_files_and_full_disks_are_refused_before_a_byte_is_written(store: 
 )
 def test_only_hashes_are_names(store: Store, name: str) -> None:
     for call in (store.has, store.open, store.size, store.remove):
-        with pytest.raises(ValueError, match="is no SHA-256"):
+        with pytest.raises(ValueError, match="is not a SHA-256"):
             call(name)
-    with pytest.raises(ValueError, match="is no SHA-256"):
+    with pytest.raises(ValueError, match="is not a SHA-256"):
         store.begin(name, 1)
 
 
 def test_links_and_devices_are_not_followed(store: Store, tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(b"secret")
     (tmp_path / "link").symlink_to(tmp_path / "secret")
-    with pytest.raises(NoSuchFile, match="no ordinary file"):
+    with pytest.raises(NoSuchFile, match="a regular file"):
         store.keep(tmp_path / "link")
-    with pytest.raises(NoSuchFile, match="no ordinary file"):
+    with pytest.raises(NoSuchFile, match="a regular file"):
         store.keep(Path("/dev/zero"))
     name = sha256(b"secret")
     store.path(name).parent.mkdir()

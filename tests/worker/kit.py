@@ -10,7 +10,7 @@ from typing import Any
 
 import psutil
 
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.settings.choices import GroupUse
 from ringraft.worker.runtime import Worker
 
@@ -58,7 +58,7 @@ class FakeTransfer:
     async def fetch(self, sha256: str) -> None:
         await self._pass(sha256)
 
-    async def deliver(self, sha256: str, *, is_learned_from: bool = False) -> Sequence[str]:
+    async def deliver(self, sha256: str, *, is_training_data: bool = False) -> Sequence[str]:
         await self._pass(sha256)
         self.sent.append(sha256)
         return ["http://n1"]
@@ -68,7 +68,7 @@ class FakeTransfer:
         if self.is_stuck:
             await asyncio.Event().wait()
         if self.is_cut:
-            raise NotCarried(f"{sha256} goes nowhere")
+            raise TransferFailed(f"{sha256} goes nowhere")
 
 
 def entry(name: str, **more: Any) -> dict[str, Any]:

@@ -89,7 +89,7 @@ async def test_a_listed_file_is_stored_wherever_it_lies(run, tmp_path):
     ("script", "told"),
     [
         (listing({"path": "model.pt"}), "'model.pt' does not exist"),
-        ("mkfifo model.pt; " + listing({"path": "model.pt"}), "model.pt is no ordinary file"),
+        ("mkfifo model.pt; " + listing({"path": "model.pt"}), "model.pt is not a regular file"),
         ("ln -s /bin/sh $RINGRAFT_OUTPUT_DIR/model.pt", "model.pt is a symbolic link to"),
     ],
 )

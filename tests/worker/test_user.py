@@ -131,6 +131,6 @@ async def test_what_is_another_users_is_no_artifact(open_path: Path) -> None:
     sources = Sources(open_path, open_path, open_path, collect=False, uid=user.uid)
     (kept,) = (await staging.keep([{"path": str(open_path / "own")}], sources, print)).artifacts
     assert store.has(kept["sha256"])
-    with pytest.raises(StoreError, match="other is another user's"):
+    with pytest.raises(StoreError, match="other belongs to another user"):
         await staging.keep([{"path": str(open_path / "other")}], sources, print)
     staging.files.close()

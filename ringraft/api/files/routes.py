@@ -23,8 +23,8 @@ from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_heade
 from ringraft.base.schema import Boolean, Checker, Field, Integer, Object, String
 from ringraft.data.download import PIECE_BYTES
 from ringraft.data.files import Busy, DiskFault, Gap
-from ringraft.data.store import NoRoom, NoSuchFile, NotThatContent, StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
+from ringraft.data.transfer import TransferFailed
 from ringraft.state.commands import Op, PinFile, UnpinFile
 from ringraft.state.decide.file import NOTE_CHARS_MAX
 from ringraft.state.view import rfc3339
@@ -74,15 +74,15 @@ def _headers(sha256: str, name: FileName | None) -> dict[str, str]:
 
 async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.StreamResponse:
     """One piece for a range, else the whole file. Nothing is stored here."""
-    courier, asked = call.node.courier, RANGE.match(call.request.headers.get("Range", ""))
+    transfers, asked = call.node.transfers, RANGE.match(call.request.headers.get("Range", ""))
     first = int(asked[1]) if asked else 0
     length = int(asked[2]) - first + 1 if asked and asked[2] else PIECE_BYTES
     try:
-        piece = await courier.read(sha256, first, max(1, length), skip=skip)
-    except NotCarried as fault:
+        piece = await transfers.read(sha256, first, max(1, length), skip=skip)
+    except TransferFailed as fault:
         raise Problem("not_found", str(fault)) from None
     headers = _headers(sha256, piece.name)
-    call.headers["X-Ringraft-Served-By"] = piece.place.label
+    call.headers["X-Ringraft-Served-By"] = piece.peer.label
     if asked and (not piece.data or length < 1):
         return web.Response(status=416, headers=headers | {"Content-Range": f"bytes */{piece.file_bytes}"})
     if asked:
@@ -96,8 +96,8 @@ async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.St
         if (first := first + len(piece.data)) >= size:
             break
         try:
-            piece = await courier.read(sha256, first, PIECE_BYTES, skip=skip)
-        except NotCarried:
+            piece = await transfers.read(sha256, first, PIECE_BYTES, skip=skip)
+        except TransferFailed:
             break
     if first < size:
         response.force_close()  # The caller sees fewer bytes than Content-Length.
@@ -113,10 +113,10 @@ async def replicate(call: Call) -> Reply:
     name = FileName.of(call.body.get("name") or "", renames=True)
     try:
         async with asyncio.timeout(REPLICATE_S):
-            others = await node.courier.replicate(sha256, name, needs_other=needs_other)
+            others = await node.transfers.replicate(sha256, name, needs_other=needs_other)
     except TimeoutError:
         return Reply({"sha256": sha256, "is_replicated": False, "copies": 1})
-    except NotCarried as fault:
+    except TransferFailed as fault:
         raise Problem("no_quorum", str(fault)) from None
     except StoreError as fault:
         raise Problem("disk_full", str(fault)) from None
@@ -140,7 +140,7 @@ async def write(call: Call) -> Reply:
         )
     except Gap as fault:
         raise Problem("conflict", str(fault), members={"offset": fault.offset}) from None
-    except (Busy, NotThatContent) as fault:
+    except (Busy, HashMismatch) as fault:
         raise Problem("conflict", str(fault)) from None
     except (NoRoom, DiskFault) as fault:
         raise Problem("disk_full", str(fault)) from None

@@ -10,7 +10,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
-from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_TOLD_MAX, FILES_PER_WORD
+from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_PER_ANNOUNCEMENT
 from ringraft.data.plan import Plan
 from ringraft.duties.file_replication import Keeper
 
@@ -39,9 +39,9 @@ ANNOUNCEMENT = Object(
         ),
         "is_all": Field(Boolean(), "Every file there is has been told of now.", required=True),
         "room_bytes": Field(Integer(0), "What the node would still take.", required=True),
-        "files": Field(Array(STORED_FILE, FILES_PER_WORD), "Files that came."),
-        "gone": Field(Array(SHA256.type, FILES_PER_WORD), "Files that were told of and are no longer there."),
-        "faults": Field(Array(FAULT, FAULTS_TOLD_MAX), "Copies that could not be made."),
+        "files": Field(Array(STORED_FILE, FILES_PER_ANNOUNCEMENT), "Files that came."),
+        "gone": Field(Array(SHA256.type, FILES_PER_ANNOUNCEMENT), "Files that were told of and are no longer there."),
+        "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Copies that could not be made."),
     }
 )
 

@@ -11,7 +11,7 @@ from ringraft.archive.results import Results
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity
 from ringraft.data.files import Files
-from ringraft.data.transfer import Courier
+from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import Keeper
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
@@ -118,7 +118,7 @@ class ServedNode(Protocol):
         """The files this node holds."""
 
     @property
-    def courier(self) -> Courier:
+    def transfers(self) -> Transfers:
         """Moves files between this node and others."""
         ...
 

@@ -30,7 +30,7 @@ from ringraft.base import approval
 from ringraft.base.bundle import BundleError, read_member
 from ringraft.base.schema import ID, Checker, Field, Object
 from ringraft.data.store import StoreError
-from ringraft.data.transfer import NotCarried
+from ringraft.data.transfer import TransferFailed
 from ringraft.games import manifest
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.commands import AddGame, Op, RemoveGame
@@ -84,14 +84,14 @@ async def _manifest(call: Call, sha256: str) -> manifest.Manifest:
     node = call.node
     try:
         async with asyncio.timeout_at(call.end_s):
-            await node.courier.fetch(sha256)
+            await node.transfers.fetch(sha256)
             path = node.files.store.path(sha256)
             data = await asyncio.to_thread(read_member, path, manifest.FILE_NAME, manifest.BYTES_MAX)
             game = await asyncio.to_thread(manifest.parse, data)
-            await node.courier.deliver(sha256)
+            await node.transfers.deliver(sha256)
     except TimeoutError:
         raise Problem("starting", f"bundle {sha256} is still being copied; send the request again") from None
-    except (NotCarried, StoreError) as error:
+    except (TransferFailed, StoreError) as error:
         raise Problem("not_found", f"bundle {sha256} is not in the content store; upload it first ({error})") from None
     except (BundleError, manifest.ManifestError) as error:
         raise Problem("invalid_field", f"bundle {sha256}: {error}") from None

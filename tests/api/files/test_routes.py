@@ -17,11 +17,11 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.data import download as download_module
 from ringraft.data import files as files_module
-from ringraft.data import transfer as courier_module
-from ringraft.data.download import Place
+from ringraft.data import transfer as transfer_module
+from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import Partial, Store
-from ringraft.data.transfer import Courier, NotCarried
+from ringraft.data.transfer import TransferFailed, Transfers
 from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode
 from tests.api.files.content import DATA, kept, sha256
 
@@ -48,14 +48,16 @@ async def own(tmp_path: Path) -> AsyncIterator[Files]:
     files.close()
 
 
-def a_courier(files: Files, session: aiohttp.ClientSession, *urls: str, copies: int = 2, outlives: bool = False) -> Any:
-    return Courier(
+def a_courier(
+    files: Files, session: aiohttp.ClientSession, *urls: str, copies: int = 2, is_durable: bool = False
+) -> Any:
+    return Transfers(
         files,
         session,
-        nodes=lambda: [Place(url) for url in urls],
+        nodes=lambda: [Peer(url) for url in urls],
         credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
         copies=copies,
-        outlives=outlives,
+        is_durable=is_durable,
     )
 
 
@@ -110,11 +112,11 @@ async def test_what_is_not_that_file_gets_no_name(cluster: FakeCluster) -> None:
 async def test_who_may_bring_and_who_may_read(cluster: FakeCluster) -> None:
     known = {"reader-token": Principal("r", Role.READER), "worker-token": Principal("w", Role.WORKER, "w1")}
 
-    class GameInfo(Credentials):
+    class Known(Credentials):
         def principal(self, header: str | None) -> Principal | None:
             return known.get((header or "").removeprefix("Bearer "))
 
-    node = await cluster.add_node("n9", credentials=GameInfo(None))
+    node = await cluster.add_node("n9", credentials=Known(None))
     path = f"/data/file/{sha256(DATA)}"
     async with (
         Asker(node, "reader-token") as reader,
@@ -192,7 +194,7 @@ async def test_one_that_lies_is_passed_over(cluster: FakeCluster, own: Files, tm
     try:
         async with aiohttp.ClientSession() as session:
             for _ in range(6):
-                with pytest.raises(NotCarried, match="cannot be fetched"):
+                with pytest.raises(TransferFailed, match="cannot be fetched"):
                     await a_courier(own, session, url).fetch(name)
             await a_courier(own, session, url, cluster.nodes["n2"].url).fetch(name)
     finally:
@@ -259,7 +261,7 @@ async def test_a_node_that_stops_answering_holds_up_no_file(own: Files, monkeypa
     monkeypatch.setattr(download_module, "LATE_S", 0.05)
     async with aiohttp.ClientSession() as session, Source(DATA) as first, Source(DATA) as second:
         first.is_stuck_from = 1000
-        async with asyncio.timeout(courier_module.PIECE_TIMEOUT_S / 2):
+        async with asyncio.timeout(transfer_module.PIECE_TIMEOUT_S / 2):
             await a_courier(own, session, first.url, second.url).fetch(sha256(DATA))
     assert own.store.has(sha256(DATA))
 
@@ -267,12 +269,12 @@ async def test_a_node_that_stops_answering_holds_up_no_file(own: Files, monkeypa
 @pytest.mark.usefixtures("small_pieces")
 async def test_one_liar_among_several_is_found_and_asked_last_from_then_on(own: Files) -> None:
     async with aiohttp.ClientSession() as session, Source(DATA[::-1]) as liar, Source(DATA) as honest:
-        courier = a_courier(own, session, liar.url, honest.url)
-        await courier.fetch(sha256(DATA))
+        transfers = a_courier(own, session, liar.url, honest.url)
+        await transfers.fetch(sha256(DATA))
         assert own.store.has(sha256(DATA))
         liar.asked.clear()
         honest.data = DATA[:900]
-        await courier.fetch(sha256(DATA[:900]))
+        await transfers.fetch(sha256(DATA[:900]))
         assert liar.asked == []
 
 
@@ -289,27 +291,27 @@ async def test_games_are_brought_to_a_trainer_and_to_nodes_that_stay(
     trainer, *voters = cluster.nodes.values()
     name = await kept(own, tmp_path)
     async with aiohttp.ClientSession() as session:
-        courier = Courier(
+        transfers = Transfers(
             own,
             session,
             nodes=list,
-            homes=lambda sha256: [Place(voter.url) for voter in voters],
-            trainers=lambda: [Place("http://127.0.0.1:1"), Place(trainer.url)],
+            targets=lambda sha256: [Peer(voter.url) for voter in voters],
+            trainers=lambda: [Peer("http://127.0.0.1:1"), Peer(trainer.url)],
             credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
             copies=2,
-            outlives=False,
+            is_durable=False,
         )
-        assert await courier.deliver(name, is_learned_from=True) == [trainer.url, voters[0].url]
+        assert await transfers.deliver(name, is_training_data=True) == [trainer.url, voters[0].url]
         (tmp_path / "model").write_bytes(b"model")
         model = (await own.keep(tmp_path / "model")).sha256
-        assert await courier.deliver(model) == [voter.url for voter in voters]
+        assert await transfers.deliver(model) == [voter.url for voter in voters]
 
 
 async def test_a_silent_node_holds_up_no_item_for_ever(
     cluster: FakeCluster, own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(courier_module, "OFFER_S", 0.01)
-    monkeypatch.setattr(courier_module, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(transfer_module, "RETRY_S", 0.01)
+    monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.1)
     name, url = await kept(own, tmp_path), cluster.nodes["n1"].url
     async with aiohttp.ClientSession() as session:
         assert await a_courier(own, session, "http://127.0.0.1:1", url).deliver(name) == [url]
@@ -320,8 +322,8 @@ async def test_two_that_want_one_file_at_once_both_get_it(cluster: FakeCluster, 
     node = cluster.nodes["n1"]
     names = [await kept(node.files, tmp_path, DATA[first:]) for first in range(4)]
     async with aiohttp.ClientSession() as session:
-        courier = a_courier(own, session, node.url)
-        await asyncio.gather(*(courier.fetch(name) for name in names for _ in range(4)))
+        transfers = a_courier(own, session, node.url)
+        await asyncio.gather(*(transfers.fetch(name) for name in names for _ in range(4)))
     assert all(own.store.has(name) for name in names)
 
 
@@ -340,7 +342,7 @@ async def test_one_that_sends_byte_by_byte_or_an_endless_size_is_left(own: Files
     await server.start_server()
     try:
         async with aiohttp.ClientSession() as session:
-            with pytest.raises(NotCarried, match=r"206|sends 1 bytes"):
+            with pytest.raises(TransferFailed, match=r"206|sends 1 bytes"):
                 await a_courier(own, session, f"http://127.0.0.1:{server.port}").fetch(sha256(DATA))
     finally:
         await server.close()
@@ -361,15 +363,15 @@ async def test_a_disk_that_refuses_is_said(cluster: FakeCluster, monkeypatch: py
 async def test_nobody_there_is_said_and_a_safe_node_needs_nobody(
     own: Files, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(courier_module, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(transfer_module, "PATIENCE_S", 0.0)
     name = await kept(own, tmp_path)
     async with aiohttp.ClientSession() as session:
-        with pytest.raises(NotCarried, match=r"127\.0\.0\.1:1"):
+        with pytest.raises(TransferFailed, match=r"127\.0\.0\.1:1"):
             await a_courier(own, session, "http://127.0.0.1:1").deliver(name)
-        assert await a_courier(own, session, outlives=True).deliver(name) == []
-        with pytest.raises(NotCarried, match=r"http://a\.\.b:1: "):
+        assert await a_courier(own, session, is_durable=True).deliver(name) == []
+        with pytest.raises(TransferFailed, match=r"http://a\.\.b:1: "):
             await a_courier(own, session, "http://a..b:1").deliver(name)
-        with pytest.raises(NotCarried, match="no node is known"):
+        with pytest.raises(TransferFailed, match="no node is known"):
             await a_courier(own, session).fetch(sha256(b"unknown"))
 
 

@@ -16,11 +16,11 @@ from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.client import Client
 from ringraft.data import sync
 from ringraft.data.announcer import Announcer
-from ringraft.data.download import Place
+from ringraft.data.download import Peer
 from ringraft.data.inventory import SINCE, Inventory
 from ringraft.data.plan import Plan
 from ringraft.data.store import Store
-from ringraft.data.transfer import Courier
+from ringraft.data.transfer import Transfers
 from ringraft.duties.file_references import referenced
 from ringraft.state.commands import Add, Configure, PinFile
 from ringraft.state.model import Command, NewItem
@@ -42,25 +42,25 @@ class Cluster(FakeCluster):
     async def announcing(self, name: str, **overrides: Any) -> FakeNode:
         node = await self.add_node(name, **SETTINGS, **overrides)
         client = Client([node.url], token=SECRET)
-        courier = Courier(
+        transfers = Transfers(
             node.files,
             node.client,
             nodes=lambda: [self.place(other) for other in self.nodes if other != name],
             credential=lambda place, method, path, body: {"Authorization": f"Bearer {SECRET}"},
             copies=3,
-            outlives=True,
+            is_durable=True,
         )
         self.clients.append(client)
-        self.announcers[name] = Announcer(name, node.files, courier, client, place=self.place, every_s=10.0)
+        self.announcers[name] = Announcer(name, node.files, transfers, client, locate=self.place, every_s=10.0)
         return node
 
-    def place(self, name: str) -> Place:
-        return Place(self.nodes[name].url, name)
+    def place(self, name: str) -> Peer:
+        return Peer(self.nodes[name].url, name)
 
     async def round(self) -> None:
         """Everybody tells, the leader plans, everybody does it and tells of that."""
         for announcer in self.announcers.values():
-            while await announcer.tell():
+            while await announcer.announce():
                 pass
         assert self.leader is not None
         keeper = self.nodes[self.leader].keeper
@@ -68,7 +68,7 @@ class Cluster(FakeCluster):
         await keeper.carry_out(looks=True)
         for _ in range(2):
             for announcer in self.announcers.values():
-                await announcer.tell()
+                await announcer.announce()
                 await asyncio.gather(*announcer._fetching.values())
 
     def holders(self, name: str) -> list[str]:
@@ -109,7 +109,7 @@ async def test_copies_that_were_lost_with_a_disk_are_made_again(cluster: Cluster
     cluster.nodes["n1"].files.store.remove(name)
     await cluster.round()
     assert cluster.holders(name) == ["n1", "n2", "n3"]
-    assert cluster.announcers["n1"].courier.synced_bytes["copy"] == len(DATA)
+    assert cluster.announcers["n1"].transfers.synced_bytes["copy"] == len(DATA)
     async with Asker(cluster.nodes["n3"]) as ask:
         _, status, headers = await ask.get("/sync/status")
         assert (status["files"], status["by_copies"], status["coming"]) == (1, {"2": 1}, 0)
@@ -141,7 +141,7 @@ async def test_old_files_go_unless_an_item_or_a_pin_names_them(cluster: Cluster,
     cluster.lead("n1")
     async with Asker(cluster.nodes["n3"]) as ask:
         for announcer in cluster.announcers.values():
-            while await announcer.tell():
+            while await announcer.announce():
                 pass
         _, plan, _ = await ask.get("/sync/plan")
         assert {(one["sha256"], one["why"]) for one in plan["removals"]} == {(names[0], "expired")}
@@ -171,14 +171,14 @@ async def test_an_old_file_that_is_brought_again_is_as_young_as_a_new_one(cluste
         announcer._inventory._folders.clear()
     cluster.lead("n1")
     for announcer in cluster.announcers.values():
-        while await announcer.tell():
+        while await announcer.announce():
             pass
     async with Asker(cluster.nodes["n3"]) as ask:
         assert (await ask.get("/sync/plan"))[1]["removals_count"] == 3
         status, taken, _ = await ask.ask("PUT", f"/data/file/{name}", data=DATA)
         assert (status, taken["is_whole"]) == (200, True)
         assert not await cluster.nodes["n3"].files.expire(name), "a removal that is on its way comes too late"
-        await cluster.announcers["n3"].tell()
+        await cluster.announcers["n3"].announce()
         assert (await ask.get("/sync/plan"))[1]["removals_count"] == 0
 
 
@@ -186,14 +186,14 @@ async def test_what_is_pinned_or_named_after_the_plan_stays(cluster: Cluster, tm
     names = [await kept(cluster.nodes["n1"].files, tmp_path, data) for data in (b"old", b"pinned", b"named")]
     for name in names:
         age(cluster, name)
-    await cluster.announcers["n1"].tell()
+    await cluster.announcers["n1"].announce()
     cluster.append(Command(Add(NewItem("training", msgpack.packb({})))))
     keeper = cluster.nodes["n2"].keeper
     assert keeper is not None
     assert {one.sha256 for one in (await keeper.carry_out(looks=True)).removals} == set(names)
     cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
     cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
-    await cluster.announcers["n1"].tell()
+    await cluster.announcers["n1"].announce()
     assert [cluster.holders(name) for name in names] == [[], ["n1"], ["n1"]]
 
 
@@ -226,7 +226,7 @@ async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
 ) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
     age(cluster, name)
-    await cluster.announcers["n1"].tell()
+    await cluster.announcers["n1"].announce()
     keeper = cluster.nodes["n2"].keeper
     assert keeper is not None
     said = {"node_id": "n1", "catalog": keeper.catalog.catalog_id, "is_all": True, "room_bytes": 9}
@@ -265,11 +265,11 @@ async def test_a_name_is_found_wherever_it_stands_in_a_text(cluster: Cluster) ->
 
 
 async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
-    class GameInfo(Credentials):
+    class Known(Credentials):
         def principal(self, header: str | None) -> Principal | None:
             return Principal("w", Role.WORKER, "w1")
 
-    node = await cluster.add_node("n9", credentials=GameInfo(None))
+    node = await cluster.add_node("n9", credentials=Known(None))
     cluster.lead("n9")
     cluster.append(Command(Configure(node.settings.limits())))
     said = {"node_id": "w1", "is_all": True, "room_bytes": 5, "files": [], "gone": []}
@@ -285,11 +285,11 @@ async def test_a_worker_tells_of_its_own_files_only(cluster: Cluster) -> None:
 async def test_an_item_of_sync_waits_until_no_copy_lacks(cluster: Cluster, tmp_path: Path) -> None:
     name = await kept(cluster.nodes["n1"].files, tmp_path)
     for announcer in cluster.announcers.values():
-        await announcer.tell()
+        await announcer.announce()
     running = asyncio.create_task(sync.run(cluster.clients[2], {}))
     while not running.done():
         for announcer in cluster.announcers.values():
-            await announcer.tell()
+            await announcer.announce()
         keeper = cluster.nodes["n2"].keeper
         assert keeper is not None
         await keeper.carry_out(looks=False)

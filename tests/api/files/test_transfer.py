@@ -68,13 +68,13 @@ async def test_an_upload_recovers_from_a_damaged_part(queue, nodes, file):
 async def test_an_upload_that_no_other_node_takes_is_an_error(queue, nodes, file, monkeypatch):
     for name in ("n2", "n3"):
         monkeypatch.setattr(nodes[name].files.store, "_file_bytes_max", 10)
-    with pytest.raises(ApiError, match="no other node has taken a copy"):
+    with pytest.raises(ApiError, match="no other node accepted a copy"):
         await queue.put_file(file)
 
 
 async def test_a_name_travels_with_a_fetched_copy(nodes, file):
     await nodes["n3"].files.keep(file)
-    await nodes["n1"].courier.fetch(SHA256)
+    await nodes["n1"].transfers.fetch(SHA256)
     assert nodes["n1"].files.store.name(SHA256).text == file.name
 
 
@@ -101,7 +101,7 @@ async def test_a_damaged_copy_is_passed_over_and_never_delivered(queue, nodes, f
     nodes["n1"].files.store.path(SHA256).write_bytes(DATA[::-1])
     with pytest.raises(TransferError, match="the copy on n1 is damaged"):
         await queue.get_file(SHA256, tmp_path / "to" / "x")
-    with pytest.raises(ApiError, match="no node that answers has"):
+    with pytest.raises(ApiError, match="no reachable node has"):
         await queue.get_file("0" * 64, tmp_path / "to" / "x")
     assert os.listdir(tmp_path / "to") == []
     await nodes["n2"].files.keep(file)
