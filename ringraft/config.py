@@ -1,7 +1,7 @@
-"""Reads the settings of a process from its layers, and says everything that is wrong with them at once.
+"""Loads a process's settings from all sources, and reports all errors at once.
 
-Command line > ``RINGRAFT_SECTION__KEY`` > the seed's ``P2P_*`` and ``RINGRIFT_*`` names > files, the
-later over the earlier > ``config/defaults.yaml``. The only module that reads the environment.
+Precedence: command line, ``RINGRAFT_SECTION__KEY``, the legacy ``P2P_*`` and ``RINGRIFT_*`` variables, files (later
+ones win), ``config/defaults.yaml``. This is the only module that reads the environment.
 """
 
 from __future__ import annotations
@@ -75,22 +75,22 @@ ENV_RESERVED = frozenset(
     {"RINGRAFT_ADDR", "RINGRAFT_TOKEN", "RINGRAFT_TOKEN_FILE", "RINGRAFT_PYTHON", "RINGRAFT_VENV", ENV_FAILPOINT}
     | {"RINGRAFT_CA_FILE", "RINGRAFT_LOCK_TOKEN"}
 )
-"""Names that the command line and the scripts read; no settings."""
+"""Variables of the command line and the scripts. They are not settings."""
 ENV_EXECUTOR = frozenset(
     f"RINGRAFT_{name}" for name in ("ITEM_FILE", "RESULT_FILE", "ERROR_FILE", "PROGRESS_FILE", "OUTPUT_DIR")
 )
-"""What a worker tells the program it runs; a command that such a program starts must not trip over it."""
+"""Variables that a worker sets for its programs. A ringraft command started by such a program ignores them."""
 
 SERVICE_NAME = re.compile(r"(?!.*__)\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)")
 SERVICE_URL = re.compile(r"(tcp|udp|sctp)://\S+:\d+")
 """Kubernetes sets variables with these names, and ``NAME_PORT`` with this value, for each Service of a namespace."""
 
 ON, OFF = ("true", "1", "yes", "on"), ("false", "0", "no", "off")
-"""How a switch in the environment is written."""
+"""The accepted spellings of a boolean variable."""
 
 
 class ConfigError(Exception):
-    """Settings that no node should start with. ``faults`` has one sentence for each thing wrong."""
+    """The settings are invalid. ``faults`` has one message per error."""
 
     def __init__(self, faults: Sequence[str]) -> None:
         super().__init__("; ".join(faults))
@@ -99,7 +99,7 @@ class ConfigError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Given:
-    """One value as somebody wrote it."""
+    """One value before conversion, with its source."""
 
     key: str
     raw: Any
@@ -114,11 +114,10 @@ def load_settings(
     env: Mapping[str, str] | None = None,
     files: Sequence[Path] = (),
 ) -> Settings:
-    """The settings of this process.
+    """Load and validate the settings.
 
-    ``overrides`` are the command line's values by ``section.key``; a text is read as a flag's text is.
-    ``env`` is the environment, the process's own when None. A later file wins over an earlier one.
-    ConfigError lists every fault.
+    ``overrides`` are command-line values by ``section.key``; strings are parsed like flags. ``env`` defaults to the
+    process's environment. Later files override earlier ones. Raises ConfigError with every error.
     """
     environ, values = _without_services(os.environ if env is None else env), Values()
     given = [
@@ -139,7 +138,7 @@ def load_settings(
 
 
 def default_files() -> list[Path]:
-    """The files that are read when none is named, those that exist, weakest first."""
+    """Return the existing default configuration files, lowest precedence first."""
     system = Path("/etc/ringraft")
     candidates = [
         system / "ringraft.yaml",
@@ -151,7 +150,7 @@ def default_files() -> list[Path]:
 
 
 def defaults_text() -> str:
-    """``config/defaults.yaml`` as it stands: inside an installed package, or beside the package in a checkout."""
+    """Return the text of ``config/defaults.yaml``, from the installed package or from the checkout."""
     packaged = package_files("ringraft") / "defaults.yaml"
     if packaged.is_file():
         return packaged.read_text("utf-8")
@@ -159,17 +158,17 @@ def defaults_text() -> str:
 
 
 def failpoint() -> str | None:
-    """``name:count:action`` of the point at which a test wants this process to fail; None outside of tests."""
+    """Return the failpoint that a test has armed, as ``name:count:action``, or None."""
     return os.environ.get(ENV_FAILPOINT)
 
 
 def environment_with(**more: str) -> dict[str, str]:
-    """This process's whole environment and ``more``, for a command of the user's that runs below it."""
+    """Return this process's environment plus ``more``, for a user's child command."""
     return {**os.environ, **more}
 
 
 def inherited_environment() -> dict[str, str]:
-    """This process's environment without ringraft's settings, for a child that is told its own by flags."""
+    """Return this process's environment without ringraft's settings, for a child that is configured by flags."""
     aliases = {name for name, *_ in (*ALIASES, *SWITCHES)}
     return {
         name: value
@@ -201,7 +200,7 @@ def _from_defaults(given: Sequence[_Given]) -> Iterator[_Given]:
         yield _Given(key, raw, "default", DEFAULT_RANK)
     said = [g for g in sorted(given, key=lambda g: g.rank) if g.key == "membership.profile"]
     profile = str(said[-1].raw).strip().lower() if said else "lan"
-    for key, raw in settings_document(profiles.get(profile)).values.items():
+    for key, raw in settings_document(profiles.get("legacy" if profile == "seed" else profile)).values.items():
         yield _Given(key, raw, f"profile {profile}", PROFILE_RANK)
 
 
@@ -231,7 +230,7 @@ def _from_aliases(environ: Mapping[str, str], warnings: list[str]) -> Iterator[_
 
 
 def _contradictions(values: Values, environ: Mapping[str, str]) -> Iterator[str]:
-    """Switches that are off beside a value that needs them."""
+    """Yield an error for each legacy switch that is off although the selected mode needs it."""
     for name, key, _ in SWITCHES:
         value = str(values.by_key[key])
         if environ.get(name, "").strip().lower() in OFF and value in NEEDED_BY.get(name, ()):
@@ -243,7 +242,7 @@ def _contradictions(values: Values, environ: Mapping[str, str]) -> Iterator[str]
 
 
 def _alias_warning(name: str, key: str) -> str:
-    return f"{name} is read as {key}; its name here is {ENV_PREFIX}{key.upper().replace('.', '__')}"
+    return f"{name} is read as {key}; its current name is {ENV_PREFIX}{key.upper().replace('.', '__')}"
 
 
 def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_Given]:
@@ -278,7 +277,7 @@ def _take(given: _Given, values: Values) -> None:
 
 
 def _doubt_meant(name: str, values: Values) -> None:
-    """A name that nobody knows stands for another setting, which has not got its value."""
+    """After a misspelled name, mark the setting that was probably meant as uncertain."""
     if meant := closest(name, setting_types()):
         values.doubt(meant)
 

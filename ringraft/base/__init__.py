@@ -1,1 +1,1 @@
-"""Small building blocks that depend on no other package of ringraft."""
+"""Small building blocks that several packages share."""

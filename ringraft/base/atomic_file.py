@@ -1,4 +1,4 @@
-"""Files that are whole or not there, also after a power cut."""
+"""Atomic, durable file replacement."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from pathlib import Path
 
 
 def write_durably(path: Path, data: bytes | memoryview) -> None:
-    """Replace ``path`` by ``data`` and return once both content and name are on the disk.
+    """Replace ``path`` with ``data``, and fsync both the file and its directory.
 
-    Raises OSError; then the old file, if there was one, is untouched.
+    Raises OSError, in which case the old file is unchanged.
     """
     temporary = path.with_name(path.name + ".tmp")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -25,7 +25,7 @@ def write_durably(path: Path, data: bytes | memoryview) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Fsync a directory, so that changes to its entries survive a power failure."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

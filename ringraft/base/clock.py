@@ -1,4 +1,4 @@
-"""Time as something that is passed in, so that a test can turn it."""
+"""An injectable clock, so that tests can control time."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Two kinds of time: one that only moves forward, and one that people read."""
+    """Monotonic time and wall-clock time."""
 
     def monotonic_s(self) -> float:
-        """Seconds since an unspecified start; never goes back. Time-outs and log time use it."""
+        """Return monotonic seconds. Timeouts and log time use this clock."""
         ...
 
     def monotonic_ms(self) -> int:
-        """The same in whole milliseconds."""
+        """Return monotonic time in whole milliseconds."""
         ...
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970 UTC; may jump, so nothing ends because of it."""
+        """Return Unix time in milliseconds. This clock can jump, so no lease depends on it."""
         ...
 
 
@@ -36,7 +36,7 @@ class SystemClock:
 
 
 class TurnableClock:
-    """A clock that stands still until somebody turns it."""
+    """A clock for tests that moves only when it is advanced."""
 
     def __init__(self, *, monotonic_s: float = 0.0, wall_ms: int = 1_700_000_000_000) -> None:
         self._monotonic_s = monotonic_s

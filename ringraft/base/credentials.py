@@ -23,7 +23,7 @@ ANNOTATED = re.compile(r"((?:rrt|whsec)_\S+)\s+#.*")
 
 
 class CredentialError(ValueError):
-    """Why there is no usable credential. The text follows the name of the file and never quotes its content."""
+    """There is no usable credential. The message is written to follow a file name, and never quotes the content."""
 
 
 def parse_credentials(text: str) -> list[str]:

@@ -1,7 +1,7 @@
-"""When a schedule comes next: cron expressions in a time zone, and plain intervals.
+"""Computes a schedule's next due time, from a cron expression in a time zone or from an interval.
 
-Cron is read as Debian's cron does it, daylight saving included: a time that does not exist comes when the clock
-has jumped over it, one that exists twice comes once unless it is every hour's.
+Daylight saving is handled as in Debian's cron. A skipped time fires right after the jump. A repeated time fires once,
+unless the expression matches every hour.
 """
 
 from __future__ import annotations
@@ -15,33 +15,33 @@ from ringraft.state.records import ScheduleOrder
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 LAST_WALL_MS = 4_102_444_800_000
-"""The year 2100: nobody waits for what comes after."""
+"""The year 2100. Later times count as never."""
 
 
 class BadTimes(ValueError):
-    """A cron expression or time zone that says nothing; ``pointer`` is the field."""
+    """An invalid cron expression or time zone. ``pointer`` is the JSON pointer of the field."""
 
-    def __init__(self, pointer: str, told: str) -> None:
-        super().__init__(told)
+    def __init__(self, pointer: str, message: str) -> None:
+        super().__init__(message)
         self.pointer = pointer
 
 
 def check(order: ScheduleOrder) -> None:
-    """Raises BadTimes where the order's cron or zone cannot be read."""
+    """Raise BadTimes if the order's cron expression or time zone is invalid."""
     zone = _zone(order.time_zone)
     if order.cron:
         _cron(order.cron, datetime.now(zone))
 
 
 def next_after(order: ScheduleOrder, wall_ms: int, *, from_wall_ms: int | None = None) -> int | None:
-    """The first of its times after ``wall_ms``, or None when none comes any more. Raises BadTimes.
+    """Return the first due time after ``wall_ms``, or None if there is none. Raises BadTimes.
 
-    Intervals are counted from ``from_wall_ms``, a time at which it came, or from ``wall_ms`` itself.
+    Intervals count from ``from_wall_ms``, an earlier due time, or else from ``wall_ms``.
     """
     if order.every_ms is not None:
         start_ms = wall_ms if from_wall_ms is None else from_wall_ms
         return start_ms + order.every_ms * (max(0, wall_ms - start_ms) // order.every_ms + 1)
-    # To the second below, in the zone: what comes later than that instant comes later than ``wall_ms`` too.
+    # Rounding down to whole seconds is safe, because cron times are whole seconds.
     found = _cron(order.cron, (EPOCH + timedelta(seconds=wall_ms // 1000)).astimezone(_zone(order.time_zone)))
     moment = next(found, None)
     if moment is None:
@@ -54,12 +54,12 @@ def _cron(expression: str, start: datetime) -> CronSim:
     try:
         return CronSim(expression, start)
     except CronSimError as fault:
-        told = f"{expression!r} is no cron expression of five fields ({fault}): say it as in '*/15 * * * *'"
-        raise BadTimes("/cron", told) from None
+        message = f"{expression!r} is not a cron expression ({fault}); use five fields, such as '*/15 * * * *'"
+        raise BadTimes("/cron", message) from None
 
 
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
-        raise BadTimes("/time_zone", f"{name!r} is no time zone this node knows; say Europe/Berlin or UTC") from None
+        raise BadTimes("/time_zone", f"{name!r} is not a known time zone; use one like Europe/Berlin or UTC") from None

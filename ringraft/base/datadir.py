@@ -1,8 +1,7 @@
-"""Who this node is, kept in its data directory: one lock file and ``cluster.json``.
+"""The data directory: its lock, and the node's identity in ``cluster.json``.
 
-Identity is the node id and an incarnation that rises by one at each start, never an address. The
-directory also carries a random data id, so that a directory that was emptied is not taken for the
-old one.
+A node is identified by its id and an incarnation that rises at each start, never by its address. The directory also has
+a random data id, so that an emptied directory is not mistaken for the old one.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ log = logging.getLogger(__name__)
 IDENTITY_FILE = "cluster.json"
 LOCK_FILE = "lock"
 LOG_DIRECTORIES = ("log", "snapshot")
-"""Where a log may lie; without an identity beside it nobody can tell whose it is."""
+"""The directories of the Raft log. They must not exist without an identity file."""
 SEAT_FILE = "log/seat"
-"""Written once the log has met others; see ``consensus/storage/voter_status.py``."""
+"""Written once the voter has joined a cluster. See ``consensus/storage/voter_status.py``."""
 RESET_FILE = "reset"
-"""It is there: what the directory keeps of the cluster is to be removed at the next start."""
+"""If this file exists, the cluster's data is removed from the directory at the next start."""
 RESET_DIRECTORIES = (*LOG_DIRECTORIES, "runs")
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 DIRECTORY_MODE = 0o700
@@ -38,26 +37,26 @@ FILE_MODE = 0o600
 
 
 class StartRefused(Exception):
-    """This process must not start; one sentence says why and what to do (exit code 2)."""
+    """The process refuses to start (exit code 2). The message gives the reason and the next step."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """``cluster_id`` is None at a worker that has not met its cluster yet."""
+    """A node's identity. ``cluster_id`` is None on a worker that has not reached its cluster yet."""
 
     cluster_id: str | None
     node_id: str
     data_id: str
     incarnation: int
     founding_id: str | None = None
-    """Of the cluster that a worker met: which of those of one cluster id it is."""
+    """On a worker: distinguishes its cluster from other clusters with the same cluster id."""
 
 
 def propose_cluster_id(voters: Mapping[str, str]) -> str:
-    """The cluster id that all founders of one configuration agree on; a single one draws its own.
+    """Return a cluster id that all initial voters derive alike from their names. A single voter gets a random one.
 
-    Two clusters of the same names have the same: which of them a log belongs to says its formation id, and a
-    worker its founding id.
+    Two clusters with the same voter names get the same id. They differ in the random formation id that the first leader
+    writes to the log. Workers store that as the founding id, so their results never reach another cluster.
     """
     if len(voters) == 1:
         return "c-" + secrets.token_hex(8)
@@ -66,7 +65,7 @@ def propose_cluster_id(voters: Mapping[str, str]) -> str:
 
 
 class DataDirectory:
-    """A data directory, held by this process from ``open`` to ``close``."""
+    """A data directory that this process has locked, from ``open`` to ``close``."""
 
     def __init__(self, path: Path, lock: int) -> None:
         self.path = path
@@ -74,7 +73,7 @@ class DataDirectory:
 
     @classmethod
     def open(cls, path: Path) -> DataDirectory:
-        """Make the directory if need be and lock it. Raises StartRefused."""
+        """Create the directory if needed, and lock it. Raises StartRefused."""
         try:
             path.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
             lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
@@ -89,9 +88,11 @@ class DataDirectory:
             raise StartRefused(
                 f"data directory {path} is in use by another process; stop that one, or name another with --data-dir"
             ) from fault
-        if path.stat().st_mode & 0o067:  # Its group may pass through, see worker/user.py.
+        if path.stat().st_mode & 0o067:  # The group may keep execute permission; see worker/user.py.
             path.chmod(DIRECTORY_MODE)
-            log.warning("closed the data directory to other users action=data_dir_mode path=%s mode=0700", path)
+            log.warning(
+                "removed other users' access to the data directory action=data_dir_mode path=%s mode=0700", path
+            )
         return cls(path, lock)
 
     def instance_id(self, identity: Identity) -> str:
@@ -104,13 +105,13 @@ class DataDirectory:
         return hashlib.sha256(f"{identity.data_id} {boot} {lock.st_dev} {lock.st_ino}".encode()).hexdigest()[:32]
 
     def reset_at_start(self) -> None:
-        """Have what this directory keeps of the cluster removed at its next start; durable when this returns."""
+        """Durably mark the directory to be emptied at the next start."""
         self._write(RESET_FILE, {})
 
     def finish_reset(self) -> None:
-        """Do what ``reset_at_start`` asked for; a death in the middle of it is made good by the next start.
+        """Carry out a pending reset. After a crash in the middle, the next start repeats it.
 
-        The name, the incarnation and the files stay; another data id says that this is no longer the copy that counts.
+        The node id, the incarnation and the stored files stay. A new data id tells the cluster that the log is gone.
         """
         if not (self.path / RESET_FILE).exists():
             return
@@ -122,33 +123,32 @@ class DataDirectory:
         if stored is not None:
             self.save(replace(stored, data_id=secrets.token_hex(16)))
         (self.path / RESET_FILE).unlink()
-        log.warning("emptied the data directory, as was asked for action=reset_done path=%s", self.path)
+        log.warning("emptied the data directory, as requested action=reset_done path=%s", self.path)
 
     def close(self) -> None:
-        """Let another process have the directory."""
+        """Release the lock."""
         os.close(self._lock)
 
     def cluster_id(self) -> str | None:
-        """The cluster that this directory belongs to, None while it belongs to none for good.
+        """Return the id of the cluster that this directory is bound to, or None. Raises StartRefused.
 
-        A voter's belongs to one once its log has met others (``log/seat``): a list of voters that was
-        corrected before is not held against it. Raises StartRefused.
+        A voter is bound once it has joined (``log/seat``), so a wrong list of voters can be corrected before that.
         """
         stored = self._read()
         is_settled = not (self.path / LOG_DIRECTORIES[0]).exists() or (self.path / SEAT_FILE).exists()
         return stored.cluster_id if stored is not None and is_settled else None
 
     def identify(self, *, node_id: str, cluster_id: str | None, proposed: str | None = None) -> Identity:
-        """This start's identity: the stored one with its incarnation + 1, or a new one. Changes nothing yet.
+        """Return the identity for this start: the stored one with the next incarnation, or a new one. Writes nothing.
 
-        ``cluster_id`` is the configured one; ``proposed`` is for a directory that belongs to none yet.
-        Raises StartRefused for a directory of another node or cluster.
+        ``cluster_id`` is the configured id, and ``proposed`` is used if the directory is not bound yet. Raises
+        StartRefused if the directory belongs to another node or cluster.
         """
         stored, settled = self._read(), self.cluster_id()
         if stored is None:
             if any((self.path / name).exists() for name in LOG_DIRECTORIES):
                 raise StartRefused(
-                    f"data directory {self.path} holds a log but no {IDENTITY_FILE}, so nobody can tell whose it is; "
+                    f"data directory {self.path} holds a log but no {IDENTITY_FILE}, so its owner is unknown; "
                     f"restore that file, or name an empty directory with --data-dir"
                 )
             return Identity(cluster_id or proposed, node_id, secrets.token_hex(16), 1)
@@ -165,7 +165,7 @@ class DataDirectory:
         return replace(stored, cluster_id=settled or cluster_id or proposed, incarnation=stored.incarnation + 1)
 
     def identity(self) -> Identity | None:
-        """Who this directory belongs to; None when nobody has started here. Raises StartRefused."""
+        """Return the stored identity, or None if no node has started here. Raises StartRefused."""
         return self._read()
 
     def save(self, identity: Identity) -> None:

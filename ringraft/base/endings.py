@@ -1,6 +1,6 @@
-"""What each ending of a task function means for its item. ``ringraft-worker`` and ``client.Worker`` both ask here.
+"""Maps the ways in which a task function can end to outcomes of its item, for all kinds of worker.
 
-Users' own interpreters import this module through ``ringraft.worker.task``: it needs only the standard library of
+Users' own interpreters import this module through ``ringraft.worker.task``, so it needs only the standard library of
 Python 3.10.
 """
 

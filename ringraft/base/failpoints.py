@@ -1,8 +1,7 @@
-"""Named points at which a process can be made to die or its disk to fail, before and after each durable step.
+"""Failpoints: named points before and after each disk operation of the log, at which tests inject crashes and errors.
 
-Every durable step of the log goes through ``Disk``, so the points lie there and cost nothing when none
-is asked for: the node then has no ``FailpointDisk``. ``RINGRAFT_FAILPOINT=name:count:action`` arms one
-in a real process; the simulator arms them by the same names.
+All of the log's I/O goes through ``Disk``, so the points are in a wrapper and cost nothing unless one is armed.
+``RINGRAFT_FAILPOINT=name:count:action`` arms one in a real process. The simulator uses the same names.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ LOG_STEPS = (
     "snapshot.create", "snapshot.write", "snapshot.sync", "snapshot.rename", "snapshot.remove",
     "log.sync_directory", "snapshots.sync_directory",
 )  # fmt: skip
-"""What is written when: a segment of the journal is filled under a temporary name and then appended to."""
+"""The disk operations of the WAL and of snapshots. A segment is filled under a temporary name, then appended to."""
 STEPS = (
     LOG_STEPS
     + tuple(
@@ -34,8 +33,9 @@ STEPS = (
     )
     + ("floor.remove",)
 )
-"""And what else a voter must not forget: its seat, whom it has granted the lease, a change that it has committed, how
-far its journal was synced, its vote floor."""
+"""Adds the operations on a voter's small state files: voter status, lease grant, committed membership change,
+high-water mark and vote floor.
+"""
 
 POINTS = tuple(f"{step}.{moment}" for step in STEPS for moment in ("before", "after"))
 ACTIONS = ("kill", "eio", "enospc")
@@ -49,10 +49,10 @@ _APPENDED = {"write": "append", "truncate": "cut"}
 
 
 def step_of(operation: str, path: Path) -> str | None:
-    """The step that an operation on a file is; None when it has no name.
+    """Return the step name of a file operation, or None if it has none.
 
-    ``operation`` is create, write, reserve, sync, truncate, rename, remove or sync_directory; of a rename
-    ``path`` is the new name.
+    ``operation`` is create, write, reserve, sync, truncate, rename, remove or sync_directory. For a rename, ``path`` is
+    the new name.
     """
     name = path.name
     if operation == "sync_directory":
@@ -69,7 +69,7 @@ def step_of(operation: str, path: Path) -> str | None:
 
 @dataclass(slots=True)
 class Failpoint:
-    """What happens at the ``count``-th time that ``point`` is reached."""
+    """An action that fires when ``point`` is reached for the ``count``-th time."""
 
     point: str
     count: int
@@ -77,7 +77,7 @@ class Failpoint:
 
     @classmethod
     def parse(cls, text: str) -> Failpoint:
-        """Raises ValueError that says what is wrong."""
+        """Parse ``name:count:action``. Raises ValueError with the reason."""
         parts = text.split(":")
         if len(parts) != 3:
             raise ValueError(f"a failpoint is name:count:action, not {text!r}")
@@ -91,7 +91,7 @@ class Failpoint:
         return cls(point, int(count), action)
 
     def reach(self, point: str, path: Path) -> None:
-        """Dies or raises OSError when it is time."""
+        """Count a visit, and kill the process or raise OSError if the failpoint fires."""
         if point != self.point:
             return
         self.count -= 1
@@ -112,11 +112,11 @@ class FailpointDisk:
         self._renamed: dict[Path, Path] = {}
 
     def present(self, path: Path) -> Path:
-        """The name that a file has now which was opened as ``path``."""
+        """Return the current name of a file that was opened as ``path``."""
         return self._renamed.get(path, path)
 
     def around(self, operation: str, path: Path, act: Callable[[], None]) -> None:
-        """Do it, with the points before and after."""
+        """Run ``act`` between its ``before`` and ``after`` points."""
         step = step_of(operation, path)
         if step is None:
             act()

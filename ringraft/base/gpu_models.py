@@ -1,4 +1,4 @@
-"""GPUs as they are sold: what a name alone says of one."""
+"""A table of GPU models: memory size and speed by name."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ __all__ = ["Card", "card", "is_named", "memory_gb", "sold_gb", "with_memory"]
 
 
 class Card(NamedTuple):
-    """A GPU as it is sold."""
+    """The specification of a GPU model."""
 
     vram_gb: float
-    """Of several sizes the usual one."""
+    """The most common memory size."""
     speed: float
-    """10^12 multiplications and additions a second in half precision with sums in single, about."""
+    """Approximate TFLOPS in FP16 with FP32 accumulation."""
     other_sizes_gb: tuple[float, ...] = ()
     """Sizes that it is also sold with under the same name."""
 
@@ -60,7 +60,7 @@ MIG_SLICES: Final = 7
 WITH_PROCESSOR: Final = ("gh200", "gb200", "gb300")
 """A size in these names may be the processor's memory: ``GH200 480GB``."""
 KEPT_SHARE: Final = 0.15
-"""Drivers, error correction and MIG keep up to so much of the memory for themselves."""
+"""Drivers, ECC and MIG reserve up to this share of the memory."""
 
 NVIDIA: Final = re.compile(r"nvidia|geforce|quadro|tesla", re.IGNORECASE)
 USUAL_SIZES_GB: Final = (2, 3, 4, 5, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 72, 80, 96, 141, 144, 192, 288)
@@ -69,7 +69,7 @@ USUAL_KEPT_SHARE: Final = 0.07
 
 
 def card(name: str) -> Card | None:
-    """What is known of a GPU's model, whatever words follow it; None: nothing."""
+    """Look up a GPU's model, ignoring trailing words of the name. Return None if it is unknown."""
     parsed = parse_gpu_name(name)
     if parsed.mig and parsed.memory_gb and parsed.model in CARDS:
         compute_slices = int(re.split("[cg]", parsed.mig)[0])
@@ -83,7 +83,7 @@ def card(name: str) -> Card | None:
 
 
 def memory_gb(name: str) -> float | None:
-    """The memory of a GPU: what its name says (``A100-SXM4-80GB``), else as such a one is sold; None: nobody knows."""
+    """Return a GPU's memory size from its name (``A100-SXM4-80GB``) or from the table. None if it is unknown."""
     parsed, known = parse_gpu_name(name), card(name)
     if parsed.mig is not None:
         return parsed.memory_gb if parsed.mig else None
@@ -94,7 +94,7 @@ def memory_gb(name: str) -> float | None:
 
 
 def sold_gb(name: str, found_gb: float) -> float:
-    """The memory by which people ask for a GPU, where its driver has found a little less: 80 for an H100 with 79.6."""
+    """Round the memory that the driver reports up to the nominal size: 80 for an H100 that reports 79.6."""
     known, said_gb = card(name), memory_gb(name)
     sizes = [*(() if said_gb is None else (said_gb,)), *(known.other_sizes_gb if known else ())]
     near = [size for size in sizes if (1 - KEPT_SHARE) * size <= found_gb <= size]
@@ -104,6 +104,6 @@ def sold_gb(name: str, found_gb: float) -> float:
 
 
 def with_memory(gpu: Mapping[str, Any]) -> dict[str, Any]:
-    """One GPU of a node's capabilities with its memory, if that was not said and the name tells it."""
+    """Fill in ``vram_gb`` of a GPU in a node's capabilities, if it is missing and follows from the name."""
     size_gb = None if gpu.get("vram_gb") is not None else memory_gb(gpu["name"])
     return dict(gpu) if size_gb is None else {**gpu, "vram_gb": size_gb}

@@ -1,8 +1,8 @@
-"""Background loops: one owner that starts, counts and stops them, and says how they do.
+"""Supervises a node's background loops, and reports their health.
 
-A loop's body is a coroutine. One that is *periodic* is called again and again, each time with a deadline; one
-that is *standing* runs until it is cancelled. After a fault that a body does not handle it is begun again, later
-each time: until it does well the fault shows in ``/status`` and ``/health``. When the loop is vital the node ends.
+A periodic loop calls its body repeatedly, each time with a timeout. A standing loop runs its body until it is
+cancelled. After an exception the body is restarted with exponential back-off, and ``/status`` and ``/health`` show the
+error until the loop recovers. If a vital loop fails, the node stops.
 """
 
 from __future__ import annotations
@@ -18,37 +18,37 @@ from ringraft.base.clock import Clock
 log = logging.getLogger(__name__)
 
 STOP_S = 2.0
-"""How long cancelled loops may take to end."""
+"""Time that cancelled loops get to end."""
 
 DEADLINE_S = 60.0
-"""How long one run of a periodic loop may take that names no other time: what hangs is begun anew."""
+"""Default timeout of one run of a periodic loop."""
 
 BACKOFF_BASE_S = 1.0
 BACKOFF_CAP_S = 300.0
-"""From a fault to the next try: doubling, so that what stays broken costs little and fills no log."""
+"""Range of the exponential back-off after a failure."""
 
 STEADY_S = 60.0
-"""A standing loop that has run so long since its last fault does well again."""
+"""A standing loop counts as recovered after running this long without a failure."""
 
 
 @dataclass(slots=True)
 class LoopStats:
-    """How one loop does. Counted in place, by its own task only."""
+    """The status of one loop. Only the loop's own task updates it."""
 
     name: str
     every_s: float | None
     deadline_s: float | None
     vital: bool
     state: str = "running"
-    """``running``, ``waiting`` for its next try after a fault, ``failed`` (a vital one), ``ended`` or ``stopped``."""
+    """``running``, ``waiting`` (in back-off), ``failed`` (a vital loop), ``ended`` or ``stopped``."""
     runs: int = 0
     last_started_s: float | None = None
     last_duration_s: float | None = None
     longest_s: float = 0.0
     failures: int = 0
-    """Since it last did well."""
+    """Consecutive failures."""
     fault: str | None = None
-    """The newest, until it does well."""
+    """The last error. Cleared on recovery."""
     retry_at_s: float | None = None
 
     def does_well(self) -> None:
@@ -73,7 +73,7 @@ class Loops:
         deadline_s: float = DEADLINE_S,
         vital: bool = False,
     ) -> None:
-        """Call ``body`` now and ``every_s`` seconds after each end of it. Longer than ``deadline_s`` is a fault."""
+        """Call ``body`` now, and again ``every_s`` seconds after each run. Exceeding ``deadline_s`` is a failure."""
         self._begin(LoopStats(name, every_s, deadline_s, vital), body)
 
     def standing(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
@@ -81,7 +81,7 @@ class Loops:
         self._begin(LoopStats(name, None, None, vital), body)
 
     async def stop(self, name: str | None = None) -> None:
-        """End one loop, or all; waits at most ``STOP_S`` seconds for them."""
+        """Cancel one loop or all, and wait at most ``STOP_S`` seconds for them."""
         names = list(self._tasks) if name is None else [name] if name in self._tasks else []
         tasks = [self._tasks.pop(each) for each in names]
         for task in tasks:
@@ -90,7 +90,7 @@ class Loops:
             await asyncio.wait(tasks, timeout=STOP_S)
 
     def stats(self) -> dict[str, dict[str, Any]]:
-        """For ``/status``: by name."""
+        """Return the status of each loop by name, for ``/status``."""
         now_s = self._clock.monotonic_s()
         return {
             stats.name: {
@@ -109,7 +109,7 @@ class Loops:
         }
 
     def faults(self) -> list[str]:
-        """One sentence for each loop that does not do well."""
+        """Return one message for each failing loop."""
         return [
             f"loop {stats.name} failed {stats.failures} times in a row: {stats.fault}"
             if stats.failures > 1
@@ -119,14 +119,14 @@ class Loops:
         ]
 
     def _judged(self, stats: LoopStats) -> LoopStats:
-        """A standing loop comes to no end that would say that it does well, but time does."""
+        """Clear the failures of a standing loop that has run for ``STEADY_S``."""
         if stats.every_s is None and stats.state == "running" and stats.last_started_s is not None:
             if self._clock.monotonic_s() - stats.last_started_s >= STEADY_S:
                 stats.does_well()
         return stats
 
     def _begin(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
-        assert stats.name not in self._tasks, f"loop {stats.name} runs already"
+        assert stats.name not in self._tasks, f"loop {stats.name} is already running"
         self._stats[stats.name] = stats
         self._tasks[stats.name] = asyncio.create_task(self._run(stats, body), name=stats.name)
 
@@ -150,7 +150,7 @@ class Loops:
             raise
 
     async def _once(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> Exception | None:
-        """Run it once; the fault that ended it, if one did."""
+        """Run the body once. Return its exception, if any."""
         started_s = self._clock.monotonic_s()
         stats.last_started_s = started_s
         try:
@@ -170,7 +170,7 @@ class Loops:
         return None
 
     async def _back_off(self, stats: LoopStats) -> None:
-        """Wait for the next try: never less than a periodic loop waits anyway."""
+        """Wait before the next attempt, at least as long as the loop's interval."""
         delay_s = min(BACKOFF_CAP_S, BACKOFF_BASE_S * 2.0 ** min(stats.failures - 1, 30))
         delay_s = max(delay_s, stats.every_s or 0.0)
         stats.state, stats.retry_at_s = "waiting", self._clock.monotonic_s() + delay_s

@@ -1,1 +1,1 @@
-"""The parts of ``ringraft.config``: the tree, its types and rules, and the forms a value arrives in."""
+"""The implementation of ``ringraft.config``: setting types, parsing, derived values and validation."""

@@ -1,4 +1,4 @@
-"""Names that the seed's users have in their environment, and the settings they mean."""
+"""Legacy environment variables, and the settings that they map to."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ ALIASES: tuple[tuple[str, str], ...] = (
     ("P2P_DATA_DIR", "node.data_dir"),
     ("P2P_LOG_LEVEL", "node.log_level"),
 )
-"""(variable, key). Of two for one key the later wins."""
+"""(variable, setting). If two variables set one setting, the later entry wins."""
 
 SWITCHES: tuple[tuple[str, str, str], ...] = (
     ("RINGRIFT_RAFT_ENABLED", "consensus.mode", "raft"),
     ("RINGRIFT_SWIM_ENABLED", "membership.mode", "swim"),
 )
-"""(variable, key, the value it means when true). The mode's own variable beats it."""
+"""(variable, setting, the value that "true" stands for). The mode's own variable overrides it."""
 
 NEEDED_BY: dict[str, tuple[str, ...]] = {
     "RINGRIFT_RAFT_ENABLED": ("raft", "hybrid"),
     "RINGRIFT_SWIM_ENABLED": ("swim", "hybrid"),
 }
-"""A switch that is off, and the values of its key that cannot do without it."""
+"""For each switch, the values of its setting that conflict with turning it off."""
 
 WITHOUT_EFFECT: tuple[str, ...] = ()
-"""Known, and without a meaning in this version."""
+"""Legacy variables that are accepted with a warning and ignored."""

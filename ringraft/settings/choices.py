@@ -1,4 +1,4 @@
-"""What a setting is chosen from, where it is one of a few words."""
+"""Enumerations for the settings that take one of a few words."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ from enum import StrEnum
 
 
 class NodeRole(StrEnum):
-    """What a process does: keep the log, run work, or both."""
+    """A voter replicates the log, and a worker runs items. A node can be both."""
 
     VOTER = "voter"
     WORKER = "worker"
 
 
 class ConsensusMode(StrEnum):
-    """Who leads: the log's own leader, the highest priority by leases, or the log's leader steered to that."""
+    """The leadership policy: Raft's election, the highest priority by leases, or Raft followed by a transfer."""
 
     RAFT = "raft"
     BULLY = "bully"
@@ -21,7 +21,7 @@ class ConsensusMode(StrEnum):
 
 
 class MembershipMode(StrEnum):
-    """Who is alive: by heartbeats, by SWIM, or SWIM for whom it reaches and heartbeats for the rest."""
+    """The failure detector: HTTP heartbeats, SWIM, or SWIM with heartbeats for the nodes that it cannot reach."""
 
     HTTP = "http"
     SWIM = "swim"
@@ -29,7 +29,7 @@ class MembershipMode(StrEnum):
 
 
 class RelayMode(StrEnum):
-    """When a node without a log keeps a connection for others to reach it by: if no voter reaches it, always, never."""
+    """When a worker keeps a relay connection to a voter. ``auto``: if no voter can connect to the worker."""
 
     AUTO = "auto"
     ALWAYS = "always"
@@ -37,7 +37,7 @@ class RelayMode(StrEnum):
 
 
 class GroupUse(StrEnum):
-    """Whether each item has a control group of its own: where that can be had, always or no start, never."""
+    """Whether each item gets its own cgroup. ``auto``: if available. ``required``: else refuse to start."""
 
     AUTO = "auto"
     REQUIRED = "required"
@@ -45,15 +45,17 @@ class GroupUse(StrEnum):
 
 
 class Profile(StrEnum):
-    """Which times to start from."""
+    """A preset of timeouts."""
 
     LAN = "lan"
     WAN = "wan"
+    LEGACY = "legacy"
     SEED = "seed"
+    """An alias of ``legacy``."""
 
 
 class LogLevel(StrEnum):
-    """The standard library's names."""
+    """The level names of Python's ``logging``."""
 
     DEBUG = "DEBUG"
     INFO = "INFO"

@@ -1,6 +1,6 @@
-"""From what people write (YAML values, texts of flags and variables) to the types of the tree.
+"""Converts YAML values, flags and environment variables to the types of the settings.
 
-Every function raises ``Fault`` with a sentence that goes after the key's name: "must be …".
+The functions raise ``Fault`` with a message that follows the setting's name: "must be …".
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ NONE_TEXTS = frozenset({"", "null", "none", "~"})
 
 
 class Fault(ValueError):
-    """One thing wrong with one value; the text follows the key's name."""
+    """One invalid value. The message follows the setting's name."""
 
 
 @cache
 def setting_types() -> Mapping[str, Any]:
-    """Every key, ``section.name``, with the type of its value, in the tree's order."""
+    """Return the type of every setting by ``section.name``, in definition order."""
     sections = get_type_hints(Settings)
     return {
         f"{section}.{name}": hint
@@ -56,7 +56,7 @@ def setting_types() -> Mapping[str, Any]:
 
 
 def closest(name: str, known: Iterable[str]) -> str | None:
-    """The known name that is most likely meant by one that nobody knows."""
+    """Return the known name that is closest to an unknown one, or None."""
     if near := get_close_matches(name, known, n=1, cutoff=0.6):
         return near[0]
     last = name.rpartition(".")[2]
@@ -64,17 +64,17 @@ def closest(name: str, known: Iterable[str]) -> str | None:
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """A hint for a name nobody knows: `` (did you mean raft.heartbeat_ms?)``, or nothing."""
+    """Return a hint such as `` (did you mean raft.heartbeat_ms?)``, or an empty string."""
     near = closest(name, known)
     return "" if near is None else f" (did you mean {near}?)"
 
 
 def convert(key: str, raw: Any, *, text: bool) -> Any:
-    """``raw`` as the type of ``key``. ``text``: it came from a flag or a variable, where all is text."""
+    """Convert ``raw`` to the type of ``key``. ``text`` is True for values from flags and variables."""
     text = text and isinstance(raw, str)
     match key:
         case "node.node_id" if raw is None:
-            return None  # the host's name is found later
+            return None  # The host name is filled in later.
         case "cluster.voters":
             return _voters(_pairs(raw) if text else raw)
         case "cluster.nodes":
@@ -89,7 +89,7 @@ def convert(key: str, raw: Any, *, text: bool) -> Any:
 
 
 def typed(hint: Any, raw: Any, *, text: bool = False, unit: str = "") -> Any:
-    """``raw`` as one plain type of the tree; ``unit`` is the key's last word, tolerated after a number."""
+    """Convert ``raw`` to a simple type. ``unit`` is the setting's suffix, which may follow a number."""
     origin = get_origin(hint)
     if origin is Annotated:
         base, *conditions = get_args(hint)
@@ -126,14 +126,14 @@ def _secret(value: str) -> Secret:
 
 
 def _spelled(raw: Any) -> Any:
-    """A number or truth value as it was typed, for a field that holds text; anything else unchanged."""
+    """Return a number or boolean as it was typed, for a string field. Other values are unchanged."""
     return str(raw).lower() if isinstance(raw, int | float) else raw
 
 
 def _text(raw: Any) -> str:
     raw = _spelled(raw)
     if not isinstance(raw, str):
-        raise Fault(f"must be a text, not {_kind(raw)} {raw!r}; put it in quotes")
+        raise Fault(f"must be a string, not {_kind(raw)} {raw!r}; put it in quotes")
     if not raw.strip():
         raise Fault("must not be empty")
     return raw.strip()
@@ -158,7 +158,7 @@ def _number(hint: type[int] | type[float], raw: Any, *, unit: str = "") -> int |
     value = _number_if_any(raw.strip().removesuffix(unit) if isinstance(raw, str) and unit in ("s", "ms") else raw)
     if (
         isinstance(value, bool) or not isinstance(value, int | float) or value - value != 0
-    ):  # bool is an int, and neither inf nor nan is a number here
+    ):  # bool is an int; inf and nan are refused
         raise Fault(f"must be a number, not {raw!r}")
     if hint is int and value != int(value):
         raise Fault(f"must be a whole number, not {raw!r}")
@@ -166,7 +166,7 @@ def _number(hint: type[int] | type[float], raw: Any, *, unit: str = "") -> int |
 
 
 def _number_if_any(raw: Any) -> Any:
-    """The number that a text spells; anything else unchanged, for the caller's own check to refuse."""
+    """Parse a string as a number. Return other values unchanged, for the caller to refuse."""
     try:
         number = _parse_number(raw) if isinstance(raw, str) else raw
     except ValueError:
@@ -201,7 +201,7 @@ def _choice(hint: type[StrEnum], raw: Any) -> StrEnum:
 
 def _tuple(hint: Any, raw: Any, *, text: bool) -> tuple[Any, ...]:
     if text:
-        # ``a,b`` and as in a file ``[a, b]``; an address in brackets has its port behind them.
+        # Accept ``a,b`` and ``[a, b]``. An IPv6 address in brackets ends with its port, so it does not match.
         is_yaml = re.fullmatch(r"\s*\[.*\]\s*", raw, re.DOTALL)
         raw = _yaml(raw) if is_yaml else [part.strip() for part in raw.split(",") if part.strip()]
     if not isinstance(raw, list | tuple):
@@ -261,7 +261,7 @@ def _address(value: str) -> str:
 
 
 def _kind(raw: Any) -> str:
-    names = {bool: "a truth value", int: "a number", float: "a number", list: "a list", dict: "a map"}
+    names = {bool: "a boolean", int: "a number", float: "a number", list: "a list", dict: "a map"}
     return names.get(type(raw), "nothing" if raw is None else type(raw).__name__)
 
 
@@ -311,7 +311,7 @@ def _nodes(raw: Any) -> dict[str, NodeEntry]:
 
 
 def is_note(name: Any) -> bool:
-    """Whether the name of a field or section says that it is the user's own."""
+    """Return True if a field or section name marks a user's own note."""
     return str(name).lower() in NOTE_NAMES or str(name).startswith(("x-", "_"))
 
 
@@ -363,7 +363,7 @@ def _capabilities(raw: Any) -> dict[str, Any]:
     except TypeError as error:
         fault = str(error)
     if fault is not None:
-        raise Fault(f"has a fault: {fault}, as in {{gpus: [{{name: RTX 4090}}], cpus: 8}}")
+        raise Fault(f"is invalid: {fault}; for example {{gpus: [{{name: RTX 4090}}], cpus: 8}}")
     return found
 
 
@@ -379,7 +379,7 @@ def _executors(raw: Any) -> dict[str, dict[str, Any]]:
         if command is not None and not (
             isinstance(command, list) and command and all(isinstance(word, str) for word in command)
         ):
-            raise Fault(f"entry {name}: command must be a list of texts, [program, argument…]; no shell reads it")
+            raise Fault(f"entry {name}: command must be a list of strings, [program, argument…]; no shell is used")
         executors[name] = executor
     return executors
 
@@ -394,7 +394,7 @@ def _rates(raw: Any) -> dict[str, float]:
     rates: dict[str, float] = {}
     for name, value in _mapping(raw).items():
         if not isinstance(name, str) or name.count("/") != 1:
-            raise Fault(f"must be a map of TYPE/CONFIG to units an hour, and {name!r} is no TYPE/CONFIG")
+            raise Fault(f"must be a map of TYPE/CONFIG to units per hour, and {name!r} is not TYPE/CONFIG")
         try:
             rates[name] = typed(Annotated[float, Range(0, RATE_MAX)], value)
         except Fault as fault:

@@ -1,4 +1,4 @@
-"""What follows from what was said: names, addresses and roles that a person need not spell out."""
+"""Derives the settings that the user left out: node id, addresses, roles and timeouts."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from ringraft.settings.convert import NODE_ID_CHARS_MAX
 from ringraft.settings.secret import FileSecret, Secret, cluster_secret, one_token
 
 DEFAULT_RANK, PROFILE_RANK, FILE_RANK, ALIAS_RANK, ENV_RANK, FLAG_RANK = range(6)
-"""Where a value comes from; the higher wins."""
+"""The precedence of a value's source. The higher rank wins."""
 
 SWIM_PORT_OFFSET = 1000
 BEATS = {
     "raft.heartbeat_ms": {"raft.election_min_ms": 4.0, "raft.election_max_ms": 20 / 3},
     "membership.heartbeat_s": {"membership.peer_timeout_s": 5.0, "membership.startup_grace_s": 10.0},
 }
-"""Times that follow from a heartbeat, and how many of it they last, where nobody says them."""
+"""Timeouts that scale with a heartbeat interval unless they are set, in heartbeats."""
 SECRET_CHARS_ADVISED = 16
 
 
@@ -34,13 +34,13 @@ FOLLOWING = {
     **dict.fromkeys(("node.node_id", "node.roles", "node.port", "node.bind"), WHERE),
     **dict.fromkeys(("cluster.voters", "cluster.join"), WHERE),
 }
-"""How the names of settings begin that may be others once this one can be read."""
+"""For each setting, the name prefixes of the settings that are derived from it."""
 
 
 class Values:
-    """Converted values by ``section.key``, with origin and rank; what ``derive`` reads and completes.
+    """Converted values by ``section.key``, with their origin and rank.
 
-    Where a value could not be read stands the one that it was to replace, so that the rest can be looked at too.
+    An invalid value leaves the previous value in place, so that the other settings can still be checked.
     """
 
     def __init__(self) -> None:
@@ -52,28 +52,28 @@ class Values:
         self._unread: set[str] = set()
 
     def put(self, key: str, value: Any, origin: str, rank: int) -> None:
-        """Set one value; the caller goes from low rank to high."""
+        """Set one value. The caller sets values in order of rising rank."""
         self.by_key[key], self.origins[key], self.ranks[key] = value, origin, rank
 
     def derive(self, key: str, value: Any, origin: str) -> None:
-        """Set what follows from other settings; the rank stays, since nobody said it."""
+        """Set a derived value. The rank is unchanged, because the user did not set it."""
         self.by_key[key], self.origins[key] = value, origin
 
     def doubt(self, name: str) -> None:
-        """Nobody can tell what was meant for a setting, or for all whose names begin with ``name``."""
+        """Mark the settings whose names start with ``name`` as uncertain, because their input was invalid."""
         self._unread |= {name, *(one for key, found in FOLLOWING.items() if key.startswith(name) for one in found)}
 
     def is_certain(self, fault: str) -> bool:
-        """Whether a fault that names the settings it is about is one whatever was meant for those in doubt."""
+        """Return True if an error message mentions no uncertain setting."""
         return not any(name in fault for name in self._unread)
 
     def is_default(self, key: str) -> bool:
-        """Nobody said anything about ``key``."""
+        """Return True if no source has set ``key``."""
         return self.ranks[key] == 0
 
 
 def derive(values: Values) -> None:
-    """Complete ``values`` in place; faults and warnings are collected there."""
+    """Complete ``values`` in place, and add errors and warnings to it."""
     _derive_node_id(values)
     _derive_secrets(values)
     _derive_bind(values)
@@ -126,7 +126,7 @@ def _secret_in(key: str, path: Path, values: Values, make: Callable[[list[str]],
 def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
     found = []
     if any(len(key) < SECRET_CHARS_ADVISED for key in keys):
-        found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; take a longer one")
+        found.append(f"the cluster secret is shorter than {SECRET_CHARS_ADVISED} characters; use a longer one")
     if any(re.search(r"\s#", key) for key in keys):
         found.append("the cluster secret includes the # and what follows it; a comment needs a line of its own")
     if len(keys) > 1 and any(" " in key for key in keys):
@@ -135,7 +135,7 @@ def _secret_warnings(keys: tuple[str, ...]) -> list[str]:
 
 
 def _derive_bind(values: Values) -> None:
-    """``node.port`` replaces the port of a bind that was not said more strongly; a voter's entry fills in a default."""
+    """Apply ``node.port`` unless ``node.bind`` has higher precedence. A default bind takes its voter entry's port."""
     node_id, port = values.by_key["node.node_id"], values.by_key["node.port"]
     host, _ = split_address(values.by_key["node.bind"])
     if port is not None and values.ranks["node.port"] >= values.ranks["node.bind"]:
@@ -204,7 +204,7 @@ def _derive_from_entry(values: Values) -> None:
 
 
 def _derive_times(values: Values) -> None:
-    """Who changes a heartbeat need not change what hangs on it; what a person said stays."""
+    """Scale the timeouts with their heartbeat interval, unless the user has set them."""
     for base, following in BEATS.items():
         heartbeat = values.by_key[base]
         for key, beats in following.items():
@@ -213,7 +213,7 @@ def _derive_times(values: Values) -> None:
 
 
 def _derive_swim(values: Values) -> None:
-    """One rule for the second port."""
+    """Default the SWIM port to the REST port + 1000."""
     host, port = split_address(values.by_key["node.bind"])
     swim_port = port + SWIM_PORT_OFFSET if port else 0
     if values.by_key["membership.swim_bind"] is None and swim_port <= PORT_MAX:
@@ -229,7 +229,7 @@ def _advise(values: Values) -> None:
     voters, node_id, bind = (values.by_key[key] for key in ("cluster.voters", "node.node_id", "node.bind"))
     if len(voters) > 1 and len(voters) % 2 == 0:
         values.warnings.append(
-            f"{len(voters)} voters survive the loss of {(len(voters) - 1) // 2}, no more than {len(voters) - 1} would"
+            f"{len(voters)} voters survive the loss of {(len(voters) - 1) // 2}, the same as {len(voters) - 1} voters"
         )
     elsewhere = [name for name, address in voters.items() if name != node_id and not is_loopback(address)]
     if node_id in voters and elsewhere and is_loopback(bind):

@@ -1,8 +1,8 @@
-"""Configuration files: YAML with nothing said twice, in our form or in the seed's.
+"""Reads configuration files: sections of settings, and host lists.
 
-The seed's form has ``voters:`` (a list of names) and ``nodes:`` (a map; ``port`` is the SSH port);
-an older relative of it says ``p2p_voters:`` and ``hosts:`` with ``ssh_host`` and more. Both become
-``cluster.voters`` and ``cluster.nodes``.
+A host list has ``voters:`` (a list of names) and ``nodes:`` (a map, in which ``port`` is the SSH port). The legacy form
+has ``p2p_voters:`` and ``hosts:``, with ``ssh_host`` and similar fields. Both become ``cluster.voters`` and
+``cluster.nodes``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ API_PORT = 8770
 FILE_BYTES_MAX = 4 * 1024 * 1024
 
 RENAMED = {"ssh_host": "host", "ssh_port": "port", "ssh_user": "user", "ssh_key": "key_file"}
-"""Names of the older form, and ours."""
+"""Legacy field names and their current names."""
 
 IGNORED_TOP = frozenset({"sync_routing", "auto_sync", "elo_sync", "raft_members", "preferred_leader"})
 HOST_LISTS = frozenset({"voters", "p2p_voters", "nodes", "hosts"})
@@ -28,17 +28,17 @@ HOST_LISTS = frozenset({"voters", "p2p_voters", "nodes", "hosts"})
 
 @dataclass(slots=True)
 class Document:
-    """What one file says: values by ``section.key``, and what is wrong or odd about it."""
+    """One file's values by ``section.key``, with its errors and warnings."""
 
     values: dict[str, Any] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unread: set[str] = field(default_factory=set)
-    """How the names of those settings begin that it may say, and nobody can tell; ``""``: of all."""
+    """Name prefixes of the settings that the unreadable parts might have set. ``""`` means all."""
 
 
 def read_document(path: Path) -> Document:
-    """The settings in one file; never raises for what a person may have written."""
+    """Read one file. Invalid content gives errors in the result, never an exception."""
     try:
         raw = path.read_bytes()
         if len(raw) > FILE_BYTES_MAX:
@@ -59,7 +59,7 @@ def _unreadable(path: Path, why: str) -> Document:
 
 
 def settings_document(content: Any) -> Document:
-    """The same for content that is parsed already."""
+    """Like ``read_document``, for content that is already parsed."""
     document = Document()
     if content is None:
         return document
@@ -72,7 +72,7 @@ def settings_document(content: Any) -> Document:
         if section in HOST_LISTS or is_note(section):
             continue
         if section in IGNORED_TOP:
-            document.warnings.append(f"{section} has no meaning here and is ignored")
+            document.warnings.append(f"{section} is not supported and is ignored")
         elif section not in sections:
             known = [*sections, "voters", "nodes"]
             document.faults.append(f"unknown section {section}{nearest(str(section), known)}")
@@ -121,7 +121,7 @@ def _read_node(form: str, name: str, entry: Any, nodes: dict[str, NodeEntry], do
         entry = {RENAMED.get(str(key), key): value for key, value in entry.items()}
         ignored = sorted(str(key) for key in entry if key not in known and not is_note(key))
         if form == "hosts":
-            # The older form carries dozens of fields that mean nothing here; a mistyped one cannot be told apart.
+            # Legacy files have dozens of unused fields, so typos cannot be detected there.
             entry = {key: value for key, value in entry.items() if key in known and value is not None}
     try:
         nodes[name] = node_entry(name, entry)
@@ -137,7 +137,7 @@ def _voter_addresses(voters: list[Any], nodes: Mapping[str, NodeEntry], document
     addresses: dict[str, str] = {}
     for voter in (str(one) if isinstance(one, int | float) else one for one in voters):
         if not isinstance(voter, str):
-            document.faults.append(f"voters must be a list of node names, and {voter!r} is not a text")
+            document.faults.append(f"voters must be a list of node names, and {voter!r} is not a string")
         elif voter in addresses:
             document.faults.append(f"voters names {voter} twice")
         elif voter in nodes:

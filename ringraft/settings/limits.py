@@ -1,6 +1,6 @@
-"""Which settings bound the cluster's state, and how the log says each.
+"""Maps the cluster-wide settings to the ``Limits`` record in the log.
 
-They count when the log is new; from then on ``POST /admin/config`` changes them for all nodes at once.
+These settings apply when a cluster is created. Later, ``POST /admin/config`` changes them for all nodes.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ LIMIT_OF: Final[Mapping[str, str]] = {
     **{f"queue.{one.name}": one.name for one in fields(Limits) if one.name not in _OTHERWISE.values()},
     **_OTHERWISE,
 }
-"""The limit that each of these settings stands for; a limit not named above has its own name under ``queue``."""
+"""The field of ``Limits`` for each setting. Fields not listed above have the same name in ``queue``."""
 
 
 def to_limit(key: str, value: Any) -> int:
-    """What the log says for this value of a setting."""
+    """Convert a setting's value to its value in ``Limits``."""
     return round(value * 1000) if _is_in_ms(key) else int(value)
 
 
 def to_setting(limits: Limits, key: str) -> int | float:
-    """The setting's value by the log's limits."""
+    """Return a setting's value from ``Limits``."""
     value: int = getattr(limits, LIMIT_OF[key])
     return value / 1000 if _is_in_ms(key) else value
 

@@ -1,4 +1,4 @@
-"""What must hold between settings, each rule a sentence for the person who broke it."""
+"""Validation rules that involve more than one setting."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from ringraft.settings.tree import Settings
 
 
 def broken_rules(settings: Settings) -> Iterator[str]:
-    """What does not fit together, a sentence each, naming the settings it is about, their values and what to do.
+    """Yield one message per broken rule, with the settings, their values and the next step.
 
-    By these names it is left out while one of them could not be read, so a sentence names all it has looked at.
+    A message must name every setting that its rule reads. It is suppressed if one of those settings was invalid.
     """
     raft, member, lease, http = settings.raft, settings.membership, settings.lease, settings.http
     if raft.election_min_ms <= 3 * raft.heartbeat_ms:
@@ -24,7 +24,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if raft.election_max_ms <= raft.election_min_ms:
         yield (
             f"raft.election_max_ms ({raft.election_max_ms}) must exceed raft.election_min_ms ({raft.election_min_ms}), "
-            "so that voters do not stand for election all at once"
+            "so that the voters' election timeouts differ"
         )
     if lease.default_s * 1000 <= 2 * raft.election_max_ms:
         yield (
@@ -47,7 +47,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if campaign.pending_low >= campaign.pending_high:
         yield (
             f"campaign.pending_low ({campaign.pending_low}) must be below campaign.pending_high "
-            f"({campaign.pending_high}), so that holding campaigns does not flicker"
+            f"({campaign.pending_high}), so that campaigns do not flap between held and active"
         )
     scaling = settings.scaling
     if scaling.workers_min > scaling.workers_max:
@@ -55,7 +55,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if member.peer_timeout_s <= 2 * member.heartbeat_s:
         yield (
             f"membership.peer_timeout_s ({member.peer_timeout_s:g}) must exceed 2 × membership.heartbeat_s "
-            f"({member.heartbeat_s:g}), so that one lost heartbeat kills nobody"
+            f"({member.heartbeat_s:g}), so that one lost heartbeat marks no node dead"
         )
     if http.request_timeout_s > http.request_timeout_max_s:
         yield (
@@ -65,7 +65,7 @@ def broken_rules(settings: Settings) -> Iterator[str]:
     if http.batch_body_bytes_max > raft.entry_bytes_max:
         yield (
             f"http.batch_body_bytes_max ({http.batch_body_bytes_max}) must not exceed raft.entry_bytes_max "
-            f"({raft.entry_bytes_max}): a batch travels in one log entry"
+            f"({raft.entry_bytes_max}): a batch must fit in one log entry"
         )
     if http.body_bytes_max > http.batch_body_bytes_max:
         yield (
@@ -105,7 +105,7 @@ def _broken_swim(settings: Settings) -> Iterator[str]:
     if auth.secret is None and auth.token is not None and member.mode is MembershipMode.SWIM:
         yield (
             "membership.mode swim needs the cluster secret, and this node has a token only; set auth.secret_file, "
-            "or use hybrid, which judges it by its heartbeats"
+            "or use hybrid, which falls back to heartbeats"
         )
     if member.swim_advertise is not None and split_address(member.swim_advertise)[1] == 0:
         yield f"membership.swim_advertise {member.swim_advertise}: port 0 cannot be reached; name the port"
@@ -116,7 +116,7 @@ def _broken_leases(settings: Settings) -> Iterator[str]:
     if election_ms < 2 * raft_ms:
         yield (
             f"consensus.election_timeout_s ({election_ms / 1000:g}) must be at least twice raft.election_max_ms "
-            f"({raft_ms}): within it the log goes to who holds the lease"
+            f"({raft_ms}): the lease holder needs that time to become Raft leader"
         )
     if consensus.lease_s * 1000 <= 2 * election_ms:
         yield (
@@ -126,7 +126,7 @@ def _broken_leases(settings: Settings) -> Iterator[str]:
     if consensus.renew_s * 3 > consensus.lease_s:
         yield (
             f"consensus.renew_s ({consensus.renew_s:g}) must not exceed a third of consensus.lease_s "
-            f"({consensus.lease_s:g}), so that two lost renewals lose no lease"
+            f"({consensus.lease_s:g}), so that the lease survives two lost renewals"
         )
 
 
@@ -154,13 +154,13 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
         )
     if node.is_worker and not node.is_voter and not cluster.join:
         yield (
-            f"node {node.node_id} is a worker and knows nobody to ask; name a voter with --join host:port "
+            f"node {node.node_id} is a worker and has no voter to contact; name a voter with --join host:port "
             "(cluster.join)"
         )
 
 
 def _broken_transport(settings: Settings) -> Iterator[str]:
-    """All three files or none; none only where nobody can read along, or where that was accepted."""
+    """Require all three TLS files or none. None is allowed only on loopback, or with ``insecure_transport``."""
     node, tls = settings.node, settings.tls
     files = {"tls.cert_file": tls.cert_file, "tls.key_file": tls.key_file, "tls.ca_file": tls.ca_file}
     missing = [name for name, path in files.items() if path is None]
@@ -174,14 +174,14 @@ def _broken_transport(settings: Settings) -> Iterator[str]:
     far = next(((name, address) for name, address in met if not is_loopback(address)), None)
     if far is not None:
         yield (
-            f"{far[0]} {far[1]} is beyond this machine, and without TLS the credential would cross the network for "
-            f"all to read; make certificates (ringraft tls ca, ringraft tls cert {node.node_id} --host …) and set "
+            f"{far[0]} {far[1]} is not on this machine, and without TLS the credential would cross the network in "
+            f"clear text; make certificates (ringraft tls ca, ringraft tls cert {node.node_id} --host …) and set "
             "tls.cert_file, tls.key_file and tls.ca_file, or accept it with --insecure-transport"
         )
 
 
 def _broken_advertising(settings: Settings) -> Iterator[str]:
-    """Others dial what a node says of itself: what leads nowhere, or to somebody else, is refused here."""
+    """Refuse advertised addresses that peers cannot connect to, or that belong to another voter."""
     node = settings.node
     said = {} if node.advertise is None else {node.advertise: settings.origin("node.advertise")}
     said |= {address: "node.advertise_also" for address in node.advertise_also}

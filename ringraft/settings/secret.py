@@ -1,4 +1,4 @@
-"""Texts that are never shown, and those of them that a file holds."""
+"""Secrets that never appear in output, and token files that are reloaded when they change."""
 
 from __future__ import annotations
 
@@ -11,17 +11,16 @@ from ringraft.base.credentials import CredentialError, read_credentials
 log = logging.getLogger(__name__)
 
 SECRETS_MAX = 2
-"""Lines of ``auth.secret_file``: the one in use, and another that is taken too while it is changed."""
+"""Maximum lines in ``auth.secret_file``: the current secret, and a second one during a rotation."""
 
 LOOK_S = 1.0
-"""How often a secret's file is looked at, when the secret is used."""
+"""A token file is checked for changes at most this often, when the token is used."""
 
 
 class Secret:
-    """A text that is never shown: not in logs, not in tracebacks, not by ``/admin/config``.
+    """A string that is hidden in logs, tracebacks and ``/admin/config``.
 
-    ``others`` are as good as it when somebody shows them, and never shown themselves: a secret is changed on one
-    node after the other.
+    ``others`` are also accepted from peers but never sent. They allow a rotation one node at a time.
     """
 
     __slots__ = ("_others", "_text")
@@ -31,11 +30,11 @@ class Secret:
         self._others = others
 
     def reveal(self) -> str:
-        """The text itself, for signing and for the Authorization header."""
+        """Return the secret, for signing and for the Authorization header."""
         return self._text
 
     def keys(self) -> tuple[str, ...]:
-        """What is taken from others; the first is the one to show and to sign with."""
+        """Return all accepted secrets. The first is the one to send and to sign with."""
         return (self.reveal(), *self._others)
 
     def __repr__(self) -> str:
@@ -51,7 +50,7 @@ class Secret:
 
 
 class FileSecret(Secret):
-    """One that a file holds: another in its place is used from then on, without a restart."""
+    """A token from a file. Replacing the file changes the token without a restart."""
 
     __slots__ = ("_looked_s", "_path", "_refused", "_seen")
 
@@ -63,7 +62,7 @@ class FileSecret(Secret):
         self._looked_s = time.monotonic()
 
     def reveal(self) -> str:
-        """As ``Secret.reveal``. A file that does not hold exactly one credential changes nothing."""
+        """Return the token. A changed file is ignored unless it holds exactly one credential."""
         now_s = time.monotonic()
         if now_s - self._looked_s >= LOOK_S:
             self._looked_s = now_s
@@ -88,11 +87,11 @@ class FileSecret(Secret):
             self._refused = seen
             return
         self._text, self._seen = text, seen
-        log.info("another secret is in the file and used from now on action=secret_read path=%s", self._path)
+        log.info("reloaded the token file action=secret_read path=%s", self._path)
 
 
 def cluster_secret(lines: list[str]) -> Secret:
-    """The cluster secret that these credentials make. Raises CredentialError."""
+    """Build the cluster secret from a file's credentials. Raises CredentialError."""
     if len(lines) > SECRETS_MAX:
         raise CredentialError(
             f"must hold one line, or {SECRETS_MAX} while it is changed, not {len(lines)}; start comments with #"
@@ -101,7 +100,7 @@ def cluster_secret(lines: list[str]) -> Secret:
 
 
 def one_token(lines: list[str]) -> str:
-    """The only one of these credentials. Raises CredentialError."""
+    """Return the only credential. Raises CredentialError if there are several."""
     if len(lines) > 1:
         raise CredentialError(f"must hold one line with a token, not {len(lines)}; start comments with #")
     return lines[0]

@@ -29,7 +29,7 @@ class _AsTyped(yaml.SafeLoader):
             for key in (key for key, _ in node.value if isinstance(key, yaml.ScalarNode)):
                 line = key.start_mark.line + 1
                 if key.value in seen:
-                    problem = f"{key.value!r} stands in line {seen[key.value]} and again in line {line}"
+                    problem = f"{key.value!r} appears in line {seen[key.value]} and again in line {line}"
                     raise yaml.MarkedYAMLError(problem=problem)
                 seen[key.value] = line
         super().flatten_mapping(node)

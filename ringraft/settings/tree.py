@@ -1,7 +1,6 @@
-"""The settings of one process: a frozen tree, its units in the names, its rules as sentences.
+"""The settings of one process, as frozen dataclasses with their allowed ranges.
 
-There are no defaults here: ``config/defaults.yaml`` has them, with a reason each. ``config.py``
-reads the layers and builds this tree; parts of the program are handed the section they need.
+The defaults and their descriptions are in ``config/defaults.yaml``. ``ringraft.config`` builds these objects.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ MIB = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """The least and the most a number may be, both allowed."""
+    """The inclusive range of a number."""
 
     least: float
     most: float
 
 
 class Shape(StrEnum):
-    """What a text must look like."""
+    """The required format of a string."""
 
     NODE_ID = "node id"
     ID = "id"
@@ -48,7 +47,7 @@ Count = Annotated[int, Range(1, 2**31)]
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """This process: who it is, where it listens, where it keeps things."""
+    """The node's identity, addresses and directories."""
 
     node_id: NodeId
     roles: tuple[NodeRole, ...]
@@ -78,7 +77,7 @@ SSH_PORT = 22
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """What the configuration knows of one machine. ``port`` is its SSH port, as in the seed's file.
+    """One machine of the host list. ``port`` is its SSH port.
 
     Its node listens on ``api_port``. Where a provider maps ports, others reach that port as ``public_port``, and the
     SWIM port as ``public_swim_port``.
@@ -100,7 +99,7 @@ class NodeEntry:
     public_port: int | None = None
     public_swim_port: int | None = None
     is_port_given: bool = field(default=False, compare=False, repr=False)
-    """Whether the file names ``port``. It is no field of the file."""
+    """True if the file sets ``port``. This is not a field of the file."""
 
     @property
     def ssh_port(self) -> int | None:
@@ -118,7 +117,7 @@ class NodeEntry:
         return None if self.public_swim_port is None else f"{self.host}:{self.public_swim_port}"
 
     def capabilities(self) -> dict[str, Any]:
-        """What a worker on this machine offers, in the API's form; only what the file says."""
+        """Return the capabilities that this entry declares, in the API's format."""
         found: dict[str, Any] = {}
         if self.gpu:
             gpu: dict[str, Any] = {"name": self.gpu}
@@ -136,7 +135,7 @@ class NodeEntry:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """Who votes, whom to ask, and what is known of the machines."""
+    """The voters, the bootstrap addresses and the host list."""
 
     cluster_id: Annotated[str, Shape.ID] | None
     voters: Mapping[str, str]
@@ -154,14 +153,14 @@ class AuthSettings:
     insecure_transport: bool
     approved_bundles_dir: Path | None
     token: Secret | None
-    """What ``token_file`` holds; not a key of its own."""
+    """The content of ``token_file``. This is not a setting."""
 
     def keys(self) -> tuple[str | None, ...]:
-        """The secrets that are taken, the one to sign with first; None where there is none."""
+        """Return the accepted cluster secrets, the signing one first. ``(None,)`` if there is no secret."""
         return self.secret.keys() if self.secret is not None else (None,)
 
     def credential(self) -> Secret | None:
-        """What this process shows to others: its own token, else the cluster secret."""
+        """Return the credential that this process sends: its own token, or else the cluster secret."""
         return self.token or self.secret
 
 
@@ -176,7 +175,7 @@ class TlsSettings:
 
 @dataclass(frozen=True, slots=True)
 class RaftSettings:
-    """The log's times and sizes."""
+    """Raft's timeouts and size limits."""
 
     heartbeat_ms: Annotated[int, Range(5, 60_000)]
     election_min_ms: Annotated[int, Range(20, 600_000)]
@@ -190,7 +189,7 @@ class RaftSettings:
 
 @dataclass(frozen=True, slots=True)
 class ConsensusSettings:
-    """Who leads."""
+    """The leadership policy and its timeouts."""
 
     mode: ConsensusMode
     lease_s: Annotated[float, Range(0.1, 3600)]
@@ -202,7 +201,7 @@ class ConsensusSettings:
 
 @dataclass(frozen=True, slots=True)
 class MembershipSettings:
-    """Who is alive; for information, it ends no lease."""
+    """Failure detection. Its verdicts are advisory and end no lease."""
 
     mode: MembershipMode
     profile: Profile
@@ -216,7 +215,7 @@ class MembershipSettings:
 
 @dataclass(frozen=True, slots=True)
 class GossipSettings:
-    """Soft state that nodes whisper; nothing is decided by it."""
+    """Gossip of soft state, on which no decision depends."""
 
     interval_s: Annotated[float, Range(0.1, 3600)]
     fanout: Annotated[int, Range(1, 64)]
@@ -226,7 +225,7 @@ class GossipSettings:
 
 @dataclass(frozen=True, slots=True)
 class QueueSettings:
-    """What bounds the queue. These travel through the log, so that every replica agrees."""
+    """Limits of the queue. They are stored in the log, so that all replicas agree."""
 
     items_max: Annotated[int, Range(1, 100_000_000)]
     retention_s: Annotated[float, Range(1, YEAR_S)]
@@ -256,7 +255,7 @@ class QueueSettings:
 
 @dataclass(frozen=True, slots=True)
 class CampaignSettings:
-    """Standing targets, trainings by rule and schedules; the first ones travel through the log."""
+    """Campaigns and schedules. The settings up to ``schedules_max`` are stored in the log."""
 
     campaigns_max: Annotated[int, Range(1, 100_000)]
     item_s: Annotated[float, Range(1, DAY_S)]
@@ -277,7 +276,7 @@ class CampaignSettings:
 
 @dataclass(frozen=True, slots=True)
 class ScalingSettings:
-    """How many workers are wanted, and the program that brings and removes them."""
+    """The autoscaler, and the program that adds and removes workers."""
 
     command: tuple[str, ...] | None
     dry_run: bool
@@ -294,7 +293,7 @@ class ScalingSettings:
 
 @dataclass(frozen=True, slots=True)
 class LeaseSettings:
-    """How long a grant lasts without renewal, in log time."""
+    """Durations of leases and locks, in log time."""
 
     default_s: Annotated[float, Range(0.05, DAY_S)]
     min_s: Annotated[float, Range(0.05, DAY_S)]
@@ -313,7 +312,7 @@ class StreamSettings:
 
 @dataclass(frozen=True, slots=True)
 class DataSettings:
-    """Files by content."""
+    """The content-addressed file store."""
 
     copies: Annotated[int, Range(1, 64)]
     file_bytes_max: Annotated[int, Range(MIB, 1 << 40)]
@@ -327,7 +326,7 @@ class DataSettings:
 
 @dataclass(frozen=True, slots=True)
 class RelaySettings:
-    """Reaching nodes that take no connections."""
+    """Relaying to workers that cannot accept connections."""
 
     mode: RelayMode
     connections_max: Count
@@ -341,7 +340,7 @@ class RelaySettings:
 
 @dataclass(frozen=True, slots=True)
 class HttpSettings:
-    """The REST port."""
+    """Limits of the HTTP server."""
 
     request_timeout_s: Annotated[float, Range(0.05, 300)]
     request_timeout_max_s: Annotated[float, Range(0.05, 300)]
@@ -360,7 +359,7 @@ class HttpSettings:
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """What a worker runs and how long it holds on."""
+    """A worker's executors, limits and health checks."""
 
     slots: Annotated[int, Range(1, 4096)] | None
     lease_s: Annotated[float, Range(0.05, DAY_S)]
@@ -403,7 +402,7 @@ class TracingSettings:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Everything a process is told. Built by ``config.load_settings``; never changed afterwards."""
+    """All settings of a process. Built by ``config.load_settings``, and immutable."""
 
     node: NodeSettings
     cluster: ClusterSettings
@@ -430,12 +429,12 @@ class Settings:
 
     @property
     def knows_callers(self) -> bool:
-        """Requests need a credential: the secret is here, or a worker with a token asks the cluster who they are."""
+        """True if requests need a credential: this node has the secret, or is a worker that has a token."""
         return self.auth.secret is not None or (self.auth.token is not None and not self.node.is_voter)
 
     @property
     def election_timeout_ms(self) -> int:
-        """How long an election by leases may take."""
+        """The timeout of a lease-based election."""
         said_s = self.consensus.election_timeout_s
         return 2 * self.raft.election_max_ms if said_s is None else round(said_s * 1000)
 
@@ -447,7 +446,7 @@ class Settings:
         return self.origins[key]
 
     def limits(self) -> Limits:
-        """The cluster-wide bounds in the form that the log carries."""
+        """Return the cluster-wide limits as the log stores them."""
         said = (key.split(".") for key in LIMIT_OF)
         values = {f"{section}.{name}": getattr(getattr(self, section), name) for section, name in said}
         return Limits(**{LIMIT_OF[key]: to_limit(key, value) for key, value in values.items()})
@@ -463,7 +462,7 @@ class Settings:
 
 
 def section_names() -> list[str]:
-    """The sections, in the order of ``config/defaults.yaml``."""
+    """Return the section names, in the order of ``config/defaults.yaml``."""
     return [f.name for f in fields(Settings) if f.name not in ("origins", "warnings")]
 
 
