@@ -21,7 +21,7 @@ from tests.worker.kit import Config, alive
 PROCESSES_MAX = 24
 
 
-def context() -> dict[str, Path]:
+def roots() -> dict[str, Path]:
     """Where this machine's groups begin, by controller."""
     root = Path("/sys/fs/cgroup")
     if (root / "cgroup.subtree_control").exists():
@@ -32,10 +32,10 @@ def context() -> dict[str, Path]:
 def why_not() -> str | None:
     if os.geteuid() != 0:
         return "only root can make the control group that a worker divides"
-    lacking = set(CONTROLLERS) - context().keys()
+    lacking = set(CONTROLLERS) - roots().keys()
     if lacking:
         return f"no control groups here for {', '.join(sorted(lacking))}"
-    return None if os.access(context()["pids"], os.W_OK) else "control groups cannot be written here"
+    return None if os.access(roots()["pids"], os.W_OK) else "control groups cannot be written here"
 
 
 WHY_NOT = why_not()
@@ -53,7 +53,7 @@ EXECUTORS = {
 @pytest.fixture(scope="module")
 def own() -> Iterator[Group]:
     """The group that the worker is started in."""
-    group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in context().items()})
+    group = Group({name: place / f"ringraft-test-{os.getpid()}" for name, place in roots().items()})
     group.make({})
     yield group
     asyncio.run(group.end())

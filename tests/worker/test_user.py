@@ -20,7 +20,7 @@ from ringraft.worker.user import NoSuchUser, User
 from tests.defences.fort import SECRET
 from tests.integration.cluster import Cluster, eventually, refused_start
 
-UNAVAILABLE_CODES = "nobody"
+NOBODY = "nobody"
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as another user")
 
 
@@ -31,7 +31,7 @@ def test_as_whom_nobody_can_run_work_is_said(monkeypatch: pytest.MonkeyPatch) ->
         User.find("root")
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(NoSuchUser, match="only a worker that runs as root"):
-        User.find(UNAVAILABLE_CODES)
+        User.find(NOBODY)
 
 
 @pytest.fixture
@@ -73,14 +73,14 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
     executors = {
         name: {"command": ["/bin/sh", "-c", text]} for name, text in (("t-reads", script), ("t-steals", steals))
     }
-    flags = ("--set", f"worker.user={UNAVAILABLE_CODES}", "--set", f"worker.executors={json.dumps(executors)}")
+    flags = ("--set", f"worker.user={NOBODY}", "--set", f"worker.executors={json.dumps(executors)}")
     try:
         cluster.start().worker("w1", "--set", f"auth.secret_file={secret}", *flags)
         work_id = cluster.add(work_type="t-reads", max_attempts=1)
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
         told = cluster.get("n1", f"/work/item/{work_id}/log").raw.decode()
         assert item["state"] == "COMPLETED", (item["error"], told)
-        assert told.split() == [str(User.find(UNAVAILABLE_CODES).uid), "1", "item", "readable", UNAVAILABLE_CODES]
+        assert told.split() == [str(User.find(NOBODY).uid), "1", "item", "readable", NOBODY]
         assert item["artifacts"][0]["bytes"] == len("hello\n")
         work_id = cluster.add(work_type="t-steals", max_attempts=1)
         item = cluster.get("n1", f"/work/item/{work_id}?wait_s=30").ok()
@@ -97,7 +97,7 @@ def test_a_program_reads_what_its_item_names_and_nothing_of_its_worker(open_path
 
 @as_root
 def test_of_the_store_it_reads_what_is_named_only(open_path: Path) -> None:
-    user = User.find(UNAVAILABLE_CODES)
+    user = User.find(NOBODY)
     store = Store(open_path / "data" / "files", free_bytes_min=0)
     (open_path / "data").chmod(0o700)
     made = open_path / "made"
@@ -123,7 +123,7 @@ def test_a_wrong_user_is_one_sentence_at_the_start(tmp_path: Path) -> None:
 @as_root
 async def test_what_is_another_users_is_no_artifact(open_path: Path) -> None:
     """A hard link, or a link among the folders that was not there a moment before."""
-    user, store = User.find(UNAVAILABLE_CODES), Store(open_path / "files", free_bytes_min=0)
+    user, store = User.find(NOBODY), Store(open_path / "files", free_bytes_min=0)
     (open_path / "own").write_text("own")
     (open_path / "other").write_text("other")
     os.chown(open_path / "own", user.uid, user.gid)
