@@ -171,6 +171,7 @@ worker:
   isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: those of declared executors see all
   executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect
   allow_code: false        # run bundles: code that admins and developers upload, as the user of programs; needs a cluster secret
+  secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
   setup_timeout_s: 3600    # timeout of a bundle's setup command; enough to install PyTorch over a slow link
   bundle_cache_gb: 20      # cache of bundles and their setup output; above this size the least recently used idle ones are removed
 

@@ -22,7 +22,7 @@ from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
 from ringraft.api.training import elo, games, models, plans, priorities
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, locks, offline, policy, schedules
+from ringraft.api.work import campaigns, groups, locks, offline, policy, schedules
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
@@ -44,6 +44,7 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *health.routes(),
         *work.routes(submission),
         *archive_sync.routes(),
+        *groups.routes(),
         *policy.routes(),
         *campaigns.routes(submission),
         *models.routes(),

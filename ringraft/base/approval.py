@@ -21,8 +21,8 @@ def refusal(directory: Path, sha256: str) -> str | None:
     fault = directory_fault(directory)
     if fault is None and not (directory / sha256).is_file():
         return (
-            "this cluster has no secret, so only the user who started it can add code: run `ringraft game add` as "
-            f"that user, or have that user create the file {directory / sha256}"
+            "this cluster has no secret, so only the user who started it can add code: run `ringraft game add` or "
+            f"`ringraft run` as that user, or have that user create the file {directory / sha256}"
         )
     return fault
 

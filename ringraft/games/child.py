@@ -194,12 +194,12 @@ def _why_not_started(error: OSError, program: str, directory: Path) -> str:
     if error.errno == errno.ENOENT and is_in_bundle and "/" in program:
         return "the interpreter in its #! line is missing, or that line ends in CRLF"
     if error.errno == errno.ENOENT and is_in_bundle:
-        return f"it is not on PATH; write ./{program} for the file in the game's directory"
+        return f"it is not on PATH; write ./{program} for the file in the working directory"
     if error.errno == errno.ENOENT and " " in program:
         return "there is no such program; in a list, separate the arguments with commas"
     return {
         errno.ENOENT: "there is no such program; install it, or have setup build it",
         errno.EACCES: "it is not executable; run chmod +x on it, or put its interpreter before it",
         errno.ENOEXEC: "it has no #! line, or was built for another kind of machine",
-        errno.E2BIG: "its arguments are too long; use {files_dir} instead of {files}",
+        errno.E2BIG: "its arguments are too long; pass a file, or in a game {files_dir} instead of {files}",
     }.get(error.errno or 0, str(error.strerror))

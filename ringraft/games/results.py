@@ -41,6 +41,11 @@ class Run:
     result_file: Path
     output: Output
 
+    def optional(self) -> dict[str, Any]:
+        """The result of a command that need not give one; empty when there is none."""
+        from_file = self._from_file() if self.result_file.is_file() else None
+        return (self.output.stdout.json_object if from_file is None else from_file) or {}
+
     def selfplay(self, num_games: int) -> dict[str, Any]:
         """The result with ``games``."""
         expected = "one or more files of games in {out}"

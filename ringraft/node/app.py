@@ -56,6 +56,7 @@ from ringraft.relay.outgoing import Outgoing
 from ringraft.relay.way import Way
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
+from ringraft.run.executor import with_run
 from ringraft.settings.tree import Settings
 from ringraft.telemetry.history import HISTORY_FILE, History
 from ringraft.telemetry.history import SAMPLE_S as FIGURES_S
@@ -514,6 +515,7 @@ class Node:
     async def _begin_work(self, directory: DataDirectory) -> None:
         settings = self.settings
         assert self._own_client is not None
+        approved_dir = None if settings.knows_callers else settings.auth.approved_bundles_dir
         try:
             self.worker = Worker(
                 node_id=self.identity.node_id,
@@ -524,7 +526,7 @@ class Node:
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,
                 staging=Staging(self.files, self.announcer.transfers, wait_s=settings.data.wait_s),
-                built_in=built_in_executors(None if settings.knows_callers else settings.auth.approved_bundles_dir),
+                built_in=with_run(built_in_executors(approved_dir), settings.worker.secrets, approved_dir),
                 admitted=self._admitted,
                 on_registered=self._app[SERVICE].registered,
             )

@@ -83,6 +83,8 @@ def convert(key: str, raw: Any, *, text: bool) -> Any:
             return _capabilities(_yaml(raw) if text else raw)
         case "worker.executors":
             return _executors(_yaml(raw) if text else raw)
+        case "worker.secrets" if text:
+            return typed(setting_types()[key], _pairs(raw, "NAME=FILE"))
         case "scaling.target_rates":
             return _rates(_yaml(raw) if text else raw)
     return typed(setting_types()[key], raw, text=text, unit=key.rpartition("_")[2])
@@ -278,7 +280,7 @@ def _yaml(raw: str) -> Any:
         raise Fault(f"is not YAML: {error}") from None
 
 
-def _pairs(raw: str) -> Mapping[str, Any]:
+def _pairs(raw: str, form: str = "id=host:port") -> Mapping[str, Any]:
     """``n1=host:port,n2=host:port``, as ``--peers`` takes it; ``{n1: "host:port"}`` works too."""
     if raw.lstrip().startswith("{"):
         return _mapping(_yaml(raw))
@@ -286,7 +288,7 @@ def _pairs(raw: str) -> Mapping[str, Any]:
     for part in filter(None, (p.strip() for p in raw.split(","))):
         name, equals, address = (p.strip() for p in part.partition("="))
         if not equals:
-            raise Fault(f"must be id=host:port,…, and {part!r} has no '='")
+            raise Fault(f"must be {form},…, and {part!r} has no '='")
         if name in pairs:
             raise Fault(f"names {name} twice")
         pairs[name] = address

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from ringraft.base import run_config
 from ringraft.base.address import is_loopback, split_address
+from ringraft.base.schema import Checker
 from ringraft.reach.addresses import why_unreachable
 from ringraft.settings.choices import ConsensusMode, MembershipMode
 from ringraft.settings.tree import Settings
@@ -147,6 +149,11 @@ def _broken_addresses(settings: Settings) -> Iterator[str]:
             f"node.bind {node.bind} can be reached from other machines, and there is no cluster secret; "
             "set auth.secret_file (a worker: --token-file), or bind to 127.0.0.1"
         )
+    for name in settings.worker.secrets:
+        if not Checker(run_config.VARIABLE).accepts(name):
+            yield f"worker.secrets: {name!r} must be {run_config.VARIABLE.what}; write NAME: FILE"
+    if len(settings.worker.secrets) > run_config.MEMBERS_MAX:
+        yield f"worker.secrets has {len(settings.worker.secrets)} entries; the limit is {run_config.MEMBERS_MAX}"
     if settings.worker.allow_code and not settings.knows_callers and settings.auth.approved_bundles_dir is None:
         yield (
             "worker.allow_code would let every user of this machine run code here, because there is no cluster secret; "

@@ -381,6 +381,7 @@ class WorkerSettings:
     isolate_gpus: bool
     executors: Mapping[str, Mapping[str, Any]]
     allow_code: bool
+    secrets: Mapping[str, str]
     setup_timeout_s: Annotated[float, Range(0.1, DAY_S)]
     bundle_cache_gb: Annotated[float, Range(0, 1_000_000)]
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.containers.ordered_index import OrderedIndex
+from ringraft.state.groups import GroupCounts
 from ringraft.state.items import Items
 from ringraft.state.matching import Load, need_of
 from ringraft.state.model import LEASED, WorkState
@@ -112,6 +113,7 @@ class Indexes:
         self.unique: dict[str, str] = {}
         """unique_key -> id of the live item that has it."""
         self.groups: dict[str, dict[str, None]] = {}
+        self.group_counts = GroupCounts()
         self.dependents: dict[str, list[tuple[int, str]]] = {}
         """id -> (seq, id) of the live items that depend on it, oldest first."""
         self.leases: dict[str, dict[str, None]] = {}
@@ -144,6 +146,7 @@ class Indexes:
         for order in (*self.pending.values(), *(shape.ready for shape in self.shapes.values())):
             yield from order.holders()
         yield from self.births.holders()
+        yield from self.group_counts.holders()
         # A class and its shapes hold each other: taken apart, they leave no cycle.
         yield from (of_class.shapes for of_class in self.classes.values())
         yield from (self.unique, self.groups, self.dependents, self.leases)
@@ -157,6 +160,8 @@ class Indexes:
         assert either is not None
         spec = either.spec
         was, now = standing(old) if old is not None else None, standing(new) if new is not None else None
+        if spec.new.group is not None and was != now:
+            self.group_counts.replace(spec.new.group, old, new)
         if old is None:
             self._enter(spec)
         elif old.spec is not spec:

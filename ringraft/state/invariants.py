@@ -231,6 +231,8 @@ def check_indexes(tables: Tables) -> None:
     by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "births", "minted")
     for name in (*by_items, "live_of", "leased_of", "loads", "untold", "standing", "rules"):
         assert getattr(kept, name) == getattr(fresh, name), f"{name} differs from its records"
+    counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (kept, fresh))
+    assert counted == recounted, "the counts of groups differ from their records"
     assert _shapes(kept) == _shapes(fresh), "the ready items differ from their records"
     ready_gangs = {key for key, shape in kept.shapes.items() if key[5] and shape.ready}
     assert kept.gangs.keys() == ready_gangs, "gangs that are ready differ from their shapes"

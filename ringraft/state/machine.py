@@ -445,6 +445,8 @@ class StateMachine:
         group: str | None = None,
         node_id: str | None = None,
         prefix: str | None = None,
+        grouped: bool | None = None,
+        arrays: bool | None = None,
         cursor: str | None,
         limit: int,
     ) -> tuple[list[dict[str, Any]], str | None]:
@@ -453,7 +455,8 @@ class StateMachine:
         Looks at a bounded number of items per call, so a page may be short and still have a next one.
         Raises ValueError for a cursor that no page has given.
         """
-        found, following = view.page(self._tables, view.Filter(state, work_type, group, node_id, prefix), cursor, limit)
+        wanted = view.Filter(state, work_type, group, node_id, prefix, grouped, arrays)
+        found, following = view.page(self._tables, wanted, cursor, limit)
         return [view.item(one) for one in found], following
 
     def records(self, *, state: str, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:

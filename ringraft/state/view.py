@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.base.run_config import RUN_TYPE
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, HistoryEntry, WorkState
-from ringraft.state.records import Item
+from ringraft.state.records import Item, needs_code
 from ringraft.state.scheduling.gang import member_on
 from ringraft.state.tables import Tables
 
@@ -41,6 +42,11 @@ def seconds(duration_ms: int) -> float | int:
 
 def unpacked(packed: bytes | None) -> Any:
     return None if not packed else msgpack.unpackb(packed, strict_map_key=False)
+
+
+def requirements_view(packed: bytes) -> dict[str, Any]:
+    """Requirements as they were submitted, without the mark of a ``run`` item."""
+    return {name: value for name, value in (unpacked(packed) or {}).items() if name not in ("code", "secrets")}
 
 
 def item(one: Item, token: int | None = None) -> dict[str, Any]:
@@ -87,6 +93,8 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         "artifacts": None if end is None else unpacked(end.artifacts),
         "history": [_attempt(entry) for entry in one.history] if one.history else [],
     }
+    if new.work_type == RUN_TYPE and needs_code(new.requirements):
+        shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
     if spec.minted is not None:
@@ -137,6 +145,9 @@ class Filter(NamedTuple):
     node_id: str | None
     prefix: str | None = None
     """How their ids begin."""
+    grouped: bool | None = None
+    arrays: bool | None = None
+    """Only the items of arrays (see ``groups``), or only the others."""
 
     def takes(self, one: Item) -> bool:
         if self.state is not None and one.state.value != self.state:
@@ -144,6 +155,8 @@ class Filter(NamedTuple):
         if self.work_type is not None and one.spec.new.work_type != self.work_type:
             return False
         if self.group is not None and one.spec.new.group != self.group:
+            return False
+        if self.grouped is not None and self.grouped == (one.spec.new.group is None):
             return False
         if self.prefix is not None and not one.spec.id.startswith(self.prefix.lower()):
             return False
@@ -164,9 +177,14 @@ def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tupl
         if len(found) >= limit or looks >= PAGE_LOOKS_MAX:
             return found, str(after)
         after = one.spec.seq
-        if wanted.takes(one):
+        if wanted.takes(one) and (wanted.arrays is None or wanted.arrays == _is_in_array(tables, one)):
             found.append(one)
     return found, None
+
+
+def _is_in_array(tables: Tables, one: Item) -> bool:
+    group = one.spec.new.group
+    return group is not None and tables.indexes.group_counts.by_name[group].is_array
 
 
 def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[Item]:

@@ -34,6 +34,8 @@ from ringraft.worker.workdir import Prepared, list_tree, survey
 logger = logging.getLogger(__name__)
 
 CODE: Final = "code"
+SHA256_CHARS: Final = 64
+"""A cache key is a bundle's SHA-256. For ``ringraft run`` a hash of the setup command follows it."""
 READY_FILE: Final = "ready.json"
 SETUP_LOG: Final = "setup.log"
 BUNDLES_MAX: Final = 32
@@ -170,8 +172,8 @@ class Bundles:
             for log in build.followers:
                 log.note(text)
 
-        if missing := await self._staging.fetch([sha256], note):
-            raise TransferFailed(f"the bundle is missing: {missing[sha256]}")
+        if missing := await self._staging.fetch([sha256[:SHA256_CHARS]], note):
+            raise TransferFailed(f"the bundle is missing: {missing[sha256[:SHA256_CHARS]]}")
         entry = self._root / sha256
         try:
             try:
@@ -208,8 +210,9 @@ class Bundles:
         entry.mkdir(parents=True)
         entry.chmod(0o711)
         code, store = entry / CODE, self._staging.files.store
-        store.check_room(store.size(entry.name), "the bundle")
-        unpack(store.path(entry.name), code)
+        sha256 = entry.name[:SHA256_CHARS]
+        store.check_room(store.size(sha256), "the bundle")
+        unpack(store.path(sha256), code)
         setup = read_setup(code)
         unpacked = set(list_tree(code))
         if (user := self._context("").user) is not None:

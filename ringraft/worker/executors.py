@@ -62,6 +62,10 @@ class ProgramMissing(ExecutorError):
     """The declared program is not on this machine. The worker starts without that executor."""
 
 
+class SecretMissing(Exception):
+    """A secret cannot be read on this worker. The message never contains its value."""
+
+
 @dataclass(frozen=True, slots=True)
 class Resolved:
     """The data that an executor reads from the cluster before its program starts."""
@@ -116,12 +120,19 @@ class Executor:
     """A coroutine that runs inside the worker instead of a process, for work that only calls the API. Raises
     ClientError.
     """
+    bundle: str | None = None
+    """The cache key of the item's bundle: its SHA-256, and a suffix if the item names the setup. Set by ``bind``."""
+    bind: Callable[[Executor, Mapping[str, Any]], Executor] | None = None
+    """Returns the executor for one item's config."""
+    secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
+    """Reads the secret variables that a config asks for. Blocks on the disk. Raises SecretMissing."""
 
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
         named: list[str] = []
         for field_name in self.inputs:
             value = config.get(field_name)
+            value = list(value.values()) if isinstance(value, dict) and not self.is_declared else value
             for each in value if isinstance(value, list) else [value]:
                 if isinstance(each, str) and NAMES_FILE.match(each):
                     named.append(each[:64])
@@ -151,6 +162,8 @@ class Executors:
     missing: Mapping[str, str] = field(default_factory=dict)
     bundled: Mapping[str, Executor] = field(default_factory=dict)
     """By work type, for items that come with a bundle. Empty unless the worker allows code."""
+    secrets: tuple[str, ...] = ()
+    """The names of the secrets that the worker offers."""
 
     @classmethod
     def load(
@@ -178,13 +191,16 @@ class Executors:
                 missing[work_type] = str(error)
         if work_types is not None:
             work_types = tuple(ALIASES.get(name, name) for name in work_types)
+            missing |= {
+                name: "worker.allow_code is off" for name in built_in.bundled.keys() - {*offered, *missing, *bundled}
+            }
             for work_type in work_types:
-                if work_type not in offered and work_type not in missing:
+                if work_type not in {*offered, *missing, *bundled}:
                     missing[work_type] = f"worker.executors has no {work_type!r}: declare a command or an entry_point"
             offered = {name: executor for name, executor in offered.items() if name in work_types}
             missing = {name: why for name, why in missing.items() if name in work_types}
             bundled = {name: executor for name, executor in bundled.items() if name in work_types}
-        return cls(offered, missing, bundled)
+        return cls(offered, missing, bundled, built_in.secrets if bundled else ())
 
     @property
     def work_types(self) -> list[str]:
@@ -199,6 +215,9 @@ class Executors:
     def for_item(self, item: Mapping[str, Any]) -> Executor | None:
         """The executor of an item. A bundle runs only on a worker that allows code."""
         work_type = item["work_type"]
+        if item.get("runs_code"):
+            executor = self.bundled.get(work_type)
+            return executor.bind(executor, item["config"]) if executor is not None and executor.bind else None
         if item.get("game") and work_type in self.bundled:
             return self.bundled[work_type]
         return self.offered.get(work_type)

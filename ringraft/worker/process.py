@@ -27,6 +27,7 @@ import psutil
 
 from ringraft.base.endings import ERROR_CHARS_MAX, Broken, exited
 from ringraft.base.payload import NotStorable, check_size, storable, storable_progress
+from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
 from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.worker import launch
@@ -99,6 +100,8 @@ class RunContext:
     """The bundle that the working directory is filled from."""
     workdir: Path | None = None
     """An existing directory to start the program in, instead of a new one."""
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The attempt's own variables: those of its gang, and its secrets."""
 
     @property
     def sources(self) -> Sources:
@@ -380,6 +383,7 @@ def environment(
         "PYTHONHASHSEED": "0",
         **thread_counts(cpus),
         **{name: value for name, value in from_worker.items() if name in REPLACEABLE},
+        **context.variables,
         **executor.environment,
         "PYTHONPATH": python_path(executor.environment, from_worker),
         "RINGRAFT_ITEM_FILE": str(context.run / ITEM_FILE),
@@ -439,7 +443,16 @@ def read_result(path: Path) -> Finished | Broken:
             check_size(fields.get(name), name, PAYLOAD_BYTES_MAX, len(msgpack.packb(fields.get(name))))
     except NotStorable as error:
         return Broken(printable(str(error), ERROR_CHARS_MAX), False)
+    if _spawns_command(fields):
+        # A worker that holds the cluster secret would lend its role to whoever controls the program's input.
+        return Broken(f"a result may not spawn a {RUN_TYPE} item; submit it with a developer's token", False)
     return Finished(**fields)
+
+
+def _spawns_command(fields: Mapping[str, Any]) -> bool:
+    spawn = fields.get("spawn")
+    items = (*(spawn if isinstance(spawn, list) else ()), fields.get("then"))
+    return any(isinstance(item, dict) and item.get("work_type") == RUN_TYPE for item in items)
 
 
 def read_progress(directory: Path) -> Any:

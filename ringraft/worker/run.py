@@ -16,7 +16,8 @@ from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.telemetry import trace
 from ringraft.worker.bundles import Bundles, SetupFailed
-from ringraft.worker.executors import Executor, Resolved
+from ringraft.worker.executors import Executor, Resolved, SecretMissing
+from ringraft.worker.gang import gang_variables
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.logs import ItemLog, Logs
 from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, RunContext, attempt_of, note_finished
@@ -64,7 +65,7 @@ class Run:
         """The item was released because this worker cannot run it."""
         self._bundles = bundles
         self._failover = failover
-        self._bundle: str | None = None
+        self._bundle = None if executor is None else executor.bundle
         """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
         if item.get("game") and not (executor is not None and executor.is_declared):
             self._bundle = item["game"]["bundle"]
@@ -155,6 +156,11 @@ class Run:
             await self._report(reports, "fail", {"error": fault, "retryable": False})
             return
         try:
+            await self._read_secrets()
+        except SecretMissing as error:
+            await self._report(reports, "fail", {"error": str(error), "retryable": True})
+            return
+        try:
             with await reports.on_disk(logs.open, self.work_id, self.token) as log:
                 # Prepare before the start, so that the setup does not count against the item's time limit.
                 ending = await self._prepare_bundle(log)
@@ -179,7 +185,7 @@ class Run:
     async def _is_for_another_worker(self) -> bool:
         """Whether this worker allows no code, or has failed the item's setup while another worker has not tried it."""
         if self._bundle is None:
-            return False
+            return self._executor is None and bool(self._item.get("runs_code"))
         if self._executor is None or self._executor.setup is None:
             return True
         has_failed = self._bundles.has_failed(self._bundle) and self._failover.has_tried(self._item)
@@ -209,6 +215,13 @@ class Run:
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, TransferFailed)}
         await self._bundles.evict()
         return None
+
+    async def _read_secrets(self) -> None:
+        """Add the item's secrets to its variables. Raises SecretMissing."""
+        config = self._item.get("config") or {}
+        if self._executor is not None and self._executor.secrets is not None and config.get("secrets"):
+            secrets = await asyncio.to_thread(self._executor.secrets, config)
+            self._context = replace(self._context, variables=secrets)
 
     def _fault(self) -> str | None:
         if self._executor is None:
@@ -337,6 +350,9 @@ class Run:
                 return "complete", resolved.completion
             gpus = await self._unless_stopped(self._gpus.visible(self._item, self._executor))
             await self._unless_stopped(self._stage_inputs(log))
+            if self._item.get("gang"):
+                variables = await self._unless_stopped(gang_variables(cluster, self._item, log.note))
+                self._context = replace(self._context, variables={**self._context.variables, **variables})
             if self._stopped is not None or self._ending:
                 return self._stopped_ending()
             if self._executor.inline is not None:

@@ -356,6 +356,8 @@ class Worker:
     async def _send_registration(self, body: dict[str, Any]) -> Any:
         """Register, including the games that this worker plays if the cluster supports games. Raises ClientError."""
         offer = {"games": self._executors.games(), "allow_code": bool(self._executors.bundled)}
+        if self._executors.secrets:
+            offer["secrets"] = list(self._executors.secrets)
         try:
             answer = await self._client.post("/nodes/register", body | offer)
         except ApiError as error:

@@ -92,7 +92,9 @@ async def register(call: Call) -> Reply:
         capabilities=capabilities(body.get("capabilities") or {}),
         addresses=tuple(body.get("addresses") or ()),
         version=body.get("version") or "",
-        games=games_offer(body.get("games"), allow_code=bool(body.get("allow_code"))),
+        games=games_offer(
+            body.get("games"), allow_code=bool(body.get("allow_code")), secrets=body.get("secrets") or ()
+        ),
     )
     outcome = await submit(call, Command(op), Forwarded("POST", "/nodes/register", {}, body))
     if isinstance(outcome, Reply):

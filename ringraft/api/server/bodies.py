@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringraft.api.server import rfc3339
+from ringraft.base import run_config
 from ringraft.base.schema import (
     ID,
     NAME,
@@ -271,6 +272,7 @@ REGISTRATION = Object(
             Nullable(Map(GAMES, WORK_TYPES_MAX, ID)), "By work type, the games that it plays; any for an absent type."
         ),
         "allow_code": Field(Nullable(Boolean()), "It runs the bundles of registered games."),
+        "secrets": Field(Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of its secrets."),
         "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "Where its API answers."),
         "version": Field(Nullable(String(64))),
     }

@@ -45,7 +45,8 @@ class Service:
         self.acknowledged = AcknowledgedIndex(node)
         self.rate_limiter = RateLimiter(settings.http.requests_per_s)
         self.fair_queue = FairQueue()
-        self.submission = Submission(self.limits(), self.tables)
+        approved_dir = settings.auth.approved_bundles_dir if self.credentials.is_open else None
+        self.submission = Submission(self.limits(), self.tables, approved_dir)
         self.has_limits = asyncio.Event()
         """``submission`` and the routes are made for the log's limits: not before this node knows them, nor while
         they change."""

@@ -6,17 +6,19 @@ HTTP and ``/work/stream`` share these rows, so that a verb means the same on bot
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Protocol
 
 import msgpack
 
-from ringraft.api.server import game_catalog, item_warnings, rfc3339, strictjson
+from ringraft.api.server import game_catalog, item_warnings, rfc3339, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.gpu_models import with_memory
+from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import Checker, Fault, nearest
 from ringraft.state.commands import (
     Add,
@@ -98,9 +100,13 @@ class Verb:
 class Submission:
     """All verbs, bounded by one set of limits."""
 
-    def __init__(self, limits: Limits, tables: Callable[[], Tables | None] = lambda: None) -> None:
+    def __init__(
+        self, limits: Limits, tables: Callable[[], Tables | None] = lambda: None, approved_dir: Path | None = None
+    ) -> None:
         """``tables`` gives this node's copy of the state, which knows the registered games."""
         self.tables = tables
+        self.approved_dir = approved_dir
+        """Set on a cluster without a secret that allows code; see ``base.approval``."""
         self._payload_bytes_max = limits.payload_bytes_max
         self.limits = limits
         self.schemas = bodies(limits)
@@ -127,14 +133,14 @@ class Submission:
 
     def _add(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        item = self._item(body, "", faults, fold=True)
+        item = self._item(body, principal, "", faults, fold=True)
         if faults:
             raise of_faults(faults)
         return Add(item, principal.account, traced_request())
 
     def _add_batch(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
-        items = tuple([self._item(item, f"/items/{i}", faults) for i, item in enumerate(body["items"])])
+        items = tuple([self._item(item, principal, f"/items/{i}", faults) for i, item in enumerate(body["items"])])
         if faults:
             raise of_faults(faults)
         return AddBatch(items, principal.account, traced_request())
@@ -193,15 +199,24 @@ class Submission:
             token=body["token"],
             result=None if result is None else self._payload(result, f"{pointer}/result", faults),
             artifacts=None if artifacts is None else self._payload(artifacts, f"{pointer}/artifacts", faults),
-            spawn=tuple([self.new_item(item, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)])
+            spawn=tuple(
+                [self.new_item(item, principal, f"{pointer}/spawn/{i}", faults) for i, item in enumerate(spawn)]
+            )
             if spawn
             else (),
-            then=None if then is None else self.new_item(then, f"{pointer}/then", faults),
+            then=None if then is None else self.new_item(then, principal, f"{pointer}/then", faults),
             holder=principal.node_id,
         )
 
     def _item(
-        self, body: Body, pointer: str, faults: list[Fault], *, fold: bool = False, later: bool = False
+        self,
+        body: Body,
+        principal: Principal,
+        pointer: str,
+        faults: list[Fault],
+        *,
+        fold: bool = False,
+        later: bool = False,
     ) -> NewItem:
         find = body.get
         config = find("config") or {}
@@ -219,6 +234,9 @@ class Submission:
         priority = find("priority")
         gang = find("gang")
         work_type = body["work_type"]
+        packed_needs = b"" if needs is None else requirements(needs)
+        if work_type == RUN_TYPE:
+            packed_needs = run_items.admit(config, find("work_id"), packed_needs, principal, self.approved_dir, pointer)
         return NewItem(
             work_type=WORK_TYPE_ALIASES.get(work_type, work_type),
             config=self._payload(config, f"{pointer}/config", faults) or b"\x80",
@@ -229,7 +247,7 @@ class Submission:
             depends_on=tuple(dict.fromkeys(depends_on)) if depends_on else (),
             on_dependency_failure=find("on_dependency_failure") or "cancel",
             not_before_wall_ms=None if not_before is None else rfc3339.wall_ms(not_before),
-            requirements=b"" if needs is None else requirements(needs),
+            requirements=packed_needs,
             target_node=find("target_node"),
             excluded_nodes=tuple(sorted(set(excluded))) if excluded else (),
             unique_key=find("unique_key"),
@@ -275,9 +293,9 @@ class Submission:
             answers.append(answer)
         return {**value, "items": answers}
 
-    def new_item(self, body: Body, pointer: str, faults: list[Fault]) -> NewItem:
+    def new_item(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> NewItem:
         """An item that something else than an add will add; what is wrong with it goes into ``faults``."""
-        return self._item(body, pointer, faults, later=True)
+        return self._item(body, principal, pointer, faults, later=True)
 
     def packed(self, value: Any, pointer: str, faults: list[Fault]) -> bytes:
         """A config as the log has it."""
@@ -349,12 +367,15 @@ def capabilities(offered: Body) -> bytes:
     return _packed(dict(sorted(out.items())))
 
 
-def games_offer(by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False) -> bytes:
+def games_offer(
+    by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False, secrets: Iterable[str] = ()
+) -> bytes:
     """The games that a worker plays, as the log has them (``state.scheduling.games``); may be empty."""
     if by_type is None and not allow_code:
         return b""
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
-    return _packed({"code": allow_code, "types": dict(sorted(types.items()))})
+    names = {"secrets": sorted(set(secrets))} if secrets else {}
+    return _packed({"code": allow_code, **names, "types": dict(sorted(types.items()))})
 
 
 def _amount(value: Any) -> Any:

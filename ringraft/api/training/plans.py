@@ -116,7 +116,7 @@ class Plans:
         stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
         waiting: dict[str, list[str]] = {}
         for item in (plan_item("it", "it", {}), *stages):
-            new = with_game(tables, call.service.submission.new_item(item, "", []))
+            new = with_game(tables, call.service.submission.new_item(item, call.principal, "", []))
             why = unsatisfiable_because(tables, ItemSpec("it", 0, new, None, 0).shape)
             if why is not None:
                 waiting.setdefault(why, []).append(new.work_type)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from ringraft.api.server import game_catalog, item_warnings
+from ringraft.api.server import game_catalog, item_warnings, run_items
 from ringraft.api.server.bodies import ANY_OBJECT, ATTEMPTS_MAX, REQUIREMENTS, TIMEOUT_S_MAX, WORK_TYPE_ALIASES
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
@@ -31,6 +31,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb, requirements
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
+from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import ID, NAME, Checker, Fault, Field, Integer, Nullable, Number, Object
 from ringraft.state.commands import CreateCampaign, EndCampaign, Op, PauseCampaign, ResumeCampaign, SetTarget
 from ringraft.state.decide.campaign import SHARE_MAX, UNITS_MAX, WINDOW_MAX
@@ -40,7 +41,7 @@ from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyR
 from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
-from ringraft.state.view import seconds, unpacked
+from ringraft.state.view import requirements_view, seconds, unpacked
 from ringraft.training.boards import players_of
 from ringraft.training.stages import STAGES
 from ringraft.training.verdict import Sprt, Tally
@@ -135,13 +136,16 @@ class Campaigns:
         outcome = await submit(call, command, forwarded, verb)
         return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
-    def _order(self, body: Body, _principal: Principal) -> CreateCampaign:
+    def _order(self, body: Body, principal: Principal) -> CreateCampaign:
         find, work_type = body.get, body["work_type"]
         work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
         config, tables = find("config") or {}, self._submission.tables()
         is_registered = tables is not None and config.get("board_type") in list(tables.games)
         config, takes_best = _with_model(work_type, config, is_registered=is_registered)
         config, key = game_catalog.with_players(tables, config)
+        needs = requirements(find("requirements") or {})
+        if work_type == RUN_TYPE:
+            needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, "")
         stop = find("stop") or {}
         faults: list[Fault] = []
         packed = self._submission.packed(config, "/config", faults)
@@ -162,7 +166,7 @@ class Campaigns:
             _or(find("share"), 10),
             _or(find("max_attempts"), 3),
             None if timeout_s is None else max(1, round(timeout_s * 1000)),
-            requirements(find("requirements") or {}),
+            needs,
             unit,
             find("target"),
             find("item_units"),
@@ -200,6 +204,10 @@ def _unit_field(
     work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
 ) -> tuple[str, int | None]:
     """The member of an item's config that counts, empty when there is none, and the most that its executor takes."""
+    if work_type == RUN_TYPE:
+        if unit is not None or item_units not in (None, 1):
+            faults.append(Fault("/unit", "each run of a command counts as one; leave out unit and item_units"))
+        return "", None
     known = STAGES.get(work_type)
     if known is None or work_type == TRAINING:
         return unit or UNIT, None
@@ -317,7 +325,7 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
         "share": order.share,
         "max_attempts": order.max_attempts,
         "timeout_s": None if order.timeout_ms is None else seconds(order.timeout_ms),
-        "requirements": unpacked(order.requirements) or {},
+        "requirements": requirements_view(order.requirements),
         "stop": {"elo": order.target_elo, "sprt": _sprt_view(order, tally)},
         "training": rule,
         "created_at": text(record.created_wall_ms),

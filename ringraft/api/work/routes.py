@@ -32,6 +32,11 @@ from ringraft.state.scheduling.unmet_demand import unmet_demands
 ASK_VOTERS_S = 2.0
 """How long the other voters have to say whether their archives hold an item."""
 
+ITEM_FILTERS = {
+    "prefix": Field(ID, "A prefix of the item's id."),
+    "grouped": Field(Boolean(), "Only items with a group, or only those without one."),
+    "arrays": Field(Boolean(), "Only the items of arrays, or only the others. See `/work/groups`."),
+}
 FILTERS = {
     "state": Field(Choice(tuple(WorkState))),
     "work_type": Field(ID),
@@ -137,6 +142,8 @@ async def items(call: Call) -> Reply:
             group=query.get("group"),
             node_id=query.get("node_id"),
             prefix=query.get("prefix"),
+            grouped=query.get("grouped"),
+            arrays=query.get("arrays"),
             cursor=query.get("cursor"),
             limit=query.get("limit", PAGE_DEFAULT),
         )
@@ -416,7 +423,7 @@ def _queue_routes() -> list[Route]:
     )
     return [
         _read_route("/work/items", items, "List items that are not yet retired", listing,
-                    query={**FILTERS, "prefix": Field(ID, "A prefix of the item's id."), **PAGING}),
+                    query={**FILTERS, **ITEM_FILTERS, **PAGING}),
         _read_route("/work/history", history, "List final items, newest first", listing, "rate_limited",
                     query={**FILTERS, **PAGING}),
         _read_route("/work/status", work_status, "Get queue statistics",

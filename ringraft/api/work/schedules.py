@@ -79,7 +79,7 @@ class Schedules:
     async def create(self, call: Call) -> Reply:
         """Make one."""
         body, faults = call.body, list[Fault]()
-        item = self._submission.new_item(body["item"], "/item", faults)
+        item = self._submission.new_item(body["item"], call.principal, "/item", faults)
         if faults:
             raise of_faults(faults)
         every_s = body.get("every_s")

@@ -26,6 +26,7 @@ from ringraft.state.records import (
     SubmitterRecord,
     VoterRecord,
     VoterTable,
+    needs_code,
 )
 
 OPS: dict[str, type[Any]] = {
@@ -100,6 +101,8 @@ SINCE: dict[type[Any], int] = {
 """The version since which a kind exists, of those that came after ``BASELINE``. It is proposed only once every voter
 has announced that version; forming and announcing, by which versions become known, were there from the start."""
 TAGS = {op: tag for tag, op in OPS.items()}
+RUN_SINCE = 6
+"""The command version that introduced ``ringraft run`` items."""
 
 
 def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
@@ -141,10 +144,16 @@ def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:
             if field.name in later and later[field.name].version > version:
                 if part != field.default:
                     yield f"{kind.__name__}.{field.name}", later[field.name].version
+            elif field.name == "requirements" and version < RUN_SINCE and _runs_code(part):
+                yield "ringraft run", RUN_SINCE
             elif field.name == "requirements" and version < GPU_FRACTIONS_SINCE and _has_gpu_fraction(part):
                 yield "a fraction in requirements.gpu.count", GPU_FRACTIONS_SINCE
             else:
                 yield from _newer_parts(part, version)
+
+
+def _runs_code(requirements: bytes) -> bool:
+    return requirements_fault(requirements) is None and needs_code(requirements)
 
 
 def _has_gpu_fraction(requirements: bytes) -> bool:

@@ -35,6 +35,7 @@ from ringraft.state.scheduling.policy import (
     unsatisfiable_because,
     worker_refused_because,
 )
+from ringraft.state.scheduling.run_items import why_no_worker
 from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
@@ -253,6 +254,8 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
     new, codes = one.spec.new, set(rejections.values())
     if not workers:
         yield "NoMatchingWorker", "no worker is registered yet: start one"
+    elif (why := why_no_worker(one.spec.shape, len(workers), codes)) is not None:
+        yield "NoMatchingWorker", why
     elif codes == {"work_type"}:
         told = f"none of the {len(workers)} registered workers offers {new.work_type}"
         yield "NoMatchingWorker", f"{told}: start one that has an executor for it"

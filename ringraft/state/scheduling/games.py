@@ -42,6 +42,8 @@ class Offer(NamedTuple):
     allows_code: bool
     by_type: dict[str, frozenset[str]]
     is_first_release: bool
+    secrets: frozenset[str]
+    """The names in its ``worker.secrets``."""
 
     def names(self, work_type: str) -> frozenset[str] | None:
         """None: any game."""
@@ -57,8 +59,11 @@ def offer_of(packed: bytes) -> Offer:
         isinstance(names, list) and all(isinstance(name, str) for name in names) for names in types.values()
     ):
         raise ValueError("not a map of work types to lists of names")
+    secrets = said.get("secrets", [])
+    if not isinstance(secrets, list) or not all(isinstance(name, str) for name in secrets):
+        raise ValueError("not a list of secret names")
     by_type = {work_type: frozenset(names) for work_type, names in types.items()}
-    return Offer(said.get("code") is True, by_type, said.get("first_release") is True)
+    return Offer(said.get("code") is True, by_type, said.get("first_release") is True, frozenset(secrets))
 
 
 def registered_offer(tables: Tables, node: NodeRecord) -> bytes:

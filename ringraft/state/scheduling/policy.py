@@ -21,6 +21,7 @@ from ringraft.state.records import (
     Vain,
 )
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME, game_name, game_refusal, registered_offer, requirements_of
+from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_no_worker
 from ringraft.state.tables import Tables
 
 DRAINING = "node_draining"
@@ -59,7 +60,10 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
         return "target_node"
     if node_id in excluded:
         return "excluded_nodes"
-    if games and (why := game_refusal(tables, shape, games)) is not None:
+    if is_run_shape(shape):
+        if (why := run_refusal(shape[2], games)) is not None:
+            return why
+    elif games and (why := game_refusal(tables, shape, games)) is not None:
         return why
     return mismatch(requirements_of(tables, shape), capabilities, tables.version)
 
@@ -67,7 +71,7 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
 def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
     """As ``refused_because`` for a registered worker, which may offer only some work types."""
     if node.work_types is not None and shape[0] not in node.work_types:
-        return "work_type"
+        return NO_CODE if is_run_shape(shape) else "work_type"
     return refused_because(tables, shape, node.node_id.lower(), node.capabilities, registered_offer(tables, node))
 
 
@@ -96,6 +100,8 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
                 return None
     if not workers:
         return "no worker is registered yet"
+    if not fitting and (explanation := why_no_worker(shape, workers, reasons)) is not None:
+        return explanation
     if not fitting and NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
         told = f"none of the {workers} registered workers runs the code of game {game_name(shape[1])}"
         return f"{told} (worker.allow_code is off)"

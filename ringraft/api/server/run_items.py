@@ -1,0 +1,41 @@
+"""Authorises and validates ``ringraft run`` items. Every route that creates items goes through ``admit``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from ringraft.auth.principals import Principal, Role
+from ringraft.auth.problems import Problem, of_faults
+from ringraft.base import approval, run_config
+from ringraft.base.schema import Fault
+from ringraft.state.scheduling.run_items import run_requirements
+
+
+def admit(
+    config: dict[str, Any],
+    work_id: str | None,
+    requirements: bytes,
+    principal: Principal,
+    approved_dir: Path | None,
+    pointer: str,
+) -> bytes:
+    """The item's packed requirements, marked as authorised. Raises Problem.
+
+    ``approved_dir`` is set on a cluster without a secret, where a file proves who sent the item.
+    """
+    if not principal.may((Role.DEVELOPER,)):
+        raise Problem(
+            "forbidden",
+            f"running a command needs the role developer or admin, and this credential has {principal.role}; "
+            "an admin makes a token with: ringraft token create developer",
+        )
+    if not run_config.CHECKER.accepts(config):
+        raise of_faults(run_config.CHECKER.faults(config, f"{pointer}/config"))
+    if not config["command"][0]:
+        raise of_faults([Fault(f"{pointer}/config/command/0", "is empty; name the program")])
+    if "setup" in config and "bundle" not in config:
+        raise of_faults([Fault(f"{pointer}/config/setup", "needs a bundle to run in; an empty one will do")])
+    if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
+        raise Problem("forbidden", why)
+    return run_requirements(requirements, config.get("secrets", ()))

@@ -1,0 +1,68 @@
+"""The config of a ``ringraft run`` item, which the client writes, voters authorise and workers execute."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ringraft.base.schema import Array, Checker, Field, Integer, Map, Object, String
+
+RUN_TYPE: Final = "ringraft.run"
+"""The work type of these items. ``run`` itself stays free for users' own executors."""
+ARGUMENTS_MAX: Final = 4096
+TEXT_CHARS_MAX: Final = 65_536
+MEMBERS_MAX: Final = 256
+"""The most variables, inputs or columns of one item."""
+SECRETS_MAX: Final = 64
+
+TEXT: Final = String(TEXT_CHARS_MAX, 0, r"^[^\x00]*$", "text without a NUL character")
+SHA256: Final = String(64, 64, r"^[0-9a-f]{64}$", "a SHA-256")
+VARIABLE: Final = String(
+    128, 1, r"^(?!RINGRAFT_)[A-Za-z_][A-Za-z0-9_]*$", "a variable name of letters, digits and _, without RINGRAFT_"
+)
+FILE_NAME: Final = String(255, 1, r"^(?!\.\.?$)[^/\x00]+$", "a file name without a directory")
+CONFIG: Final = Object(
+    {
+        "command": Field(Array(TEXT, ARGUMENTS_MAX, 1), "The program and its arguments.", required=True),
+        "bundle": Field(SHA256, "The bundle that fills the working directory."),
+        "setup": Field(TEXT, "A shell command that runs once per worker in the bundle's directory."),
+        "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "Files in the working directory, by name."),
+        "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
+        "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Variables to set from the worker's `worker.secrets`."),
+        "index": Field(Integer(), "The item's index in its array."),
+        "values": Field(Map(TEXT, MEMBERS_MAX, String(128, 1)), "The value of each `{NAME}` in `command` and `env`."),
+    }
+)
+CHECKER: Final = Checker(CONFIG)
+
+_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([^{}]+)\}")
+"""``${NAME}`` is a shell's variable and no placeholder."""
+
+
+def placeholders(text: str) -> list[str]:
+    """The names in braces, each of which is a placeholder if the item has a value for it."""
+    return _PLACEHOLDER.findall(text)
+
+
+def values_of(config: Mapping[str, Any], out: str) -> dict[str, str]:
+    """The item's placeholders. A column named ``out`` or ``index`` hides the built-in one."""
+    index = {"index": str(config["index"])} if "index" in config else {}
+    return {"out": out, **index, **config.get("values", {})}
+
+
+def fill(text: str, values: Mapping[str, str]) -> str:
+    """Replace the placeholders in one pass, so that braces inside a value mean nothing. Other braces stay."""
+    return _PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), text)
+
+
+def digest(config: Mapping[str, Any], work_id: str | None) -> str:
+    """The name under which an item is approved on a cluster without a secret (see ``approval``).
+
+    It covers the whole config, since a variable, an input or a value can be code as well. It covers the id too, so
+    that another user cannot repeat an approved command. ``work_id`` is None for a schedule or a campaign.
+    """
+    known = {name: config[name] for name in CONFIG.fields if name in config}
+    return hashlib.sha256(json.dumps([RUN_TYPE, work_id, known], sort_keys=True).encode()).hexdigest()

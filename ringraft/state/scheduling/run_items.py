@@ -1,0 +1,62 @@
+"""Scheduling of ``ringraft run`` items: which workers may execute them.
+
+The API marks an authorised item with ``code`` and ``secrets`` in its packed requirements. No request can name these
+two, in this release or an earlier one. So an item of the same work type that an older voter accepted from a submitter
+has no mark, and is never executed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+
+import msgpack
+
+from ringraft.base.run_config import RUN_TYPE
+from ringraft.state.matching import unpack_map
+from ringraft.state.records import ShapeKey, needs_code
+from ringraft.state.scheduling.games import NO_CODE, offer_of
+
+NO_SECRET = "secret"
+"""The refusal of a worker that lacks one of the item's secrets."""
+
+
+def run_requirements(requirements: bytes, secrets: Iterable[str]) -> bytes:
+    """Packed requirements with the mark of an authorised item."""
+    names = sorted(set(secrets))
+    marked = unpack_map(requirements) | {"code": True} | ({"secrets": names} if names else {})
+    packed: bytes = msgpack.packb(dict(sorted(marked.items())))
+    return packed
+
+
+def is_run_shape(shape: ShapeKey) -> bool:
+    return shape[0] == RUN_TYPE and needs_code(shape[2])
+
+
+def secrets_of(shape: ShapeKey) -> list[str]:
+    names: list[str] = unpack_map(shape[2]).get("secrets", [])
+    return names
+
+
+@lru_cache(maxsize=4096)
+def run_refusal(requirements: bytes, packed_offer: bytes) -> str | None:
+    """Why a worker cannot execute such an item, or None. The worker must name the work type: a wildcard is no offer."""
+    offer = offer_of(packed_offer)
+    if not offer.allows_code or RUN_TYPE not in offer.by_type:
+        return NO_CODE
+    return None if offer.secrets.issuperset(unpack_map(requirements).get("secrets", ())) else NO_SECRET
+
+
+def why_no_worker(shape: ShapeKey, workers: int, refusals: Iterable[str]) -> str | None:
+    """The explanation when code or secrets are all that keeps the registered workers from a ``run`` item."""
+    codes = set(refusals)
+    if not is_run_shape(shape) or not codes <= {NO_CODE, NO_SECRET}:
+        return None
+    if NO_SECRET in codes:
+        names = secrets_of(shape)
+        wanted = f"the secret {names[0]}" if len(names) == 1 else f"all of the secrets {', '.join(names)}"
+        return f"no registered worker that allows code has {wanted} in worker.secrets"
+    return (
+        f"none of the {workers} registered workers runs commands; that needs worker.allow_code: true, "
+        f"and {RUN_TYPE} in worker.work_types if that is set"
+    )
