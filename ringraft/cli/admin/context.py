@@ -18,7 +18,7 @@ from ringraft.client import base_url
 
 def known_contexts(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
     """For completion."""
-    return [name for name in contexts.read().places if name.startswith(incomplete)]
+    return [name for name in contexts.read().clusters if name.startswith(incomplete)]
 
 
 @click.group()
@@ -48,9 +48,9 @@ def add(name: str, addr: str, token_file: Path | None, ca_file: Path | None) -> 
     if token_file is not None and token_file.expanduser().is_file():
         credentials_in("--token-file", token_file.expanduser())
     files = (None if file is None else str(file.expanduser().absolute()) for file in (token_file, ca_file))
-    place = NamedCluster(addr, *files)
+    cluster = NamedCluster(addr, *files)
     known = contexts.read()
-    contexts.write(Contexts({**known.places, name: place}, known.current or name))
+    contexts.write(Contexts({**known.clusters, name: cluster}, known.current or name))
     echo_err(f"{name} is {addr}" + ("" if known.current else ", and in use"))
     return ExitCode.OK
 
@@ -72,7 +72,7 @@ def remove(name: str) -> int:
     """Forget a name. The cluster and the credential's file stay as they are."""
     known = contexts.read()
     known.named(name)
-    left = {other: place for other, place in known.places.items() if other != name}
+    left = {other: cluster for other, cluster in known.clusters.items() if other != name}
     contexts.write(Contexts(left, None if known.current == name else known.current))
     echo_err(f"{name} is forgotten" + (", and none is in use" if known.current == name else ""))
     return ExitCode.OK
@@ -84,12 +84,12 @@ def list_contexts(as_json: bool) -> int:
     """Show the names."""
     known = contexts.read()
     if as_json:
-        places = [{"name": name, **asdict(place)} for name, place in known.places.items()]
-        print_json({"current": known.current, "items": places})
+        clusters = [{"name": name, **asdict(cluster)} for name, cluster in known.clusters.items()]
+        print_json({"current": known.current, "items": clusters})
         return ExitCode.OK
     rows = [
-        ("*" if name == known.current else "", name, place.addr, place.token_file, place.ca_file)
-        for name, place in known.places.items()
+        ("*" if name == known.current else "", name, cluster.addr, cluster.token_file, cluster.ca_file)
+        for name, cluster in known.clusters.items()
     ]
     print_table(("USE", "NAME", "ADDRESSES", "TOKEN FILE", "CA FILE"), rows)
     return ExitCode.OK

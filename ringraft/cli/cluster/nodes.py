@@ -32,7 +32,7 @@ shutdown = post_command(
     "shutdown", "/admin/shutdown", "End the node at --addr: it drains and hands leadership over first.",
     "{node_id} ends",
     options=(click.option("--graceful/--at-once", default=True, help="At once: without draining."),),
-    asks="End the node at --addr?",
+    question="End the node at --addr?",
 )  # fmt: skip
 
 

@@ -13,8 +13,6 @@ from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, echo_err, print_json, transfer_bar
-from ringraft.client import Queue, artifacts
-from ringraft.client.transfer import SHA256
 
 
 @contextmanager
@@ -36,6 +34,8 @@ async def put(target: Target, file: Path) -> int:
     It returns when other nodes have copies. Programs get the file under the name it has here. Run the command again
     to resume a broken upload.
     """
+    from ringraft.client import Queue
+
     async with target.client() as client:
         with _local_files(), transfer_bar(file.name) as progress:
             sha256 = await Queue(client).put_file(file, progress=progress)
@@ -53,6 +53,9 @@ async def put(target: Target, file: Path) -> int:
 @cluster_command
 async def get(target: Target, sha256: str, to: str) -> int:
     """Download a file from whichever node has it, and verify it. Run the command again to resume."""
+    from ringraft.client import Queue
+    from ringraft.client.transfer import SHA256
+
     if not SHA256.match(sha256 := sha256.lower()):
         raise click.UsageError(f"{sha256[:80]!r} is not a SHA-256: give all 64 hexadecimal digits")
     async with target.client() as client:
@@ -80,6 +83,8 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 @cluster_command
 async def download(target: Target, work_id: str | None, group: str | None, to: Path) -> int:
     """Download the artifacts of an item under their names. Run the command again to resume."""
+    from ringraft.client import artifacts
+
     if (work_id is None) == (group is None):
         raise click.UsageError("name one item, or a --group")
     async with target.client() as client:

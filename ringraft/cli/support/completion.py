@@ -1,4 +1,4 @@
-"""``ringraft completion``, and completing ids and types by asking the cluster for them."""
+"""``ringraft completion``, and shell completion of ids and types that are fetched from the cluster."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.client import ClientError
 
 DEADLINE_S = 1.0
-"""Somebody waits with a finger on the tab key."""
+"""The user is waiting at the prompt, so a slow cluster gives no completions."""
 SHELLS = ("bash", "zsh", "fish")
 
 Complete = Callable[[click.Context, click.Parameter, str], list[str]]
 
 
 def from_cluster(path: str, names: Callable[[Any], Iterable[str]]) -> Complete:
-    """Complete with those of ``names(answer)`` that begin so; with nothing when the cluster does not answer at once."""
+    """Complete from ``names(answer)`` of ``GET path``. Any failure gives no completions."""
 
     async def ask(command: click.Context) -> Any:
         async with target_of(command, timeout_s=DEADLINE_S).client() as client:
@@ -53,16 +53,19 @@ schedule_ids = from_cluster("/schedules?limit=1000", _of_items("schedule_id"))
 @click.command()
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> int:
-    """Print what has a shell complete commands, options, ids and types.
+    """Print a shell completion script.
+
+    It completes commands, options, ids and work types. Load it from ~/.bashrc or ~/.zshrc with eval "$(ringraft
+    completion SHELL)", or save it where your shell finds it.
 
     \b
-    bash:  echo 'eval "$(ringraft completion bash)"' >> ~/.bashrc
-    zsh:   echo 'eval "$(ringraft completion zsh)"' >> ~/.zshrc
-    fish:  ringraft completion fish > ~/.config/fish/completions/ringraft.fish
+    Examples:
+      ringraft completion bash > ~/.local/share/bash-completion/completions/ringraft
+      ringraft completion fish > ~/.config/fish/completions/ringraft.fish
     """
     if shell == "bash" and shutil.which("bash") is None:
-        raise CommandFailed(ExitCode.ERROR, "there is no bash here")
+        raise CommandFailed(ExitCode.ERROR, "bash is not installed")
     made = get_completion_class(shell)
-    assert made is not None, "click knows the shells of the choice"
+    assert made is not None, "click supports every shell in SHELLS"
     click.echo(made(click.get_current_context().find_root().command, {}, "ringraft", "_RINGRAFT_COMPLETE").source())
     return ExitCode.OK

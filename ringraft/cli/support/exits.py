@@ -1,44 +1,55 @@
-"""Exit codes: what a script may rely on."""
+"""Exit codes, and the exception that ends a command with one."""
 
 from __future__ import annotations
 
 from enum import IntEnum
+from pathlib import Path
 
 from ringraft.client import ApiError, ClientError, TransferError
 
 
 class ExitCode(IntEnum):
-    """The endings of a command."""
+    """Scripts rely on these values."""
 
     OK = 0
     ERROR = 1
     USAGE = 2
-    """Also: a setting is wrong, a port or data directory is taken."""
+    """Also used for an invalid setting, and for a port or data directory that is in use."""
     WORK_FAILED = 3
-    """A waited work item ended other than COMPLETED."""
+    """An awaited work item failed or was cancelled."""
     NOT_FOUND = 4
     UNHEALTHY = 5
     """No leader, no quorum, or no node answers."""
     UNKNOWN = 6
-    """Timed out, or nobody can say whether it happened."""
+    """A timeout, or a write whose outcome is unknown."""
     AUTH = 7
     INTERRUPTED = 130
     CANNOT_TELL = 255
 
 
 class CommandFailed(Exception):
-    """Ends the command with a sentence on stderr and a code."""
+    """Ends the command with a message on stderr and an exit code."""
 
-    def __init__(self, code: ExitCode, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: ExitCode, message: str) -> None:
+        super().__init__(message)
         self.code = code
+
+
+def require_path(path: Path, *, option: str = "", kind: str = "file", code: ExitCode = ExitCode.USAGE) -> None:
+    """Raise CommandFailed if ``path`` does not exist. Other errors are left to the code that opens the path."""
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        raise CommandFailed(code, f"{option} {path} is missing: no such {kind}".lstrip()) from None
+    except OSError:
+        return
 
 
 UNHEALTHY_CODES = frozenset({"no_leader", "no_quorum", "starting", "shutting_down", "disk_full"})
 
 
 def exit_code(error: ClientError) -> ExitCode:
-    """How a command ends that a node refused, or that reached none."""
+    """The exit code for a request that was refused or not answered."""
     if isinstance(error, TransferError):
         return ExitCode.ERROR
     if isinstance(error, ApiError):

@@ -1,4 +1,4 @@
-"""Work items through a client: by a shortened id, page by page, until they are final, as a table."""
+"""Reads, awaits and prints work items, for the commands that deal with them."""
 
 from __future__ import annotations
 
@@ -7,32 +7,36 @@ import codecs
 import json
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.output import age, as_text, echo, echo_err, output_options, print_fields, print_json
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError, Client, Unreachable
+from ringraft.client import ApiError, Unreachable
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 Item = dict[str, Any]
 
 FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
+COLUMNS = ("WORK ID", "TYPE", "STATE", "?PRIO#", "TRY", "NODE", "?AGE#", "ERROR~", "+GROUP", "+CREATED", "+CONFIG")
 PAGE_MAX = 1000
-"""Items in one page, by the REST contract."""
-ALIKE_SHOWN = 5
-"""Of the items that a shortened id could be."""
+"""The largest page that the API returns."""
+MATCHES_SHOWN = 5
+"""How many matches of an ambiguous id prefix the error lists."""
 LONG_POLL_S = 20.0
-"""How long a node is asked to hold back the answer to "tell me when it is final"."""
+"""How long a node may hold a request that waits for an item to finish."""
 POLL_S = 0.5
-"""How often changes short of the end are looked for."""
+"""The polling interval for changes other than finishing."""
 ENDED_S = 2.0
-"""How often it is looked whether a followed attempt has ended, and how long its last words may take."""
+"""How often to check whether a followed attempt has ended, and how long to wait for its remaining output."""
 
 
 class Reader(Protocol):
-    """What is needed of ``ringraft.client.Client``."""
+    """The part of ``ringraft.client.Client`` that this module uses."""
 
     async def get(self, path: str, **options: Any) -> Any: ...
 
@@ -40,18 +44,18 @@ class Reader(Protocol):
 
 
 async def read(client: Reader, work_id: str) -> Item:
-    """The item with this id, or the only one held whose id begins so."""
+    """Return the item with this id, or else the only item in the queue whose id starts with it."""
     try:
         item: Item = await client.get(f"/work/item/{work_id}")
         return item
     except ApiError as error:
         if error.code != "not_found":
             raise
-        found = [item async for item in paginate(client, {"prefix": work_id}, ALIKE_SHOWN + 1)]
+        found = [item async for item in paginate(client, {"prefix": work_id}, MATCHES_SHOWN + 1)]
         if len(found) > 1:
-            some = ", ".join(item["work_id"] for item in found[:ALIKE_SHOWN])
-            more = " and more" if len(found) > ALIKE_SHOWN else ""
-            raise CommandFailed(ExitCode.USAGE, f"{work_id} could be {some}{more}: give more of the id") from None
+            some = ", ".join(item["work_id"] for item in found[:MATCHES_SHOWN])
+            more = " and more" if len(found) > MATCHES_SHOWN else ""
+            raise CommandFailed(ExitCode.USAGE, f"{work_id} matches {some}{more}; give more of the id") from None
         if not found:
             raise
         return found[0]
@@ -60,7 +64,7 @@ async def read(client: Reader, work_id: str) -> Item:
 async def paginate(
     client: Reader, params: Mapping[str, Any], limit: int | None, path: str = "/work/items"
 ) -> AsyncIterator[Item]:
-    """Items page by page, at most ``limit``."""
+    """Yield the rows of a paged list, at most ``limit`` of them."""
     cursor: str | None = None
     left = limit
     while left is None or left > 0:
@@ -77,7 +81,7 @@ async def paginate(
 
 
 async def wait_final(client: Reader, work_id: str) -> Item:
-    """The item once it is final; waits for as long as that takes."""
+    """Wait without a time limit until the item is final, and return it."""
     while True:
         item: Item = await client.get(
             f"/work/item/{work_id}", params={"wait_s": f"{LONG_POLL_S:g}"}, wait_s=LONG_POLL_S
@@ -87,7 +91,7 @@ async def wait_final(client: Reader, work_id: str) -> Item:
 
 
 async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item]:
-    """Each item as it is now and whenever its state, holder or progress changes, until all are final."""
+    """Yield each item now and whenever its state, node or progress changes, until all are final."""
     seen: dict[str, tuple[Any, ...]] = {}
     open_ids = list(work_ids)
     while open_ids:
@@ -158,16 +162,16 @@ def _newest_token(item: Item) -> int | None:
 
 @asynccontextmanager
 async def within(seconds: float | None) -> AsyncIterator[None]:
-    """Give up after ``seconds`` with the exit code for it; None waits for ever."""
+    """Exit with the timeout code after ``seconds``. None waits forever."""
     try:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
-        raise CommandFailed(ExitCode.UNKNOWN, f"not final within {seconds:g} s") from None
+        raise CommandFailed(ExitCode.UNKNOWN, f"timed out after {seconds:g} s; the work continues") from None
 
 
 def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> None:
-    """A row for each, or only its id."""
+    """Print a table of the items, or only their ids."""
     if as_json:
         print_json(found[0] if len(found) == 1 else {"items": found})
         return
@@ -175,42 +179,70 @@ def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> Non
         for item in found:
             print(item["work_id"])
         return
-    columns = ("WORK ID", "TYPE", "STATE", "PRIO#", "TRY", "NODE", "AGE#", "ERROR", "+GROUP", "+CREATED", "+CONFIG")
-    print_table(columns, (_row(item) for item in found))
+    print_table(COLUMNS, map(_row, found), empty="no work items")
 
 
-def _row(item: dict[str, Any]) -> tuple[Any, ...]:
-    lease = item.get("lease") or {}
-    # attempt counts those that are spent; people count from the first.
-    tries = f"{item['attempt'] if item['state'] == 'FAILED' else item['attempt'] + 1}/{item['max_attempts']}"
-    error = (item.get("error") or "").splitlines()[:1]
-    age = (ago(item["created_at"]) or "").removesuffix(" ago")
+def print_outcomes(found: list[Item], *, as_json: bool, quiet: bool = False) -> None:
+    """Print final items with their results. One item gets its whole result or error, several get a column."""
+    if as_json or quiet or not output_options().has_headings:
+        print_items(found, as_json=as_json, quiet=quiet)
+    elif len(found) == 1:
+        (item,) = found
+        print_items(found, as_json=False)
+        echo()
+        result = None if item["result"] is None else as_text(item["result"])
+        print_fields((("result", result), ("artifacts", artifact_names(item)), ("error", item["error"])), whole=True)
+        if item["state"] == "FAILED":
+            echo_err(f"to see its output: ringraft work logs {item['work_id']}")
+    else:
+        print_table((*COLUMNS, "RESULT~"), ((*_row(one), one["result"] and as_text(one["result"])) for one in found))
+
+
+def _row(item: Item) -> tuple[Any, ...]:
+    error = next(iter((item.get("error") or "").splitlines()), None)
     return (
-        item["work_id"],
-        item["work_type"],
-        item["state"],
-        item["priority"],
-        tries,
-        lease.get("node_id"),
-        age,
-        error[0] if error else None,
-        item.get("group"),
-        item["created_at"],
-        json.dumps(item["config"], ensure_ascii=False),
+        *(item["work_id"], item["work_type"], item["state"], item["priority"], attempts(item), node_of(item)),
+        *(age(item["created_at"]), error, item.get("group"), item["created_at"], as_text(item["config"])),
     )
 
 
+def attempts(item: Item) -> str:
+    """The attempts made so far, the running one included, and their maximum: ``1/3``.
+
+    The API's ``attempt`` counts only those that failed or expired.
+    """
+    made = item["attempt"] + bool(item.get("lease"))
+    if item["state"] in FINAL and item.get("history") and item["history"][-1]["outcome"] in ("completed", "cancelled"):
+        made = item["history"][-1]["attempt"]
+    return f"{made}/{item['max_attempts']}"
+
+
+def node_of(item: Item) -> str | None:
+    """The node that runs the item, or the node of a final item's last attempt."""
+    if item.get("lease"):
+        return str(item["lease"]["node_id"])
+    return str(item["history"][-1]["node_id"]) if item["state"] in FINAL and item.get("history") else None
+
+
+def artifact_names(item: Item) -> str:
+    """The names of the item's artifacts. A worker may report any JSON value, and other shapes are shown as JSON."""
+    artifacts = item.get("artifacts") or []
+    if not isinstance(artifacts, list):
+        return as_text(artifacts)
+    return ", ".join(as_text(one.get("name", one) if isinstance(one, dict) else one) for one in artifacts)
+
+
 def exit_code_of(found: Iterable[Item]) -> ExitCode:
-    """0 when all are COMPLETED, else 3."""
+    """0 if all items are COMPLETED, else 3."""
     return ExitCode.OK if all(item["state"] == "COMPLETED" for item in found) else ExitCode.WORK_FAILED
 
 
 def parse_pairs(words: Iterable[str]) -> Iterator[tuple[str, Any]]:
-    """The members of a config, said as KEY=VALUE; what reads as JSON is taken so."""
+    """Parse KEY=VALUE arguments. A value that is valid JSON is decoded, and any other value stays text."""
     for word in words:
         name, equals, value = word.partition("=")
         if not equals or not name:
-            raise click.UsageError(f"{word!r}: write the item's config as KEY=VALUE")
+            raise click.UsageError(f"{word!r}: expected KEY=VALUE")
         try:
             yield name, json.loads(value)
         except ValueError:

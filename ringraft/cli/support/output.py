@@ -26,7 +26,7 @@ Command = Callable[..., Any]
 
 UNLIMITED_WIDTH = 1_000_000
 """The console width for files, pipes and ``-o wide``."""
-FIELD_CHARS_MAX = 300
+FIELD_CHARS_MAX = 500
 """The longest value that ``print_fields`` shows whole without ``-o wide``."""
 COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")
 C1_CONTROLS = {code: f"\\u{code:04x}" for code in range(0x7F, 0xA0)}
@@ -160,12 +160,12 @@ def print_json(value: Any) -> None:
     print(text, flush=True)
 
 
-def print_fields(fields: Iterable[tuple[str, Any]]) -> None:
-    """Print one name and value per line, with the values aligned. Empty values are omitted."""
+def print_fields(fields: Iterable[tuple[str, Any]], *, whole: bool = False) -> None:
+    """Print one name and value per line, aligned. Empty values are omitted, and long ones cut unless ``whole``."""
     shown = [(name, as_text(value)) for name, value in fields if value not in (None, "", [], {})]
     width = max((len(name) for name, _ in shown), default=0)
     for name, text in shown:
-        if len(text) > FIELD_CHARS_MAX and output_format() is not OutputFormat.WIDE:
+        if len(text) > FIELD_CHARS_MAX and not whole and output_format() is not OutputFormat.WIDE:
             text = f"{text[:FIELD_CHARS_MAX]}… ({len(text)} characters; -o wide shows all)"
         echo(f"{name:<{width}}  " + text.rstrip("\n").replace("\n", "\n" + " " * (width + 2)))
 

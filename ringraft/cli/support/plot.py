@@ -84,8 +84,8 @@ def chart(title: str, x_name: str, y_name: str, points: Sequence[Point]) -> str:
     marks.append(f'<polyline class="line" points="{line}"/>')
     for point in points:
         across, up = axes.place(point.x, point.y)
-        told = f"{_shown(point.x)}: {_shown(point.y)}"
-        marks.append(f'<circle cx="{across}" cy="{up}" r="3"><title>{told}</title></circle>')
+        answer = f"{_shown(point.x)}: {_shown(point.y)}"
+        marks.append(f'<circle cx="{across}" cy="{up}" r="3"><title>{answer}</title></circle>')
     return axes.figure(marks)
 
 

@@ -1,8 +1,7 @@
-"""Commands that are one request each: what is asked, and how its answer is shown."""
+"""Builds commands that send one request and print its answer."""
 
 from __future__ import annotations
 
-import json
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -14,7 +13,16 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import OutputFormat, clip, echo, echo_err, output_format, print_json, stdout_console
+from ringraft.cli.support.output import (
+    OutputFormat,
+    echo,
+    echo_err,
+    is_terminal,
+    output_format,
+    print_fields,
+    print_json,
+    stdout_console,
+)
 from ringraft.cli.support.tables import Table
 from ringraft.cli.support.watch import watchable
 
@@ -22,21 +30,19 @@ Answer = Any
 Cell = str | Callable[[Any], Any]
 Option = Callable[[Callable[..., Any]], Callable[..., Any]]
 
-SHOWN_CHARS_MAX = 300
-"""Of one member; -o wide has all."""
-COMPLETES = {"node_id": completion.node_ids, "work_id": completion.work_ids}
+COMPLETERS = {"node_id": completion.node_ids, "work_id": completion.work_ids}
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """The table of the objects in ``member`` of an answer; of the answer itself when that is empty.
+    """Describes the table of the objects in ``member`` of an answer, or of the answer itself if ``member`` is empty.
 
-    Where they lie under names, each has its own as ``key``.
+    If the objects are the values of a mapping, each gets its name as the field ``key``.
     """
 
     member: str
     columns: Mapping[str, Cell]
-    """Heading (as ``output.table`` has them) to a member's name or a function of the row."""
+    """Maps a column, written as in ``tables``, to a field name or a function of the row."""
 
     def of(self, answer: Answer) -> Table:
         found = answer.get(self.member, ()) if self.member else answer
@@ -47,15 +53,15 @@ class Rows:
 
 
 def get_command(name: str, path: str, doc: str, *rows: Rows, options: tuple[Option, ...] = ()) -> click.Command:
-    """A command that shows what ``GET path`` answers: its plain members as lines, then ``rows``.
+    """A command that prints the answer to ``GET path``: its simple fields as lines, then the tables in ``rows``.
 
-    ``{names}`` in the path are arguments of the command; what ``options`` give goes into the query.
+    Each ``{name}`` in the path becomes an argument of the command. The values of ``options`` go into the query.
     """
 
-    async def ask(target: Target, **said: Any) -> int:
-        query = {key.removesuffix("_"): str(value) for key, value in said.items() if _is_query(path, key, value)}
+    async def ask(target: Target, **given: Any) -> int:
+        query = {key.removesuffix("_"): str(value) for key, value in given.items() if _is_query(path, key, value)}
         async with target.client() as client:
-            answer = await client.get(path.format(**said), params=query)
+            answer = await client.get(path.format(**given), params=query)
         show(answer, *rows, as_json=target.as_json)
         return ExitCode.OK
 
@@ -63,33 +69,34 @@ def get_command(name: str, path: str, doc: str, *rows: Rows, options: tuple[Opti
 
 
 def post_command(
-    name: str, path: str, doc: str, says: str, *, options: tuple[Option, ...] = (), asks: str = ""
+    name: str, path: str, doc: str, message: str, *, options: tuple[Option, ...] = (), question: str = ""
 ) -> click.Command:
-    """A command that sends its arguments and options as the body of ``POST path`` and ``says`` how it went.
+    """A command that sends its arguments and options as the body of ``POST path``.
 
-    ``says`` is a format of the answer's members. ``asks``: what a person has to agree to before, or ``--yes`` say.
+    ``message`` is formatted with the answer's fields and printed. ``question`` must be confirmed first, or skipped with
+    ``--yes``.
     """
 
-    async def ask(target: Target, yes: bool = False, **said: Any) -> int:
-        if asks and not yes:
-            ask_confirmation(asks)
-        body = {key: value for key, value in said.items() if _is_query(path, key, value)}
+    async def ask(target: Target, yes: bool = False, **given: Any) -> int:
+        if question and not yes:
+            ask_confirmation(question)
+        body = {key: value for key, value in given.items() if _is_query(path, key, value)}
         async with target.client() as client:
-            answer = await client.post(path.format(**said), body, key=client.new_key())
+            answer = await client.post(path.format(**given), body, key=client.new_key())
         if target.as_json:
             print_json(answer)
         else:
-            echo_err(says.format(**answer))
+            echo_err(message.format(**answer))
         return ExitCode.OK
 
-    agreed = (click.option("--yes", is_flag=True, help="Do not ask before."),) if asks else ()
+    agreed = (click.option("--yes", is_flag=True, help="Do not ask for confirmation."),) if question else ()
     return _command(name, path, doc, cluster_command(ask), (*options, *agreed))
 
 
 def ask_confirmation(question: str) -> None:
-    """Go on only when somebody says yes. Raises UsageError where nobody can be asked."""
+    """Ask a yes-or-no question and abort on no. Raises UsageError if stdin is not a terminal."""
     if not sys.stdin.isatty():
-        raise click.UsageError(f"{question} Say --yes when nobody can be asked")
+        raise click.UsageError(f"{question} Pass --yes to confirm without a terminal")
     click.confirm(question, abort=True, err=True)
 
 
@@ -101,28 +108,31 @@ def _command(name: str, path: str, doc: str, run: Callable[..., Any], options: t
     for option in reversed(options):
         run = option(run)
     for argument in reversed(re.findall(r"\{(\w+)\}", path)):
-        run = click.argument(argument, shell_complete=COMPLETES.get(argument))(run)
+        run = click.argument(argument, shell_complete=COMPLETERS.get(argument))(run)
     return click.command(name, help=doc)(run)
 
 
 def show(answer: Answer, *rows: Rows, as_json: bool) -> None:
-    """An answer for whoever asked: a document, or lines and tables."""
+    """Print an answer as a document, or as fields followed by tables."""
     if as_json:
         print_json(answer)
         return
-    tabled = {one.member for one in rows}
+    tables = [table for table in (one.of(answer) for one in rows) if table or len(rows) == 1]
+    fields = []
     if isinstance(answer, dict) and output_format() is not OutputFormat.ID:
-        for name, value in facts({key: value for key, value in answer.items() if key not in tabled}):
-            echo(f"{name:<22} {value if output_format() is OutputFormat.WIDE else clip(value, SHOWN_CHARS_MAX)}")
-    for one in rows:
-        if one.of(answer) or len(rows) == 1:
-            stdout_console().print(one.of(answer))
+        tabled = {one.member for one in rows}
+        fields = list(_flatten({key: value for key, value in answer.items() if key not in tabled}))
+        print_fields(fields)
+    for index, table in enumerate(tables):
+        if is_terminal() and (fields or index):
+            echo()
+        stdout_console().print(table)
 
 
-def facts(answer: Mapping[str, Any], before: str = "") -> Iterator[tuple[str, str]]:
-    """Name and value of each plain member, those of objects inside as ``outer.inner``; null and empty ones left out."""
+def _flatten(answer: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the fields that have a value. Fields of nested objects are named ``outer.inner``."""
     for name, value in answer.items():
         if isinstance(value, dict):
-            yield from facts(value, f"{before}{name}.")
+            yield from _flatten(value, f"{prefix}{name}.")
         elif value not in (None, []):
-            yield f"{before}{name}", value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+            yield f"{prefix}{name}", value

@@ -25,12 +25,12 @@ FLAG_KEYS = {
 
 
 def overrides(given: Mapping[str, Any], assignments: tuple[str, ...], roles: Mapping[str, str]) -> dict[str, str]:
-    """The settings that the flags name. UsageError for a --set without '=' or against a flag."""
+    """Map the flags to setting names. Raises UsageError for a malformed ``--set`` or one that repeats a flag."""
     found = {key: given[flag] for flag, key in FLAG_KEYS.items() if given.get(flag) is not None}
     for assignment in assignments:
         key, equals, value = assignment.partition("=")
         if not equals:
-            raise click.UsageError(f"--set {assignment}: write it as KEY=VALUE")
+            raise click.UsageError(f"--set {assignment}: expected KEY=VALUE")
         if key in found:
             raise click.UsageError(f"{key} is set twice on the command line")
         found[key.strip()] = value

@@ -1,4 +1,4 @@
-"""``--watch``: the same question again and again, its answer in place on a terminal."""
+"""``--watch``: repeats a command, and redraws its output in place on a terminal."""
 
 from __future__ import annotations
 
@@ -24,47 +24,47 @@ Body = Callable[..., Coroutine[Any, Any, int | None]]
 
 
 def watchable(function: Body) -> Body:
-    """Offer ``--watch`` on a command that only reads. It goes on while nobody answers, and ends with Ctrl-C."""
+    """Add ``--watch`` to a read-only command. Watching continues through request errors, until Ctrl-C."""
 
     @wraps(function)
     async def run(target: Target, watch: bool, every: float, **given: Any) -> int | None:
-        look = partial(function, target, **given)
+        refresh = partial(function, target, **given)
         if not watch:
-            return await look()
+            return await refresh()
         in_place = is_terminal() and not target.as_json
         with stdout_console().screen() if in_place else nullcontext():
             while True:
                 if in_place:
-                    sys.stdout.write(await _frame(look))
+                    sys.stdout.write(await _frame(refresh))
                     sys.stdout.flush()
                 else:
-                    await _look(look)
+                    await _refresh(refresh)
                 await asyncio.sleep(every)
 
     every = click.option(
         "--every", type=click.FloatRange(0.2, 3600), default=EVERY_S, show_default=True, metavar="S",
-        help="Seconds between two looks of --watch.",
+        help="Seconds between refreshes with --watch.",
     )  # fmt: skip
-    return click.option("--watch", is_flag=True, help="Look again and again; Ctrl-C ends it.")(every(run))
+    return click.option("--watch", is_flag=True, help="Refresh the output until Ctrl-C.")(every(run))
 
 
-async def _look(look: Callable[[], Awaitable[int | None]]) -> None:
+async def _refresh(refresh: Callable[[], Awaitable[int | None]]) -> None:
     try:
-        await look()
+        await refresh()
     except ClientError as error:
         echo_err(str(error))
 
 
 class _Frame(io.StringIO):
-    """What one look prints, as for the terminal that it will be shown on."""
+    """Collects the output of one refresh. It claims to be a terminal, because that is where the output goes."""
 
     def isatty(self) -> bool:
         return True
 
 
-async def _frame(look: Callable[[], Awaitable[int | None]]) -> str:
+async def _frame(refresh: Callable[[], Awaitable[int | None]]) -> str:
     frame = _Frame()
     with redirect_stdout(frame), redirect_stderr(frame):
-        await _look(look)
+        await _refresh(refresh)
     lines = frame.getvalue().splitlines()[: shutil.get_terminal_size().lines]
     return HOME + "\n".join(line + CLEAR_LINE for line in lines) + CLEAR_BELOW

@@ -2,32 +2,32 @@
 
 from __future__ import annotations
 
-import json
 import re
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import clip, echo_err, print_json
+from ringraft.cli.support.output import echo_err, plural, print_json
 from ringraft.cli.work.requirements import with_requirements
 from ringraft.cli.work.warnings import warn_of_missing_models
-from ringraft.client import Client
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 BATCH_MAX = 1000
-"""Items in one add_batch, by the REST contract."""
-KEPT_STATUS = 202
-"""An add that a node keeps for a majority that is away."""
-RESULT_CHARS_SHOWN = 1000
+"""The largest batch that the API accepts."""
+BUFFERED_STATUS = 202
+"""The HTTP status of an add that a node has buffered because the cluster has no quorum."""
 SPAN = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
 SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 class When(click.types.StringParamType):
-    """A time: RFC 3339, or from now on as +90s, +10m, +2h, +1d."""
+    """An RFC 3339 time, or an offset from now: +90s, +10m, +2h, +1d."""
 
     name = "when"
 
@@ -38,45 +38,57 @@ class When(click.types.StringParamType):
         try:
             at = datetime.fromisoformat(value)
         except ValueError:
-            self.fail(f"{value!r} is neither a time such as 2026-01-31T12:00:00Z nor +10m", param, ctx)
+            self.fail(f"{value!r} is not a time such as 2026-01-31T12:00:00Z or +10m", param, ctx)
         if at.tzinfo is None:
-            self.fail(f"{value!r} says no time zone; end it with Z for UTC", param, ctx)
+            self.fail(f"{value!r} has no time zone; append Z for UTC", param, ctx)
         return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 @click.command()
 @click.argument("work_type", shell_complete=completion.work_types)
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
-@click.option("--count", type=click.IntRange(1, 100_000), default=1, help="Add so many of the same.")
-@click.option("--id", "work_id", help="Its id; the cluster makes one when left out.")
-@click.option("--priority", type=click.IntRange(0, 100), help="100 is most urgent; 50 when left out.")
-@click.option("--group", help="A name to list, wait for or cancel items by.")
-@click.option("--depends-on", multiple=True, metavar="ID", help="Start after this one is COMPLETED; may be repeated.")
-@click.option("--on-dependency-failure", type=click.Choice(["cancel", "run", "wait"]), help="cancel when left out.")
-@click.option("--not-before", type=When(), metavar="TIME|+10m", help="Held back until then.")
-@click.option("--unique-key", help="At most one live item with this key.")
-@click.option("--max-attempts", type=click.IntRange(1), help="Tries before it is FAILED; 3 when left out.")
-@click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Longest run of one attempt.")
-@click.option("--target-node", shell_complete=completion.node_ids, help="Only this node may run it.")
+@click.option("--count", type=click.IntRange(1, 100_000), default=1, help="Add this many identical items.")
+@click.option("--id", "work_id", help="The item's id. Default: generated.")
+@click.option("--priority", type=click.IntRange(0, 100), help="Higher runs first. Default: 50.")
+@click.option("--group", help="Group name, to list, await or cancel items together.")
+@click.option("--depends-on", multiple=True, metavar="ID", help="Run after this item has completed. Repeatable.")
+@click.option(
+    "--on-dependency-failure",
+    type=click.Choice(["cancel", "run", "wait"]),
+    help="What to do if a dependency fails or is cancelled. Default: cancel.",
+)
+@click.option("--not-before", type=When(), metavar="TIME|+10m", help="Do not start before this time.")
+@click.option("--unique-key", help="Allow only one unfinished item with this key.")
+@click.option("--max-attempts", type=click.IntRange(1), help="Attempts before the item fails. Default: 3.")
+@click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds.")
+@click.option("--target-node", shell_complete=completion.node_ids, help="Run only on this node.")
 @click.option("--exclude-node", "excluded_nodes", multiple=True, shell_complete=completion.node_ids,
-              help="This node may not; may be repeated.")  # fmt: skip
+              help="Never run on this node. Repeatable.")  # fmt: skip
 @with_requirements
-@click.option("--gang", "gang_size", type=click.IntRange(2), metavar="SIZE", help="Run by so many workers at once.")
-@click.option("--gang-timeout-s", type=click.FloatRange(0, min_open=True), help="How long they may take to gather.")
-@click.option("--strict", is_flag=True, help="Refuse it when no registered node could run it.")
-@click.option("--wait", is_flag=True, help="Wait until it is final; exit 3 unless COMPLETED.")
-@click.option("--local", is_flag=True, help="Let the node keep it without a majority; prints the key then.")
+@click.option("--gang", "gang_size", type=click.IntRange(2), metavar="SIZE", help="Run on this many workers at once.")
+@click.option(
+    "--gang-timeout-s", type=click.FloatRange(0, min_open=True), help="Seconds allowed for assembling the gang."
+)
+@click.option("--strict", is_flag=True, help="Refuse the item if no registered node could run it.")
+@click.option("--wait", is_flag=True, help="Wait for the item and print its result. Exit 3 unless it completes.")
+@click.option("--local", is_flag=True, help="Without a quorum, buffer the item on the node and print its key.")
 @cluster_command
-async def add(target: Target, count: int, wait: bool, local: bool, **said: Any) -> int:
-    """Add an item: ``ringraft work add selfplay board_type=hex8 num_players=2 num_games=10``.
+async def add(target: Target, count: int, wait: bool, local: bool, **given: Any) -> int:
+    """Add a work item and print its id.
 
-    A VALUE that reads as JSON is taken as JSON (10, true, [1,2]), else as text. Prints the id.
+    The KEY=VALUE pairs form the item's config. A VALUE that is valid JSON (10, true, [1,2]) is decoded, and any other
+    is sent as text.
+
+    \b
+    Examples:
+      ringraft work add selfplay board_type=hex8 num_games=10 --wait
+      ringraft work add selfplay board_type=hex8 --count 20 --group night
     """
-    item = _item(said)
+    item = _item(given)
     if count > 1 and "work_id" in item:
-        raise click.UsageError("--id names one item; leave it out or leave out --count")
+        raise click.UsageError("--id and --count cannot be used together")
     if local and (count > 1 or wait):
-        raise click.UsageError("--local is for one item, without --count and --wait")
+        raise click.UsageError("--local cannot be used with --count or --wait")
     async with target.client() as client:
         if local:
             return await _add_locally(target, client, item)
@@ -90,24 +102,22 @@ async def add(target: Target, count: int, wait: bool, local: bool, **said: Any) 
         if not wait:
             _print_added(target, answers)
             return ExitCode.OK
-        echo_err(f"added {len(work_ids)}, waiting")
+        echo_err(f"added {work_ids[0] if len(work_ids) == 1 else plural(len(work_ids), 'item')}, waiting")
         found = [await items.wait_final(client, work_id) for work_id in work_ids]
-    items.print_items(found, as_json=target.as_json)
-    if len(found) == 1 and found[0].get("result") and not target.as_json:
-        echo_err(f"result: {clip(json.dumps(found[0]['result'], ensure_ascii=False), RESULT_CHARS_SHOWN)}")
+    items.print_outcomes(found, as_json=target.as_json)
     return items.exit_code_of(found)
 
 
-def _item(said: dict[str, Any]) -> dict[str, Any]:
-    """The item as the API takes it: what was not said is left out."""
-    gang = {"size": said.pop("gang_size"), "timeout_s": said.pop("gang_timeout_s")}
+def _item(given: dict[str, Any]) -> dict[str, Any]:
+    """Build the request body from the options that were given."""
+    gang = {"size": given.pop("gang_size"), "timeout_s": given.pop("gang_timeout_s")}
     if gang["size"] is not None:
-        said["gang"] = {name: value for name, value in gang.items() if value is not None}
+        given["gang"] = {name: value for name, value in gang.items() if value is not None}
     elif gang["timeout_s"] is not None:
-        raise click.UsageError("--gang-timeout-s is for a --gang")
-    config = dict(items.parse_pairs(said.pop("config")))
-    item: dict[str, Any] = {"work_type": said.pop("work_type"), "config": config}
-    for name, value in said.items():
+        raise click.UsageError("--gang-timeout-s requires --gang")
+    config = dict(items.parse_pairs(given.pop("config")))
+    item: dict[str, Any] = {"work_type": given.pop("work_type"), "config": config}
+    for name, value in given.items():
         if value is not None and value is not False and value not in ((), {}):
             item[name] = list(value) if isinstance(value, tuple) else value
     return item
@@ -116,13 +126,14 @@ def _item(said: dict[str, Any]) -> dict[str, Any]:
 async def _add_locally(target: Target, client: Client, item: dict[str, Any]) -> int:
     answer = await client.request("POST", "/work/add", json=item, params={"local": "1"}, key=client.new_key())
     kept = answer.body
-    if answer.status != KEPT_STATUS:
+    if answer.status != BUFFERED_STATUS:
         _print_added(target, [kept])
     elif target.as_json:
         print_json(kept)
     else:
         echo_err(
-            f"no majority: {kept['node_id']} keeps it and hands it in by {kept['hand_in_by']}; ringraft work local"
+            f"no quorum: {kept['node_id']} has buffered the item and will try to submit it until {kept['hand_in_by']}; "
+            "see ringraft work local"
         )
         print(kept["key"])
     return ExitCode.OK
@@ -145,4 +156,4 @@ def _print_added(target: Target, answers: list[dict[str, Any]]) -> None:
     for answer in answers:
         print(answer["work_id"])
         if answer.get("status") == "exists":
-            echo_err(f"{answer['work_id']} exists already")
+            echo_err(f"{answer['work_id']} already exists")

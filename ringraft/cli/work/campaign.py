@@ -1,4 +1,4 @@
-"""``ringraft campaign``: standing targets, from which workers' items are made as they claim."""
+"""``ringraft campaign``: targets from which the cluster generates items as workers ask for work."""
 
 from __future__ import annotations
 
@@ -9,44 +9,56 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.items import paginate, parse_pairs
+from ringraft.cli.support.output import age, echo_err, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work.requirements import with_requirements
 
-PAGE = 1000
-
 
 @click.group()
 def campaign() -> None:
-    """Standing targets: so many games, or a rating, however many items it takes."""
+    """Generate work items until a target is reached.
+
+    A campaign creates an item whenever a worker asks for work, until it has reached a number of games or a rating.
+
+    \b
+    Examples:
+      ringraft campaign create selfplay board_type=hex8 --target 100000
+    """
 
 
 @campaign.command()
 @click.argument("work_type", shell_complete=completion.work_types)
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
-@click.option("--id", "campaign_id", help="Its name; the cluster makes one when left out.")
-@click.option("--target", type=click.IntRange(1), help="Units in all; without one it has no end but a stop rule.")
-@click.option("--unit", help="The member of an item's config that counts; num_games when left out.")
-@click.option("--item-units", type=click.IntRange(1), help="Units of each item; else what a node does in ten minutes.")
-@click.option("--priority", type=click.IntRange(0, 100), help="Of its items; 50 when left out.")
-@click.option("--share", type=click.IntRange(1, 1000), help="Beside campaigns of its config; 10 when left out.")
-@click.option("--max-attempts", type=click.IntRange(1), help="Tries of an item before it is made anew.")
-@click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Longest run of one attempt.")
+@click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
+@click.option("--target", type=click.IntRange(1), help="Total units of work. Default: no limit.")
+@click.option("--unit", help="The config field that counts as units. Default: num_games.")
+@click.option("--item-units", type=click.IntRange(1), help="Units per item. Default: ten minutes of the node's work.")
+@click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
+@click.option(
+    "--share", type=click.IntRange(1, 1000), help="Weight among campaigns of the same game config. Default: 10."
+)
+@click.option("--max-attempts", type=click.IntRange(1), help="Attempts per item before it is replaced.")
+@click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds.")
 @with_requirements
-@click.option("--until-elo", type=int, help="End when somebody of its config is rated so high.")
-@click.option("--sprt", metavar="ELO0,ELO1", help="End when the test of these over its games is decided.")
-@click.option("--min-games", type=click.IntRange(1), help="Trainings: new games before each.")
-@click.option("--cooldown-s", type=click.FloatRange(0), help="Trainings: from one to the next.")
-@click.option("--window", type=click.IntRange(1, 256), help="Trainings: use the files of so many self-play items.")
+@click.option("--until-elo", type=int, help="Stop when an agent of this game config has this rating.")
+@click.option("--sprt", metavar="ELO0,ELO1", help="Stop when the sequential test between these Elo bounds is decided.")
+@click.option("--min-games", type=click.IntRange(1), help="Training: new games required before each run.")
+@click.option("--cooldown-s", type=click.FloatRange(0), help="Training: minimum seconds between runs.")
+@click.option("--window", type=click.IntRange(1, 256), help="Training: use the files of this many self-play items.")
 @cluster_command
-async def create(target_: Target, **said: Any) -> int:
-    """Have something done: ``ringraft campaign create selfplay board_type=hex8 --target 100000``.
+async def create(target_: Target, **given: Any) -> int:
+    """Create a campaign and print its id.
 
-    Prints its name. A campaign of trainings makes one whenever its rule is met.
+    A training campaign creates an item whenever --min-games and --cooldown-s are satisfied.
+
+    \b
+    Examples:
+      ringraft campaign create selfplay board_type=hex8 --target 100000
+      ringraft campaign create training board_type=hex8 --min-games 2000
     """
-    body = _body(said)
+    body = _body(given)
     async with target_.client() as client:
         done = await client.post("/campaigns", body, key=client.new_key())
     if target_.as_json:
@@ -54,31 +66,31 @@ async def create(target_: Target, **said: Any) -> int:
     else:
         print(done["campaign_id"])
         if done["status"] == "exists":
-            echo_err("it was there already")
+            echo_err("the campaign already exists")
         for warning in done.get("warnings", ()):
             echo_err(f"warning: {warning}")
     return ExitCode.OK
 
 
-def _body(said: dict[str, Any]) -> dict[str, Any]:
+def _body(given: dict[str, Any]) -> dict[str, Any]:
     plain = ("campaign_id", "target", "unit", "item_units", "priority", "share", "max_attempts", "timeout_s")
-    body: dict[str, Any] = {"work_type": said["work_type"], "config": dict(parse_pairs(said["config"]))}
-    body |= {name: said[name] for name in plain if said[name] is not None}
-    if said["requirements"]:
-        body["requirements"] = said["requirements"]
-    stop: dict[str, Any] = {"elo": said["until_elo"]} if said["until_elo"] is not None else {}
-    if said["sprt"] is not None:
-        stop["sprt"] = _test(said["sprt"])
-    rule = {name: said[name] for name in ("min_games", "cooldown_s", "window") if said[name] is not None}
+    body: dict[str, Any] = {"work_type": given["work_type"], "config": dict(parse_pairs(given["config"]))}
+    body |= {name: given[name] for name in plain if given[name] is not None}
+    if given["requirements"]:
+        body["requirements"] = given["requirements"]
+    stop: dict[str, Any] = {"elo": given["until_elo"]} if given["until_elo"] is not None else {}
+    if given["sprt"] is not None:
+        stop["sprt"] = _sprt(given["sprt"])
+    rule = {name: given[name] for name in ("min_games", "cooldown_s", "window") if given[name] is not None}
     return body | ({"stop": stop} if stop else {}) | ({"training": rule} if rule else {})
 
 
-def _test(text: str) -> dict[str, float]:
+def _sprt(text: str) -> dict[str, float]:
     parts = text.split(",")
     try:
         elo0, elo1 = (float(part) for part in parts)
     except ValueError:
-        raise CommandFailed(ExitCode.USAGE, f"--sprt {text} is not ELO0,ELO1, such as 0,50") from None
+        raise CommandFailed(ExitCode.USAGE, f"--sprt {text}: expected ELO0,ELO1, such as 0,50") from None
     return {"elo0": elo0, "elo1": elo1}
 
 
@@ -86,17 +98,16 @@ def _test(text: str) -> dict[str, float]:
 @cluster_command
 @watchable
 async def list_campaigns(target: Target) -> int:
-    """Show the campaigns."""
-    found: list[dict[str, Any]] = []
-    cursor: str | None = None
+    """List campaigns.
+
+    DONE counts completed units, OPEN the units in unfinished items, and LIVE those items.
+
+    \b
+    Examples:
+      ringraft campaign list
+    """
     async with target.client() as client:
-        while True:
-            query = {"limit": str(PAGE)} | ({"cursor": cursor} if cursor else {})
-            page = await client.get("/campaigns", params=query)
-            found += page["items"]
-            cursor = page["next_cursor"]
-            if cursor is None:
-                break
+        found = [one async for one in paginate(client, {}, None, "/campaigns")]
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
@@ -107,11 +118,23 @@ async def list_campaigns(target: Target) -> int:
 def _table(found: list[dict[str, Any]]) -> None:
     rows = [
         (one["campaign_id"], one["work_type"], one["class"], "HELD" if _is_held(one) else one["state"], one["done"],
-         one["open"], one["target"], one["unit"], one["items"]["live"], one["items"]["failed"], ago(one["created_at"]))
+         one["open"], one["target"], one["unit"], one["items"]["live"], one["items"]["failed"], age(one["created_at"]))
         for one in found
     ]  # fmt: skip
-    columns = ("campaign", "type", "config", "state", "done#", "open#", "target#", "unit", "live#", "failed#", "made")
-    print_table(columns, rows)
+    columns = (
+        "CAMPAIGN",
+        "TYPE",
+        "CONFIG",
+        "STATE",
+        "DONE#",
+        "?OPEN#",
+        "TARGET#",
+        "?UNIT",
+        "LIVE#",
+        "FAILED#",
+        "?AGE#",
+    )
+    print_table(columns, rows, empty="no campaigns")
 
 
 def _is_held(one: dict[str, Any]) -> bool:
@@ -123,7 +146,12 @@ def _is_held(one: dict[str, Any]) -> bool:
 @cluster_command
 @watchable
 async def show(target: Target, campaign_id: str) -> int:
-    """Show how far one is."""
+    """Show a campaign's progress.
+
+    \b
+    Examples:
+      ringraft campaign show hex8-selfplay
+    """
     async with target.client() as client:
         found = await client.get(f"/campaigns/{campaign_id}")
     if target.as_json:
@@ -133,14 +161,14 @@ async def show(target: Target, campaign_id: str) -> int:
     if found["why"]:
         echo_err(found["why"])
     if _is_held(found):
-        echo_err("enough waits without campaigns: they give work only to nodes that would be idle")
+        echo_err("held: enough other work is queued, so campaigns only supply nodes that would be idle")
     rule = found["training"]
     if rule is not None:
         echo_err(f"{rule['new_games']} of {rule['min_games']} new games, {rule['files']} files")
     return ExitCode.OK
 
 
-async def _steer(target: Target, campaign_id: str, verb: str, body: dict[str, Any] | None = None) -> int:
+async def _change(target: Target, campaign_id: str, verb: str, body: dict[str, Any] | None = None) -> int:
     async with target.client() as client:
         done = await client.post(f"/campaigns/{campaign_id}/{verb}", body, key=client.new_key())
     if target.as_json:
@@ -154,24 +182,39 @@ async def _steer(target: Target, campaign_id: str, verb: str, body: dict[str, An
 @click.argument("campaign_id", shell_complete=completion.campaign_ids)
 @cluster_command
 async def pause(target: Target, campaign_id: str) -> int:
-    """Make no more items of it; what is leased goes on."""
-    return await _steer(target, campaign_id, "pause")
+    """Stop creating items; running items continue.
+
+    \b
+    Examples:
+      ringraft campaign pause hex8-selfplay
+    """
+    return await _change(target, campaign_id, "pause")
 
 
 @campaign.command()
 @click.argument("campaign_id", shell_complete=completion.campaign_ids)
 @cluster_command
 async def resume(target: Target, campaign_id: str) -> int:
-    """Make items of it again."""
-    return await _steer(target, campaign_id, "resume")
+    """Resume a paused campaign.
+
+    \b
+    Examples:
+      ringraft campaign resume hex8-selfplay
+    """
+    return await _change(target, campaign_id, "resume")
 
 
 @campaign.command()
 @click.argument("campaign_id", shell_complete=completion.campaign_ids)
 @cluster_command
 async def cancel(target: Target, campaign_id: str) -> int:
-    """End it, and its live items with it."""
-    return await _steer(target, campaign_id, "cancel")
+    """Cancel a campaign and its unfinished items.
+
+    \b
+    Examples:
+      ringraft campaign cancel hex8-selfplay
+    """
+    return await _change(target, campaign_id, "cancel")
 
 
 @campaign.command("target")
@@ -179,7 +222,12 @@ async def cancel(target: Target, campaign_id: str) -> int:
 @click.argument("units", metavar="UNITS|none")
 @cluster_command
 async def change_target(target: Target, campaign_id: str, units: str) -> int:
-    """Want more or less of it; ``none`` for no end."""
+    """Change a campaign's target, or remove it with "none".
+
+    \b
+    Examples:
+      ringraft campaign target hex8-selfplay 500000
+    """
     if units != "none" and not units.isdecimal():
-        raise CommandFailed(ExitCode.USAGE, f"{units} is neither a number nor none")
-    return await _steer(target, campaign_id, "target", {"target": None if units == "none" else int(units)})
+        raise CommandFailed(ExitCode.USAGE, f"{units}: expected a number or none")
+    return await _change(target, campaign_id, "target", {"target": None if units == "none" else int(units)})

@@ -1,10 +1,11 @@
-"""``ringraft work``: adding work and following it."""
+"""``ringraft work``: the command group, and the commands that inspect and change items."""
 
 from __future__ import annotations
 
 import json
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -14,13 +15,17 @@ from ringraft.cli.files import transfer
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.help import SectionedGroup, add_alias
 from ringraft.cli.support.output import (
     ago,
+    as_text,
     echo,
     echo_err,
     format_duration,
     is_terminal,
     log_text,
+    plural,
+    print_fields,
     print_json,
 )
 from ringraft.cli.support.request import ask_confirmation
@@ -29,14 +34,27 @@ from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import policy
 from ringraft.cli.work.add import add
 
-SHOWN_CHARS_MAX = 300
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
-"""Reasons of /work/why that need nobody to do anything."""
+"""Reasons from ``/work/why`` that only mean that the item is waiting for its turn."""
 
 
-@click.group()
+SECTIONS = {
+    "Items": ("add", "list", "show", "logs", "why", "wait", "watch", "download", "cancel", "retry", "priority"),
+    "Queue": ("pause", "resume", "weights", "limits", "shares", "quarantine", "unquarantine", "local", "reset"),
+}
+
+
+@click.group(cls=SectionedGroup, sections=SECTIONS)
 def work() -> None:
-    """Add work items and follow them. An id may be cut short where that stays unique."""
+    """Add, inspect and cancel work items.
+
+    An id can be shortened to any unique prefix.
+
+    \b
+    Examples:
+      ringraft work add selfplay board_type=hex8 num_games=10 --wait
+      ringraft work list --state failed
+    """
 
 
 work.add_command(add)
@@ -48,47 +66,63 @@ work.add_command(policy.weights)
 work.add_command(policy.limits)
 work.add_command(policy.shares)
 work.add_command(policy.quarantine)
-work.add_command(policy.lift)
+work.add_command(policy.unquarantine)
+add_alias(work, policy.unquarantine, "lift")
 
 
 @work.command("local")
 @cluster_command
 @watchable
 async def local_adds(target: Target) -> int:
-    """Show what the asked node keeps for a majority that is away, and what of it was refused."""
-    found: list[dict[str, Any]] = []
-    cursor: str | None = None
+    """List the adds that a node buffered without a quorum.
+
+    These come from "work add --local". The list includes those that the cluster later refused.
+
+    \b
+    Examples:
+      ringraft work local --addr 127.0.0.1:8771
+    """
     async with target.client() as client:
-        while True:
-            page = await client.get("/work/local", params={"limit": 1000} | ({"cursor": cursor} if cursor else {}))
-            found += page["items"]
-            cursor = page["next_cursor"]
-            if cursor is None:
-                break
+        found = [one async for one in items.paginate(client, {}, None, "/work/local")]
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
         return ExitCode.OK
-    columns = ("KEY", "STATE", "ITEMS#", "TAKEN", "HAND IN BY", "WHY")
+    columns = ("KEY", "STATE", "ITEMS#", "BUFFERED", "?SUBMIT BY", "DETAIL~")
     rows = (
         (one["key"], one["state"], one["count"], ago(one["taken_at"]), one["hand_in_by"], one["detail"])
         for one in found
     )
-    print_table(columns, rows)
+    print_table(columns, rows, empty="no buffered adds")
     return ExitCode.OK
 
 
 @work.command("list")
 @click.option("--state", help="PENDING, BLOCKED, ASSIGNED, RUNNING, COMPLETED, FAILED or CANCELLED.")
-@click.option("--type", "work_type", help="Only this work type.", shell_complete=completion.work_types)
-@click.option("--group", help="Only this group.")
-@click.option("--node", "node_id", help="Only what this node holds.", shell_complete=completion.node_ids)
-@click.option("--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True)
-@click.option("-q", "--quiet", is_flag=True, help="Only the ids.")
-@click.option("--history", is_flag=True, help="What has ended instead, the newest first, however long ago.")
+@click.option("--type", "work_type", help="Only items of this work type.", shell_complete=completion.work_types)
+@click.option("--group", help="Only items of this group.")
+@click.option(
+    "--node",
+    "node_id",
+    help="Only items running on this node (with --history: that ran there).",
+    shell_complete=completion.node_ids,
+)
+@click.option(
+    "--limit", type=click.IntRange(1, 1_000_000), default=100, show_default=True, help="Maximum number of items."
+)
+@click.option("-q", "--quiet", is_flag=True, help="Print only the ids.")
+@click.option("--history", is_flag=True, help="List finished items, newest first, including archived ones.")
 @cluster_command
 @watchable
 async def list_items(target: Target, limit: int, quiet: bool, history: bool, **filters: Any) -> int:
-    """List items, oldest first."""
+    """List work items, oldest first.
+
+    TRY shows the attempts made so far and their maximum.
+
+    \b
+    Examples:
+      ringraft work list --state failed
+      ringraft work list --history --type training --limit 10
+    """
     if filters["state"]:
         filters["state"] = filters["state"].upper()
     params = {name: value for name, value in filters.items() if value}
@@ -99,6 +133,8 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
         print_json({"items": found})
     else:
         items.print_items(found, as_json=target.as_json, quiet=quiet)
+        if len(found) == limit and is_terminal():
+            echo_err(f"showing the first {plural(limit, 'item')}; use --limit for more")
     return ExitCode.OK
 
 
@@ -107,34 +143,43 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
 @cluster_command
 @watchable
 async def show(target: Target, work_id: str) -> int:
-    """Show one item with its history."""
+    """Show an item, its result and its attempts.
+
+    \b
+    Examples:
+      ringraft work show 7f3a
+    """
     async with target.client() as client:
         item = await items.read(client, work_id)
     if target.as_json:
         print_json(item)
         return ExitCode.OK
-    plain = {name: value for name, value in item.items() if name != "history" and value not in (None, [], {})}
-    for name, value in plain.items():
-        echo(f"{name:<22} {_shortened(_cell(value))}")
+    print_fields(_fields(item))
     if item.get("history"):
-        columns = ("TRY#", "NODE", "TOKEN#", "OUTCOME", "WHEN", "REASON")
         rows = (
             (h["attempt"], h["node_id"], h["token"], h["outcome"], ago(h["at"]), h.get("reason"))
             for h in item["history"]
         )
         echo()
-        print_table(columns, rows)
+        print_table(("TRY#", "!NODE", "?TOKEN#", "!OUTCOME", "WHEN", "REASON~"), rows)
     return ExitCode.OK
 
 
-def _shortened(text: str) -> str:
-    if len(text) <= SHOWN_CHARS_MAX:
-        return text
-    return f"{text[:SHOWN_CHARS_MAX]}… ({len(text)} characters; --json has all)"
-
-
-def _cell(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
+    """The item's fields, the most useful first. ``attempts`` replaces ``attempt`` and ``max_attempts``."""
+    first = {name: item[name] for name in ("work_id", "work_type", "state")}
+    yield from first.items()
+    yield "node", items.node_of(item)
+    yield "attempts", items.attempts(item)
+    if item.get("started_at"):
+        end = datetime.fromisoformat(item["finished_at"]) if item.get("finished_at") else datetime.now(UTC)
+        yield "run_time", format_duration((end - datetime.fromisoformat(item["started_at"])).total_seconds())
+    omitted = {*first, "attempt", "max_attempts", "history"}
+    if not item.get("depends_on"):
+        omitted.add("on_dependency_failure")
+    for name, value in item.items():
+        if name not in omitted:
+            yield name, items.artifact_names(item) if name == "artifacts" else value
 
 
 @work.command()
@@ -142,7 +187,14 @@ def _cell(value: Any) -> str:
 @cluster_command
 @watchable
 async def why(target: Target, work_id: str) -> int:
-    """Say why an item is not running. Exit 0: nothing stands in its way, 1: something does, 255: cannot tell."""
+    """Explain why an item is not running.
+
+    Exit 0 if nothing blocks the item, 1 if something does, and 255 if the reason is unknown.
+
+    \b
+    Examples:
+      ringraft work why 7f3a
+    """
     async with target.client() as client:
         full_id = (await items.read(client, work_id))["work_id"]
         answer = await client.get(f"/work/why/{full_id}")
@@ -153,10 +205,10 @@ async def why(target: Target, work_id: str) -> int:
         for reason in answer["reasons"]:
             echo(f"  {reason['code']}: {reason['detail']}")
         for node, code in (answer.get("rejections") or {}).items():
-            echo(f"  {node} cannot take it: {code}")
+            echo(f"  {node} cannot run it: {code}")
         if answer.get("position") is not None:
             estimate = format_duration(answer.get("estimate_s"))
-            echo(f"  position {answer['position']}" + (f", about {estimate} to go" if estimate else ""))
+            echo(f"  queue position {answer['position']}" + (f", about {estimate} to go" if estimate else ""))
     if not answer["reasons"]:
         return ExitCode.CANNOT_TELL if answer["state"] in ("PENDING", "BLOCKED") else ExitCode.OK
     return ExitCode.OK if {r["code"] for r in answer["reasons"]} <= READY_CODES else ExitCode.ERROR
@@ -164,27 +216,42 @@ async def why(target: Target, work_id: str) -> int:
 
 @work.command()
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
-@click.option("--group", help="All of this group.")
-@click.option("--wait-s", type=click.FloatRange(0), help="Give up after so many seconds, with exit code 6.")
-@click.option("-q", "--quiet", is_flag=True, help="Only the ids.")
+@click.option("--group", help="All items of this group.")
+@click.option("--wait-s", type=click.FloatRange(0), help="Give up after this many seconds, with exit code 6.")
+@click.option("-q", "--quiet", is_flag=True, help="Print only the ids.")
 @cluster_command
 async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wait_s: float | None, quiet: bool) -> int:
-    """Wait until items are final. Exit 3 unless all are COMPLETED."""
+    """Wait for items to finish and print their results.
+
+    Exit 3 unless all of them complete.
+
+    \b
+    Examples:
+      ringraft work wait 7f3a
+      ringraft work wait --group night --wait-s 3600
+    """
     async with target.client() as client, items.within(wait_s):
         found = []
         for work_id in await _named(client, work_ids, group):
             found.append(await items.wait_final(client, work_id))
-    items.print_items(found, as_json=target.as_json, quiet=quiet)
+    items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
     return items.exit_code_of(found)
 
 
 @work.command()
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
-@click.option("--group", help="All of this group.")
-@click.option("--wait-s", type=click.FloatRange(0), help="Give up after so many seconds, with exit code 6.")
+@click.option("--group", help="All items of this group.")
+@click.option("--wait-s", type=click.FloatRange(0), help="Give up after this many seconds, with exit code 6.")
 @cluster_command
 async def watch(target: Target, work_ids: tuple[str, ...], group: str | None, wait_s: float | None) -> int:
-    """Print each change of items until they are final. Exit 3 unless all are COMPLETED."""
+    """Print each change of items until they finish.
+
+    Exit 3 unless all of them complete.
+
+    \b
+    Examples:
+      ringraft work watch --group night
+    """
     async with target.client() as client, items.within(wait_s):
         found: dict[str, dict[str, Any]] = {}
         async for item in items.changes(client, await _named(client, work_ids, group)):
@@ -202,14 +269,14 @@ def _progress(item: dict[str, Any]) -> Iterator[str]:
     if item.get("lease"):
         yield f"on {item['lease']['node_id']}"
     if item.get("progress"):
-        yield _cell(item["progress"])
+        yield as_text(item["progress"])
     if item.get("error"):
         yield item["error"].splitlines()[0]
 
 
 async def _named(client: items.Reader, work_ids: tuple[str, ...], group: str | None) -> list[str]:
     if bool(work_ids) == bool(group):
-        raise click.UsageError("name items, or a --group")
+        raise click.UsageError("give either work ids or --group")
     if group is None:
         return [(await items.read(client, work_id))["work_id"] for work_id in work_ids]
     found = [item["work_id"] async for item in items.paginate(client, {"group": group}, None)]
@@ -220,10 +287,15 @@ async def _named(client: items.Reader, work_ids: tuple[str, ...], group: str | N
 
 @work.command()
 @click.argument("work_id", shell_complete=completion.work_ids)
-@click.option("-f", "--follow", is_flag=True, help="Go on until the item is final.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing until the item finishes.")
 @cluster_command
 async def logs(target: Target, work_id: str, follow: bool) -> int:
-    """Print what the executor of the latest attempt wrote."""
+    """Print the output of an item's latest attempt.
+
+    \b
+    Examples:
+      ringraft work logs 7f3a --follow
+    """
     async with target.client() as client:
         full_id = (await items.read(client, work_id))["work_id"]
         if target.as_json:
@@ -243,13 +315,19 @@ def _write(part: str) -> None:
 
 @work.command()
 @click.argument("work_ids", nargs=-1, metavar="[WORK_ID]…", shell_complete=completion.work_ids)
-@click.option("--group", help="All live items of this group.")
-@click.option("--yes", is_flag=True, help="Do not ask before a group is cancelled.")
+@click.option("--group", help="All unfinished items of this group.")
+@click.option("--yes", is_flag=True, help="Do not ask before cancelling a group.")
 @cluster_command
 async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, yes: bool) -> int:
-    """Cancel items for good; a running one is stopped."""
+    """Cancel items, stopping those that are running.
+
+    \b
+    Examples:
+      ringraft work cancel 7f3a
+      ringraft work cancel --group night --yes
+    """
     if group is not None and not yes:
-        ask_confirmation(f"Cancel all live items of group {group}?")
+        ask_confirmation(f"Cancel all unfinished items of group {group}?")
     return await _change(target, "/work/cancel", work_ids, group)
 
 
@@ -258,7 +336,13 @@ async def cancel(target: Target, work_ids: tuple[str, ...], group: str | None, y
 @click.option("--group", help="All FAILED and CANCELLED items of this group.")
 @cluster_command
 async def retry(target: Target, work_ids: tuple[str, ...], group: str | None) -> int:
-    """Take FAILED or CANCELLED items back, with new attempts."""
+    """Requeue failed or cancelled items with new attempts.
+
+    \b
+    Examples:
+      ringraft work retry 7f3a
+      ringraft work retry --group night
+    """
     return await _change(target, "/work/retry", work_ids, group)
 
 
@@ -268,13 +352,20 @@ async def retry(target: Target, work_ids: tuple[str, ...], group: str | None) ->
 @click.option("--group", help="All PENDING and BLOCKED items of this group.")
 @cluster_command
 async def priority(target: Target, priority: int, work_ids: tuple[str, ...], group: str | None) -> int:
-    """Let items that wait go sooner or later: ``ringraft work priority 90 ID``. 100 goes first."""
+    """Change the priority of waiting items.
+
+    PRIORITY is 0 to 100, and higher runs first.
+
+    \b
+    Examples:
+      ringraft work priority 90 7f3a
+    """
     return await _change(target, "/work/priority", work_ids, group, priority=priority)
 
 
 async def _change(target: Target, path: str, work_ids: tuple[str, ...], group: str | None, **more: int) -> int:
     if bool(work_ids) == bool(group):
-        raise click.UsageError("name items, or a --group")
+        raise click.UsageError("give either work ids or --group")
     async with target.client() as client:
         if group is not None:
             answers = [await client.post(path, {"group": group, **more})]
@@ -284,5 +375,5 @@ async def _change(target: Target, path: str, work_ids: tuple[str, ...], group: s
     if target.as_json:
         print_json(answers[0] if len(answers) == 1 else {"items": answers})
     else:
-        echo_err(f"{answers[0]['status']} {sum(answer['count'] for answer in answers)}")
+        echo_err(f"{answers[0]['status']} {plural(sum(answer['count'] for answer in answers), 'item')}")
     return ExitCode.OK

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,7 +23,10 @@ from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, plural, print_json
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError, Client
+from ringraft.client import ApiError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 WAITING = frozenset({"pending", "blocked", "queued", "waiting", "ready", "scheduled", "retry", "retrying"})
 UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress", "inprogress"})
@@ -172,8 +175,8 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
                 ready.append(dependent)
     for work_id in waiting.keys() - placed:
         others = [other for other in waiting[work_id]["depends_on"] if other not in placed]
-        told = ", ".join(f"{other} ({status.get(other, 'not there')})" for other in sorted(others))
-        found.skipped[work_id] = f"it depends on {told}"
+        answer = ", ".join(f"{other} ({status.get(other, 'not there')})" for other in sorted(others))
+        found.skipped[work_id] = f"it depends on {answer}"
 
 
 def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
@@ -273,7 +276,7 @@ async def _add(client: Client, batch: Sequence[dict[str, Any]], found: Found) ->
             found.skipped[able[0]["work_id"]] = str(error)
             return Counter()
     else:
-        return Counter(told["status"] for told in answer["items"])
+        return Counter(answer["status"] for answer in answer["items"])
     count: Counter[str] = Counter()
     for item in able:
         count += await _add(client, [item], found)

@@ -1,4 +1,4 @@
-"""``ringraft lock``: hold a named lock, look at them, run a command under one."""
+"""``ringraft lock``: acquires and lists named locks, and runs a command under one."""
 
 from __future__ import annotations
 
@@ -6,41 +6,51 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.items import paginate
 from ringraft.cli.support.output import echo_err, format_duration, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.client import Lock
-from ringraft.client.lock import TTL_S
-from ringraft.config import environment_with
 
+if TYPE_CHECKING:
+    from ringraft.client import Lock
+
+TTL_S = 30.0
+"""The default of ``ringraft.client.Lock``. Importing it from there would load aiohttp for ``--help``."""
 END_S = 10.0
-"""How long a command has to end after SIGTERM once its lock is lost; then it is killed."""
+"""The time between SIGTERM and SIGKILL for a command whose lock was lost."""
 KILLED = 128
-"""A command that a signal ended gives this and the signal's number, as in a shell."""
+"""As in a shell, a command that a signal ended exits with this plus the signal's number."""
 NOT_STARTED = 127
-"""What a shell answers for a command that cannot be started."""
+"""A shell's exit code for a command that cannot be started."""
 
 Grant = dict[str, Any]
 
 
 @click.group()
 def lock() -> None:
-    """Named locks: one holder at a time, with tokens that only rise."""
+    """Run commands under cluster-wide locks.
+
+    A lock has one holder at a time. Each grant has a higher fencing token than the one before.
+
+    \b
+    Examples:
+      ringraft lock run nightly-export -- ./export.sh
+    """
 
 
-def _holding(function: Callable[..., Any]) -> Callable[..., Any]:
+def _holder_options(function: Callable[..., Any]) -> Callable[..., Any]:
     options = (
-        click.option("--holder", default=None, help="Who holds it; this host and process when left out."),
+        click.option("--holder", default=None, help="Name of the holder. Default: this host and process id."),
         click.option("--ttl", "ttl_s", type=click.FloatRange(0, min_open=True), default=TTL_S, show_default=True,
-                     metavar="S", help="How long without a renewal."),
+                     metavar="S", help="Seconds until the lock expires unless it is renewed."),
         click.option("--wait", "wait_s", type=click.FloatRange(0), default=0.0, show_default=True, metavar="S",
-                     help="How long to wait while another holds it."),
+                     help="Seconds to wait if the lock is held."),
     )  # fmt: skip
     for option in reversed(options):
         function = option(function)
@@ -53,10 +63,19 @@ def _holder(given: str | None) -> str:
 
 @lock.command()
 @click.argument("name")
-@_holding
+@_holder_options
 @cluster_command
 async def acquire(target: Target, name: str, holder: str | None, ttl_s: float, wait_s: float) -> int:
-    """Hold a lock for --ttl seconds and print its token. Exit 1 when another holds it."""
+    """Acquire a lock and print its fencing token.
+
+    The lock expires after --ttl seconds. Exit 1 if somebody else holds it.
+
+    \b
+    Examples:
+      ringraft lock acquire deploy --ttl 600
+    """
+    from ringraft.client import Lock
+
     async with target.client() as client:
         grant = await Lock(client, name, holder=_holder(holder), ttl_s=ttl_s, wait_s=wait_s).acquire()
     _show_grant(target, grant)
@@ -65,12 +84,25 @@ async def acquire(target: Target, name: str, holder: str | None, ttl_s: float, w
 
 @lock.command()
 @click.argument("name")
-@click.argument("of_grant", metavar="TOKEN", type=int)
-@click.option("--ttl", "ttl_s", type=click.FloatRange(0, min_open=True), metavar="S", help="As requested by default.")
+@click.argument("fencing_token", metavar="TOKEN", type=int)
+@click.option(
+    "--ttl",
+    "ttl_s",
+    type=click.FloatRange(0, min_open=True),
+    metavar="S",
+    help="Seconds until the lock expires. Default: as when acquired.",
+)
 @cluster_command
-async def renew(target: Target, name: str, of_grant: int, ttl_s: float | None) -> int:
-    """Hold on to a lock from now. Exit 1 when the token is no longer its newest."""
-    body: Grant = {"name": name, "token": of_grant}
+async def renew(target: Target, name: str, fencing_token: int, ttl_s: float | None) -> int:
+    """Extend a lock.
+
+    Exit 1 if TOKEN is no longer the lock's current fencing token.
+
+    \b
+    Examples:
+      ringraft lock renew deploy 81920
+    """
+    body: Grant = {"name": name, "token": fencing_token}
     async with target.client() as client:
         grant = await client.post("/lease/renew", body if ttl_s is None else {**body, "ttl_s": ttl_s})
     _show_grant(target, grant)
@@ -87,12 +119,17 @@ def _show_grant(target: Target, grant: Grant) -> None:
 
 @lock.command()
 @click.argument("name")
-@click.argument("of_grant", metavar="TOKEN", type=int)
+@click.argument("fencing_token", metavar="TOKEN", type=int)
 @cluster_command
-async def release(target: Target, name: str, of_grant: int) -> int:
-    """Let a lock go."""
+async def release(target: Target, name: str, fencing_token: int) -> int:
+    """Release a lock.
+
+    \b
+    Examples:
+      ringraft lock release deploy 81920
+    """
     async with target.client() as client:
-        done = await client.post("/lease/release", {"name": name, "token": of_grant})
+        done = await client.post("/lease/release", {"name": name, "token": fencing_token})
     if target.as_json:
         print_json(done)
     else:
@@ -105,13 +142,20 @@ async def release(target: Target, name: str, of_grant: int) -> int:
 @cluster_command
 @watchable
 async def show(target: Target, name: str) -> int:
-    """Show who holds a lock; exit 4 when nobody does."""
+    """Show the holder of a lock.
+
+    Exit 4 if the lock is free.
+
+    \b
+    Examples:
+      ringraft lock show deploy
+    """
     async with target.client() as client:
         found = await client.get("/lease/status", params={"name": name})
     if target.as_json:
         print_json(found)
     elif found["holder"] is None:
-        echo_err(f"nobody holds {name}")
+        echo_err(f"{name} is not held")
     else:
         _show([found])
     return ExitCode.OK if found["holder"] is not None else ExitCode.NOT_FOUND
@@ -121,16 +165,14 @@ async def show(target: Target, name: str) -> int:
 @cluster_command
 @watchable
 async def list_locks(target: Target) -> int:
-    """Show the locks that are held."""
-    found: list[Grant] = []
-    cursor: str | None = None
+    """List the locks that are held.
+
+    \b
+    Examples:
+      ringraft lock list
+    """
     async with target.client() as client:
-        while True:
-            page = await client.get("/lease/locks", params={"limit": 1000} | ({"cursor": cursor} if cursor else {}))
-            found += page["items"]
-            cursor = page["next_cursor"]
-            if cursor is None:
-                break
+        found = [one async for one in paginate(client, {}, None, "/lease/locks")]
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
@@ -140,28 +182,37 @@ async def list_locks(target: Target) -> int:
 
 def _show(found: list[Grant]) -> None:
     rows = [(one["name"], one["holder"], one.get("token"), format_duration(one["expires_in_s"])) for one in found]
-    print_table(("name", "holder", "token#", "left"), rows)
+    print_table(("NAME", "HOLDER", "TOKEN#", "EXPIRES IN#"), rows, empty="no locks are held")
 
 
 @lock.command(context_settings={"ignore_unknown_options": True})
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@_holding
+@_holder_options
 @cluster_command
 async def run(
     target: Target, name: str, command: tuple[str, ...], holder: str | None, ttl_s: float, wait_s: float
 ) -> int:
-    """Hold a lock while COMMAND runs: ``ringraft lock run NAME -- COMMAND …``; its exit code is the answer.
+    """Run a command while holding a lock.
 
-    The command finds the token in RINGRAFT_LOCK_TOKEN. It is ended when the lock is lost: exit 1.
+    The command gets the fencing token in RINGRAFT_LOCK_TOKEN, and its exit code is passed on. If the lock is lost, the
+    command is stopped and the exit code is 1.
+
+    \b
+    Examples:
+      ringraft lock run nightly-export --wait 60 -- ./export.sh
     """
+    from ringraft.client import Lock
+
     async with target.client() as client:
         held = Lock(client, name, holder=_holder(holder), ttl_s=ttl_s, wait_s=wait_s)
         async with held:
-            return await _under(held, command)
+            return await _run_locked(held, command)
 
 
-async def _under(held: Lock, command: tuple[str, ...]) -> int:
+async def _run_locked(held: Lock, command: tuple[str, ...]) -> int:
+    from ringraft.config import environment_with
+
     environment = environment_with(RINGRAFT_LOCK_TOKEN=str(held.token))
     try:
         process = await asyncio.create_subprocess_exec(*command, env=environment)
@@ -178,11 +229,11 @@ async def _under(held: Lock, command: tuple[str, ...]) -> int:
     finally:
         lost.cancel()
         await _end(process, ended)
-    raise CommandFailed(ExitCode.ERROR, f"the lock {held.name} was lost, so {command[0]} was ended")
+    raise CommandFailed(ExitCode.ERROR, f"the lock {held.name} was lost, so {command[0]} was stopped")
 
 
 async def _end(process: asyncio.subprocess.Process, ended: asyncio.Task[int]) -> None:
-    """End a command that still runs."""
+    """Stop the command if it is still running."""
     if ended.done():
         return
     process.terminate()

@@ -1,4 +1,4 @@
-"""``ringraft work pause | resume | weights``: what a user says about work that waits."""
+"""The ``ringraft work`` commands that control scheduling: pausing, weights, limits, shares and quarantine."""
 
 from __future__ import annotations
 
@@ -16,67 +16,97 @@ from ringraft.cli.support.watch import watchable
 @click.argument("work_type", shell_complete=completion.work_types)
 @cluster_command
 async def pause(target: Target, work_type: str) -> int:
-    """Hold a work type back: nothing of it is granted until it is resumed; what runs goes on."""
-    return await _hold_back(target, work_type, "pause")
+    """Stop starting items of a type; running ones continue.
+
+    \b
+    Examples:
+      ringraft work pause selfplay
+    """
+    return await _set_paused(target, work_type, "pause")
 
 
 @click.command()
 @click.argument("work_type", shell_complete=completion.work_types)
 @cluster_command
 async def resume(target: Target, work_type: str) -> int:
-    """Grant a work type again."""
-    return await _hold_back(target, work_type, "resume")
+    """Resume a paused work type.
+
+    \b
+    Examples:
+      ringraft work resume selfplay
+    """
+    return await _set_paused(target, work_type, "resume")
 
 
-async def _hold_back(target: Target, work_type: str, verb: str) -> int:
+async def _set_paused(target: Target, work_type: str, verb: str) -> int:
     async with target.client() as client:
-        told = await client.post(f"/work/types/{work_type}/{verb}")
+        answer = await client.post(f"/work/types/{work_type}/{verb}")
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"{told['work_type']} is {told['status']}")
+        echo_err(f"{answer['work_type']} is {answer['status']}")
     return ExitCode.OK
 
 
 @click.command()
-@click.option("--type", "types", multiple=True, metavar="TYPE=WEIGHT", help="Of a work type; may be repeated.")
-@click.option("--config", "configs", multiple=True, metavar="CONFIG=WEIGHT", help="Of a config such as hex8_2p.")
+@click.option(
+    "--type", "types", multiple=True, metavar="TYPE=WEIGHT", help="Set the weight of a work type. Repeatable."
+)
+@click.option(
+    "--config", "configs", multiple=True, metavar="CONFIG=WEIGHT", help="Set the weight of a game config. Repeatable."
+)
 @cluster_command
 async def weights(target: Target, types: tuple[str, ...], configs: tuple[str, ...]) -> int:
-    """Show how grants are shared between classes, or change it. A WEIGHT is 1 to 100; 10 is the usual one."""
+    """Show or set the weights of work types and configs.
+
+    Workers are shared between work types and game configs in proportion to their weights. A WEIGHT is 1 to 100, and the
+    default is 10.
+
+    \b
+    Examples:
+      ringraft work weights --type training=30 --config hex8_2p=20
+    """
     body = {"types": dict(map(_weight, types)), "configs": dict(map(_weight, configs))}
     async with target.client() as client:
         if types or configs:
             await client.post("/work/weights", body)
-        # What is shown after a change must have the change.
+        # A linearizable read includes the change that was just made.
         found = await client.get("/work/weights", params={"consistency": "linearizable"})
     if target.as_json:
         print_json(found)
         return ExitCode.OK
-    rows = [(of, name, weight) for of in ("types", "configs") for name, weight in found[of].items()]
-    print_table(("OF", "NAME", "WEIGHT#"), rows)
-    echo_err(f"everything else has {found['default']}")
+    rows = [(kind, name, weight) for kind in ("types", "configs") for name, weight in found[kind].items()]
+    print_table(("KIND", "!NAME", "WEIGHT#"), rows, empty="no weights are set")
+    echo_err(f"the default weight is {found['default']}")
     return ExitCode.OK
 
 
 def _weight(word: str) -> tuple[str, int]:
     name, _, number = word.rpartition("=")
     if not name or not number.isascii() or not number.isdigit():
-        raise click.UsageError(f"{word!r}: write a weight as NAME=NUMBER")
+        raise click.UsageError(f"{word!r}: expected NAME=NUMBER")
     return name, int(number)
 
 
 @click.command()
-@click.option("--set", "said", multiple=True, metavar="TYPE=LIMIT", help="Items held at once; `none` for no limit.")
-@click.option("--node", help="Of this node; of each one without a limit of its own when left out.")
+@click.option(
+    "--set", "given", multiple=True, metavar="TYPE=LIMIT", help="Set a limit; TYPE=none removes it. Repeatable."
+)
+@click.option("--node", help="Set it for this node. Default: every node without its own limit.")
 @cluster_command
-async def limits(target: Target, said: tuple[str, ...], node: str | None) -> int:
-    """Show how many items of a type a node may hold at once, or change it: ``limits --set selfplay=4``."""
-    body = {"limits": [{"node_id": node, **_limit(word)} for word in said]}
+async def limits(target: Target, given: tuple[str, ...], node: str | None) -> int:
+    """Show or limit how many items a node runs at once.
+
+    \b
+    Examples:
+      ringraft work limits --set selfplay=4
+      ringraft work limits --set training=1 --node gpu-1
+    """
+    body = {"limits": [{"node_id": node, **_limit(word)} for word in given]}
     async with target.client() as client:
-        if said:
+        if given:
             await client.post("/work/limits", body)
-        # What is shown after a change must have the change.
+        # A linearizable read includes the change that was just made.
         found = await client.get("/work/limits", params={"consistency": "linearizable"})
     if target.as_json:
         print_json(found)
@@ -85,34 +115,38 @@ async def limits(target: Target, said: tuple[str, ...], node: str | None) -> int
     for one in found["items"]:
         held = ", ".join(f"{name} {count}" for name, count in one["held"].items() if count)
         rows.append((one["node_id"] or "every node", one["work_type"], one["limit"], held))
-    print_table(("NODE", "TYPE", "LIMIT#", "HELD"), rows)
+    print_table(("NODE", "!TYPE", "LIMIT#", "RUNNING~"), rows, empty="no limits are set")
     return ExitCode.OK
 
 
 def _limit(word: str) -> dict[str, str | int | None]:
     name, _, number = word.rpartition("=")
     if not name or not (number == "none" or (number.isascii() and number.isdigit())):
-        raise click.UsageError(f"{word!r}: write a limit as TYPE=NUMBER, or TYPE=none")
+        raise click.UsageError(f"{word!r}: expected TYPE=NUMBER or TYPE=none")
     return {"work_type": name, "limit": None if number == "none" else int(number)}
 
 
 @click.command()
-@click.option("--set", "submitter", metavar="NAME", help="Whose: such as submitter:alice, or '*' for everybody else.")
-@click.option("--weight", metavar="N", help="Share of the grants beside others; 10 is usual.")
-@click.option("--items", metavar="N", help="Live items at once; more are refused.")
-@click.option("--leases", metavar="N", help="Items leased at once; more wait.")
+@click.option("--set", "submitter", metavar="NAME", help="The submitter to change, or '*' for the default.")
+@click.option("--weight", metavar="N", help="Weight relative to other submitters. Default: 10.")
+@click.option("--items", metavar="N", help="Maximum unfinished items; more are refused.")
+@click.option("--leases", metavar="N", help="Maximum running items; more wait.")
 @cluster_command
 async def shares(target: Target, submitter: str | None, **parts: str | None) -> int:
-    """Show what each submitter has and may have, or change it: ``shares --set submitter:alice --weight 20``.
+    """Show or set each submitter's weight and quotas.
 
-    ``none`` takes a value back.
+    The value "none" removes a setting.
+
+    \b
+    Examples:
+      ringraft work shares --set submitter:alice --weight 20 --leases 8
     """
-    said = {name: _number(name, word) for name, word in parts.items() if word is not None}
-    if bool(said) != (submitter is not None):
+    given = {name: _number(name, word) for name, word in parts.items() if word is not None}
+    if bool(given) != (submitter is not None):
         raise click.UsageError("give --set NAME together with --weight, --items or --leases")
     async with target.client() as client:
         if submitter is not None:
-            await client.post("/work/shares", {"shares": [{"submitter": submitter, **said}]})
+            await client.post("/work/shares", {"shares": [{"submitter": submitter, **given}]})
         found = await client.get("/work/shares", params={"consistency": "linearizable"})
     if target.as_json:
         print_json(found)
@@ -122,33 +156,42 @@ async def shares(target: Target, submitter: str | None, **parts: str | None) -> 
             one["submitter"],
             one["weight"],
             one["items"],
-            _most(one["items_max"]),
+            _limit_text(one["items_max"]),
             one["leases"],
-            _most(one["leases_max"]),
+            _limit_text(one["leases_max"]),
         )
         for one in found["items"]
     ]
     usual = found["default"]
-    rows.append(("everybody else", usual["weight"], "", _most(usual["items_max"]), "", _most(usual["leases_max"])))
-    print_table(("SUBMITTER", "WEIGHT#", "ITEMS#", "AT MOST#", "LEASES#", "AT MOST#"), rows)
+    rows.append(
+        ("(default)", usual["weight"], "", _limit_text(usual["items_max"]), "", _limit_text(usual["leases_max"]))
+    )
+    print_table(("SUBMITTER", "WEIGHT#", "ITEMS#", "MAX ITEMS#", "LEASES#", "MAX LEASES#"), rows)
     return ExitCode.OK
 
 
 def _number(name: str, word: str) -> int | None:
     if not (word == "none" or (word.isascii() and word.isdigit())):
-        raise click.UsageError(f"--{name} {word!r}: write a number, or none")
+        raise click.UsageError(f"--{name} {word!r}: expected a number or none")
     return None if word == "none" else int(word)
 
 
-def _most(value: int | None) -> str | int:
-    return "any" if value is None else value
+def _limit_text(value: int | None) -> str | int:
+    return "no limit" if value is None else value
 
 
 @click.command()
 @cluster_command
 @watchable
 async def quarantine(target: Target) -> int:
-    """List the configs that fail fast: in quarantine, or suspected."""
+    """List the game configs whose items keep failing fast.
+
+    Items of a held config are not started until you run "work unquarantine". A suspected config still runs.
+
+    \b
+    Examples:
+      ringraft work quarantine
+    """
     async with target.client() as client:
         found = await client.get("/work/quarantine")
     if target.as_json:
@@ -161,7 +204,8 @@ async def quarantine(target: Target) -> int:
         )
         for one in found["items"]
     ]
-    print_table(("TYPE", "CONFIG", "STATE", "SINCE", "FAILURES#", "NODES", "ERROR"), rows)
+    columns = ("TYPE", "!CONFIG", "STATE", "?SINCE", "FAILURES#", "?NODES", "ERROR~")
+    print_table(columns, rows, empty="nothing is in quarantine")
     return ExitCode.OK
 
 
@@ -169,12 +213,17 @@ async def quarantine(target: Target) -> int:
 @click.argument("work_type", shell_complete=completion.work_types)
 @click.argument("config")
 @cluster_command
-async def lift(target: Target, work_type: str, config: str) -> int:
-    """Grant a config again that is in quarantine: ``ringraft work lift selfplay hex8_2p``."""
+async def unquarantine(target: Target, work_type: str, config: str) -> int:
+    """Let a quarantined game config run again.
+
+    \b
+    Examples:
+      ringraft work unquarantine selfplay hex8_2p
+    """
     async with target.client() as client:
-        told = await client.post("/work/quarantine/lift", {"work_type": work_type, "config": config})
+        answer = await client.post("/work/quarantine/lift", {"work_type": work_type, "config": config})
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"{told['work_type']}/{told['config']} is granted again")
+        echo_err(f"{answer['work_type']}/{answer['config']} is no longer in quarantine")
     return ExitCode.OK

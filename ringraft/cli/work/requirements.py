@@ -1,4 +1,4 @@
-"""What an item needs of the node that runs it, as options."""
+"""The options that state what an item requires of its node."""
 
 from __future__ import annotations
 
@@ -13,22 +13,28 @@ def _gpu_count(context: click.Context, option: click.Parameter, count: float | N
     if count is None or 0 < count < 1:
         return count
     if count < 1 or not count.is_integer():
-        raise click.BadParameter(f"{count:g} is neither a whole number from 1 nor a fraction between 0 and 1")
+        raise click.BadParameter(f"{count:g} is not a positive whole number or a fraction between 0 and 1")
     return int(count)
 
 
 OPTIONS = (
-    click.option("--gpu", help="Needs a GPU of this model, such as A100, A100-80GB or RTX_5090."),
-    click.option("--gpus", type=float, callback=_gpu_count, help="Needs so many GPUs, or a part of one, such as 0.25."),
-    click.option("--min-vram-gb", type=click.FloatRange(0, min_open=True), help="Of each of them."),
-    click.option("--cpus", type=click.FloatRange(0, min_open=True), help="Needs so many CPUs."),
-    click.option("--memory-gb", type=click.FloatRange(0, min_open=True), help="Needs so much memory."),
-    click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Needs this label; may be repeated."),
+    click.option("--gpu", help="Require a GPU of this model, such as A100, A100-80GB or RTX_5090."),
+    click.option(
+        "--gpus", type=float, callback=_gpu_count, help="Require this many GPUs, or a fraction of one such as 0.25."
+    ),
+    click.option(
+        "--min-vram-gb", type=click.FloatRange(0, min_open=True), help="Require this much memory on each GPU."
+    ),
+    click.option("--cpus", type=click.FloatRange(0, min_open=True), help="Require this many CPUs."),
+    click.option("--memory-gb", type=click.FloatRange(0, min_open=True), help="Require this much RAM."),
+    click.option(
+        "--label", "labels", multiple=True, metavar="KEY=VALUE", help="Require a node with this label. Repeatable."
+    ),
 )
 
 
 def with_requirements(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Offer the options. ``function`` is told ``requirements`` as the API takes them, empty when nothing is needed."""
+    """Add the options. ``function`` receives ``requirements`` in the API's format, empty if none was given."""
 
     @wraps(function)
     def run(
@@ -40,21 +46,21 @@ def with_requirements(function: Callable[..., Any]) -> Callable[..., Any]:
             found["gpu"] = gpu
         else:
             more = {"names": None if gpu is None else [gpu], "count": gpus, "min_vram_gb": min_vram_gb}
-            found["gpu"] = _said(more)
+            found["gpu"] = _without_none(more)
         found["labels"] = dict(map(_label, labels)) or None
-        return function(requirements=_said(found), **given)
+        return function(requirements=_without_none(found), **given)
 
     for option in reversed(OPTIONS):
         run = option(run)
     return run
 
 
-def _said(fields: dict[str, Any]) -> dict[str, Any]:
+def _without_none(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
 def _label(word: str) -> tuple[str, str]:
     name, equals, value = word.partition("=")
     if not name or not equals:
-        raise click.UsageError(f"--label {word!r}: write it as KEY=VALUE")
+        raise click.UsageError(f"--label {word!r}: expected KEY=VALUE")
     return name, value

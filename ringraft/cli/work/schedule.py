@@ -1,4 +1,4 @@
-"""``ringraft schedule``: items that are added again and again."""
+"""``ringraft schedule``: items that the cluster adds periodically."""
 
 from __future__ import annotations
 
@@ -9,40 +9,55 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.items import parse_pairs
+from ringraft.cli.support.items import paginate, parse_pairs
 from ringraft.cli.support.output import ago, echo_err, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
-PAGE = 1000
-
 
 @click.group()
 def schedule() -> None:
-    """Items by cron or at an interval, each time once."""
+    """Add work items by cron or at an interval.
+
+    A schedule fires once for each due time, also across leader changes.
+
+    \b
+    Examples:
+      ringraft schedule create sync --cron '0 3 * * *'
+    """
 
 
 @schedule.command()
 @click.argument("work_type")
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
-@click.option("--id", "schedule_id", help="Its name; the cluster makes one when left out.")
-@click.option("--cron", help="Five fields, such as '0 3 * * *'.")
-@click.option("--every-s", type=click.FloatRange(1), help="An interval instead.")
-@click.option("--time-zone", help="Of cron, such as Europe/Berlin; UTC when left out.")
+@click.option("--id", "schedule_id", help="The schedule's id. Default: generated.")
+@click.option("--cron", help="A cron expression with five fields, such as '0 3 * * *'.")
+@click.option("--every-s", type=click.FloatRange(1), help="An interval in seconds, instead of --cron.")
+@click.option("--time-zone", help="Time zone of --cron, such as Europe/Berlin. Default: UTC.")
 @click.option(
-    "--overlap", type=click.Choice(["skip", "queue", "cancel", "allow"]), help="While the one before is live."
+    "--overlap",
+    type=click.Choice(["skip", "queue", "cancel", "allow"]),
+    help="What to do if the previous item has not finished.",
 )
-@click.option("--catch-up-s", type=click.FloatRange(0), help="How late a missed time still counts; 0 when left out.")
-@click.option("--priority", type=click.IntRange(0, 100), help="Of its items; 50 when left out.")
+@click.option(
+    "--catch-up-s", type=click.FloatRange(0), help="Still fire a missed time up to this many seconds late. Default: 0."
+)
+@click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @cluster_command
-async def create(target: Target, work_type: str, config: tuple[str, ...], priority: int | None, **said: Any) -> int:
-    """Add an item again and again: ``ringraft schedule create sync --cron '0 3 * * *'``. Prints its name."""
-    if (said["cron"] is None) == (said["every_s"] is None):
-        raise CommandFailed(ExitCode.USAGE, "give --cron or --every-s, one of them")
+async def create(target: Target, work_type: str, config: tuple[str, ...], priority: int | None, **given: Any) -> int:
+    """Create a schedule and print its id.
+
+    \b
+    Examples:
+      ringraft schedule create sync --id nightly --cron '0 3 * * *'
+      ringraft schedule create selfplay board_type=hex8 --every-s 600
+    """
+    if (given["cron"] is None) == (given["every_s"] is None):
+        raise CommandFailed(ExitCode.USAGE, "give either --cron or --every-s")
     item: dict[str, Any] = {"work_type": work_type, "config": dict(parse_pairs(config))}
     if priority is not None:
         item["priority"] = priority
-    body = {name: value for name, value in said.items() if value is not None} | {"item": item}
+    body = {name: value for name, value in given.items() if value is not None} | {"item": item}
     async with target.client() as client:
         done = await client.post("/schedules", body, key=client.new_key())
     if target.as_json:
@@ -50,7 +65,7 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
     else:
         print(done["schedule_id"])
         if done["status"] == "exists":
-            echo_err("it was there already")
+            echo_err("the schedule already exists")
     return ExitCode.OK
 
 
@@ -58,17 +73,14 @@ async def create(target: Target, work_type: str, config: tuple[str, ...], priori
 @cluster_command
 @watchable
 async def list_schedules(target: Target) -> int:
-    """Show the schedules."""
-    found: list[dict[str, Any]] = []
-    cursor: str | None = None
+    """List schedules.
+
+    \b
+    Examples:
+      ringraft schedule list
+    """
     async with target.client() as client:
-        while True:
-            query = {"limit": str(PAGE)} | ({"cursor": cursor} if cursor else {})
-            page = await client.get("/schedules", params=query)
-            found += page["items"]
-            cursor = page["next_cursor"]
-            if cursor is None:
-                break
+        found = [one async for one in paginate(client, {}, None, "/schedules")]
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
@@ -82,8 +94,8 @@ def _table(found: list[dict[str, Any]]) -> None:
          "paused" if one["is_paused"] else one["next_at"], ago(one["last_at"]), *one["counts"].values())
         for one in found
     ]  # fmt: skip
-    columns = ("schedule", "type", "when", "zone", "next", "last", "fired#", "skipped#", "missed#", "refused#")
-    print_table(columns, rows)
+    columns = ("SCHEDULE", "TYPE", "WHEN", "?ZONE", "!NEXT", "LAST", "FIRED#", "?SKIPPED#", "?MISSED#", "REFUSED#")
+    print_table(columns, rows, empty="no schedules")
 
 
 @schedule.command()
@@ -91,7 +103,12 @@ def _table(found: list[dict[str, Any]]) -> None:
 @cluster_command
 @watchable
 async def show(target: Target, schedule_id: str) -> int:
-    """Show one of them."""
+    """Show a schedule and how often it has fired.
+
+    \b
+    Examples:
+      ringraft schedule show nightly
+    """
     async with target.client() as client:
         found = await client.get(f"/schedules/{schedule_id}")
     if target.as_json:
@@ -99,11 +116,11 @@ async def show(target: Target, schedule_id: str) -> int:
         return ExitCode.OK
     _table([found])
     if found["why"]:
-        echo_err(f"its item was refused: {found['why']}")
+        echo_err(f"the last item was refused: {found['why']}")
     return ExitCode.OK
 
 
-async def _steer(target: Target, schedule_id: str, verb: str) -> int:
+async def _change(target: Target, schedule_id: str, verb: str) -> int:
     async with target.client() as client:
         done = await client.post(f"/schedules/{schedule_id}/{verb}", key=client.new_key())
     if target.as_json:
@@ -117,31 +134,51 @@ async def _steer(target: Target, schedule_id: str, verb: str) -> int:
 @click.argument("schedule_id", shell_complete=completion.schedule_ids)
 @cluster_command
 async def pause(target: Target, schedule_id: str) -> int:
-    """Fire nothing of it until it is resumed."""
-    return await _steer(target, schedule_id, "pause")
+    """Pause a schedule.
+
+    \b
+    Examples:
+      ringraft schedule pause nightly
+    """
+    return await _change(target, schedule_id, "pause")
 
 
 @schedule.command()
 @click.argument("schedule_id", shell_complete=completion.schedule_ids)
 @cluster_command
 async def resume(target: Target, schedule_id: str) -> int:
-    """Fire it again, from its next time on."""
-    return await _steer(target, schedule_id, "resume")
+    """Resume a paused schedule at its next due time.
+
+    \b
+    Examples:
+      ringraft schedule resume nightly
+    """
+    return await _change(target, schedule_id, "resume")
 
 
 @schedule.command()
 @click.argument("schedule_id", shell_complete=completion.schedule_ids)
 @cluster_command
 async def run(target: Target, schedule_id: str) -> int:
-    """Add its item now."""
-    return await _steer(target, schedule_id, "run")
+    """Add a schedule's item now.
+
+    \b
+    Examples:
+      ringraft schedule run nightly
+    """
+    return await _change(target, schedule_id, "run")
 
 
 @schedule.command()
 @click.argument("schedule_id", shell_complete=completion.schedule_ids)
 @cluster_command
 async def delete(target: Target, schedule_id: str) -> int:
-    """Forget it; what it has added stays."""
+    """Delete a schedule; the items that it added remain.
+
+    \b
+    Examples:
+      ringraft schedule delete nightly
+    """
     async with target.client() as client:
         done = (await client.request("DELETE", f"/schedules/{schedule_id}", key=client.new_key())).body
     if target.as_json:

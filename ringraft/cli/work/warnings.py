@@ -1,4 +1,4 @@
-"""Finds the failures and stalls among a group's items, for a command that waits for the group."""
+"""Warnings about submitted work: models that no node has, and items that fail or cannot run."""
 
 from __future__ import annotations
 
@@ -6,17 +6,19 @@ import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringraft.cli.support.items import Item
 from ringraft.cli.support.output import echo_err
-from ringraft.client import ApiError, Client, ClientError
-from ringraft.client.transfer import SHA256
+from ringraft.client import ApiError, ClientError
 
-LOOK_EVERY_S: Final = 3.0
+if TYPE_CHECKING:
+    from ringraft.client import Client
+
+CHECK_EVERY_S: Final = 3.0
 REQUEST_S: Final = 3.0
 ITEMS_MAX: Final = 50
-"""Of each state, in one look."""
+"""The items of each state that one check reads."""
 WARNINGS_MAX: Final = 20
 
 
@@ -26,16 +28,16 @@ class GroupWarnings:
     def __init__(self, client: Client, group: str) -> None:
         self._client = client
         self._group = group
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
         self._unserved: str | None = None
-        """The item that no worker could run at the last look."""
+        """The item that no worker could run at the last check."""
         self._next_s = 0.0
 
     async def new(self) -> list[str]:
-        """The warnings that were not given yet. A request that fails leaves them for a later call."""
-        if time.monotonic() < self._next_s or len(self._told) >= WARNINGS_MAX:
+        """Return the warnings that were not returned before. After a failed request, a later call finds them."""
+        if time.monotonic() < self._next_s or len(self._reported) >= WARNINGS_MAX:
             return []
-        self._next_s = time.monotonic() + LOOK_EVERY_S
+        self._next_s = time.monotonic() + CHECK_EVERY_S
         found: dict[str, str] = {}
         with suppress(ClientError):
             pending = await self._items("PENDING")
@@ -44,10 +46,10 @@ class GroupWarnings:
                     work_id, ending = item["work_id"], "failed" if item["state"] == "FAILED" else "will be tried again"
                     found.setdefault(lines[0], f"{work_id} {ending}: {lines[0]} (ringraft work logs {work_id})")
             if pending and await self._is_unserved(work_id := pending[0]["work_id"]):
-                told = f"no running worker can take {pending[0]['work_type']} items"
-                found[told] = f"{told} (ringraft work why {work_id})"
-        fresh = [cause for cause in found if cause not in self._told][: WARNINGS_MAX - len(self._told)]
-        self._told.update(fresh)
+                cause = f"no running worker can take {pending[0]['work_type']} items"
+                found[cause] = f"{cause} (ringraft work why {work_id})"
+        fresh = [cause for cause in found if cause not in self._reported][: WARNINGS_MAX - len(self._reported)]
+        self._reported.update(fresh)
         return [found[cause] for cause in fresh]
 
     async def _items(self, state: str) -> list[Item]:
@@ -56,24 +58,29 @@ class GroupWarnings:
         return found
 
     async def _is_unserved(self, work_id: str) -> bool:
-        """Whether no worker could run the item at two looks in a row; one look may fall into a worker's restart."""
+        """Whether no worker could run the item at two checks in a row. A single check may hit a worker's restart."""
         capable = (await self._client.get(f"/work/capable/{work_id}", deadline_s=REQUEST_S))["items"]
         before, self._unserved = self._unserved, None if capable else work_id
         return not capable and before == work_id
 
 
 MODEL_FIELDS: Final = ("model", "candidate", "opponent", "opponents", "agents", "seats")
-LOOK_S: Final = 5.0
-"""The time for all models together. Those that are not found out about by then get no warning."""
+MODEL_CHECK_S: Final = 5.0
+"""The time limit for checking all models. Models that are not checked by then get no warning."""
 
 
 async def warn_of_missing_models(client: Client, config: Mapping[str, Any]) -> None:
-    """Print a warning for each model in ``config`` that no running node can give."""
+    """Print a warning for each model in ``config`` that no running node has.
+
+    Every attempt would wait ``data.wait_s`` for such a model, and occupy a worker meanwhile.
+    """
+    from ringraft.client.transfer import SHA256
+
     values = (config.get(field) for field in MODEL_FIELDS)
     players = (one for value in values for one in (value if isinstance(value, list) else [value]))
     names = dict.fromkeys(one.partition("@")[0] for one in players if isinstance(one, str))
     with suppress(TimeoutError, ClientError):
-        async with asyncio.timeout(LOOK_S):
+        async with asyncio.timeout(MODEL_CHECK_S):
             for sha256 in filter(SHA256.match, names):
                 if await _is_missing(client, sha256):
                     echo_err(f"warning: no running node has the model {sha256}; upload it with: ringraft data put FILE")
