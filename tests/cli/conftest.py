@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from ringraft.cli.main import _run, ringraft
+from tests.cli.kit import Command, Said, begin, end
 from tests.integration.cluster import Cluster
+from tests.node.processes import free_ports
 
 TALKS = """
 import time
@@ -25,9 +28,6 @@ EXECUTORS = {
     "t-talks": {"command": [sys.executable, "-uc", TALKS]},
     "t-echo": {"command": [sys.executable, "-c", "print('done')"]},
 }
-
-Said = tuple[int, str, str]
-Command = Callable[..., Said]
 
 
 @pytest.fixture(scope="module")
@@ -61,3 +61,14 @@ def on(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_
 def live(crew: Cluster, on: Command) -> Command:
     """The same against the cluster of this file."""
     return lambda *words: on(crew.nodes["n1"].url, *words)
+
+
+@pytest.fixture
+def lone_node(tmp_path: Path) -> Iterator[tuple[subprocess.Popen[str], str]]:
+    process = begin(tmp_path, "node", "--node-id", "my-node", "--port", str(free_ports(1)[0]), "--voter")
+    assert process.stdout is not None
+    ready = json.loads(process.stdout.readline())
+    assert ready["event"] == "ready"
+    assert ready["pid"] == process.pid
+    yield process, ready["url"].removeprefix("http://")
+    end(process)

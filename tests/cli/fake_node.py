@@ -93,3 +93,29 @@ def item(work_id: str, state: str = "PENDING", **more: Any) -> dict[str, Any]:
         "history": [],
         **more,
     }
+
+
+def voter(node_id: str, **more: Any) -> dict[str, Any]:
+    return {
+        "node_id": node_id, "url": f"http://{node_id}:8770", "role": "follower", "applied_index": 123_456_789,
+        "behind": 123_456, "last_contact_s": 0.123, "priority": 0, "alive": True, **more,
+    }  # fmt: skip
+
+
+def queue(**more: Any) -> dict[str, Any]:
+    return {"ready": 0, "leased": 0, "delayed": 0, "blocked": 0, "failed": 0, "oldest_age_s": None, **more}
+
+
+def seen(**more: Any) -> dict[str, Any]:
+    rows = [voter("n1"), voter("n2"), voter("n3")]
+    cluster = {
+        "node_id": "n1", "cluster_id": "c-1", "leader_id": "n1", "term": 7, "mode": {"consensus": "raft"},
+        "voters": rows, "voters_alive": 3, "quorum_size": 2, "has_quorum": True, "alive_peers": 4,
+        "background_loops": {"load": {"fault": None}},
+    }  # fmt: skip
+    work = {
+        "total_items": 0, "queues": {}, "demands": [], "leases_by_node": {}, "paused_types": [],
+        "backpressure": {"active": False, "items_max": 10},
+    }  # fmt: skip
+    cluster |= more.pop("status", {})
+    return {"status": cluster, "voters": {}, "work": work | more.pop("work", {}), "peers": [], "events": [], **more}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Command
+from tests.cli.kit import Command
 
 
 def test_followed_output_has_each_line_once_also_when_more_is_written_than_kept(live: Command) -> None:

@@ -25,11 +25,11 @@ ELSEWHERE = {
     "docs/secure.md": "tests/tls/test_secure_docs.py",
     "bin/ringraft node empty-log --data-dir data/n3": "tests/rescue/test_emptying.py",
     "bin/ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_emptying.py",
-    "bin/demo": "tests/cli/test_real_cluster.py",
+    "bin/demo": "tests/cli/demo/test_processes.py",
     "bin/ringraft game add examples/alphazero": "tests/integration/test_own_game_dev.py",
     "bin/ringraft loop start board_type=connect4 generations=3 --wait": "tests/integration/test_own_game_dev.py",
-    "bin/ringraft dev": "tests/cli/test_real_cluster.py",
-    "bin/ringraft dev kill leader": "tests/cli/test_real_cluster.py",
+    "bin/ringraft dev": "tests/cli/demo/test_processes.py",
+    "bin/ringraft dev kill leader": "tests/cli/demo/test_processes.py",
     "prometheus --config.file=config/prometheus/prometheus.yaml": "tests/ops/test_prometheus.py",
 }
 """Pages and commands that other tests type: they want other machines, or take long."""

@@ -375,5 +375,6 @@ async def _change(target: Target, path: str, work_ids: tuple[str, ...], group: s
     if target.as_json:
         print_json(answers[0] if len(answers) == 1 else {"items": answers})
     else:
-        echo_err(f"{answers[0]['status']} {plural(sum(answer['count'] for answer in answers), 'item')}")
+        verb = "changed the priority of" if "priority" in more else answers[0]["status"]
+        echo_err(f"{verb} {plural(sum(answer['count'] for answer in answers), 'item')}")
     return ExitCode.OK

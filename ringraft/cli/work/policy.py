@@ -177,7 +177,7 @@ def _number(name: str, word: str) -> int | None:
 
 
 def _limit_text(value: int | None) -> str | int:
-    return "no limit" if value is None else value
+    return "none" if value is None else value
 
 
 @click.command()

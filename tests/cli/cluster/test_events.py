@@ -13,7 +13,7 @@ import pytest
 
 from ringraft.cli.cluster import events
 from ringraft.client import ApiError, Unreachable
-from tests.cli.conftest import Command
+from tests.cli.kit import Command
 
 
 class Receiver(HTTPServer):

@@ -6,9 +6,7 @@ import json
 from pathlib import Path
 
 from ringraft.cli.support.exits import ExitCode
-from tests.cli.test_real_cluster import lone_node, run
-
-__all__ = ["lone_node"]
+from tests.cli.kit import run
 
 
 def test_games_are_entered_rated_and_listed(lone_node: tuple[object, str], tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ START = ("loop", "start", "board_type=mine")
 def node(monkeypatch):
     """A node whose loop runs for four polls."""
     monkeypatch.setattr(plans, "POLL_S", 0)
-    monkeypatch.setattr(warnings, "LOOK_EVERY_S", 0)
+    monkeypatch.setattr(warnings, "CHECK_EVERY_S", 0)
     reports = iter([{"state": "running"}] * 4)
     with FakeNode() as fake:
         fake.answers["POST", "/loop/start"] = (200, {"id": "l"})

@@ -57,7 +57,7 @@ def test_campaigns_are_shown_and_steered(node: FakeNode, run: Any) -> None:
     )  # fmt: skip
     node.answers["GET", "/campaigns/k"] = (200, {**CAMPAIGN, "held": True, "why": "20 of its items failed in a row"})
     code, out, err = run("campaign", "show", "k")
-    assert "HELD" in out and "failed in a row" in err and "enough waits" in err
+    assert "HELD" in out and "failed in a row" in err and "enough other work is queued" in err
     for verb, status in (("pause", "paused"), ("resume", "resumed"), ("cancel", "cancelled")):
         node.answers["POST", f"/campaigns/k/{verb}"] = (200, {"status": status, "campaign_id": "k"})
         assert run("campaign", verb, "k") == (0, "", f"k is {status}\n")

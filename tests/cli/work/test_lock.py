@@ -9,9 +9,7 @@ import sys
 from pathlib import Path
 
 from ringraft.cli.support.exits import ExitCode
-from tests.cli.test_real_cluster import environment, lone_node, run
-
-__all__ = ["lone_node"]
+from tests.cli.kit import environment, run
 
 
 def test_locks_are_taken_shown_and_let_go(lone_node: tuple[object, str], tmp_path: Path) -> None:

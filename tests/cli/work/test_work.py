@@ -10,9 +10,7 @@ from typing import Any
 import pytest
 
 from ringraft.cli.main import _run, ringraft
-from ringraft.cli.support.output import log_text
-from tests.cli.cluster.test_status import queue, seen, voter
-from tests.cli.fake_node import FakeNode, item
+from tests.cli.fake_node import FakeNode, item, queue, seen, voter
 
 
 @pytest.fixture
@@ -100,7 +98,7 @@ def test_an_add_that_a_node_keeps_prints_its_key(node: FakeNode, run: Any) -> No
     node.answers["POST", "/work/add"] = lambda query, body: (202, kept) if query == {"local": "1"} else (500, None)
     code, out, err = run("add", "selfplay", "--local")
     assert (code, out) == (0, "k1\n")
-    assert "n3 keeps it" in err
+    assert "n3 has buffered the item" in err
     assert run("add", "selfplay", "--local", "--wait")[0] == 2
     node.answers["GET", "/work/local"] = (200, {"items": [kept], "next_cursor": None})
     code, out, _ = run("local")
@@ -132,7 +130,7 @@ def test_waiting_too_long_is_unknown(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1", "RUNNING"))
     code, _, err = run("watch", "a1", "--wait-s", "0.2")
     assert code == 6
-    assert "not final within 0.2 s" in err
+    assert "timed out after 0.2 s" in err
 
 
 @pytest.mark.parametrize(
@@ -195,16 +193,16 @@ def test_show_is_plain_and_cuts_only_what_is_long(node: FakeNode, run: Any) -> N
     node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"x": "y" * 500}, history=[done]))
     code, out, _ = run("show", "a1")
     assert code == 0
-    assert "state                  COMPLETED\n" in out
-    assert "… (509 characters; --json has all)" in out
+    assert "state       COMPLETED\nnode        w1\nattempts    1/3\n" in out
+    assert "… (509 characters; -o wide shows all)" in out
     assert out.splitlines()[-1].split()[:4] == ["1", "w1", "9", "completed"]
 
 
 def test_shortened_id_finds_its_item(node: FakeNode, run: Any) -> None:
     for names, expected, says in (
         (["abd2"], 0, ""),
-        (["abc1", "abd2"], 2, "ab could be abc1, abd2: give more of the id"),
-        ([f"ab{n}" for n in range(6)], 2, "ab could be ab0, ab1, ab2, ab3, ab4 and more: give more of the id"),
+        (["abc1", "abd2"], 2, "ab matches abc1, abd2; give more of the id"),
+        ([f"ab{n}" for n in range(6)], 2, "ab matches ab0, ab1, ab2, ab3, ab4 and more; give more of the id"),
         ([], 4, ""),
     ):
         node.answers["GET", "/work/items"] = (200, {"items": list(map(item, names)), "next_cursor": None})
@@ -233,7 +231,7 @@ def test_group_is_cancelled_only_when_meant(node: FakeNode, run: Any) -> None:
     assert code == 2
     assert "--yes" in err
     code, _, err = run("cancel", "--group", "g", "--yes")
-    assert (code, err) == (0, "cancelled 7\n")
+    assert (code, err) == (0, "cancelled 7 items\n")
     assert node.asked[-1][2] == {"group": "g"}
 
 
@@ -303,13 +301,46 @@ def test_what_workers_said_is_shown_as_text(node: FakeNode, run: Any) -> None:
     assert json.loads(run("show", "a1", "--json")[1])["error"] == error
 
 
-def test_a_log_keeps_its_colours_and_moves_no_cursor_of_a_terminal() -> None:
-    text = "\x1b[31mred\x1b[0m 5%\r9%\n\x1b[2J\x1b]52;c;cm0gLXJm\x07"
-    assert log_text(text) == "\x1b[31mred\x1b[0m 5%\r9%\n\\x1b[2J\\x1b]52;c;cm0gLXJm\\x07"
-
-
-def test_add_and_wait_shows_the_result_beside_the_table(node: FakeNode, run: Any) -> None:
+def test_add_and_wait_shows_the_whole_result(node: FakeNode, run: Any) -> None:
+    result = {"wins": 3, "note": "x" * 2000}
     node.answers["POST", "/work/add"] = (200, {"status": "added", "work_id": "a1"})
-    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"wins": 3}))
-    code, out, err = run("add", "evaluation", "--wait")
-    assert (code, err.splitlines()[-1]) == (0, 'result: {"wins": 3}') and "wins" not in out
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result=result, artifacts=[{"name": "m.pt"}]))
+    code, out, _ = run("add", "evaluation", "--wait")
+    assert (code, out.splitlines()[-2:]) == (0, [f"result     {json.dumps(result)}", "artifacts  m.pt"])
+    assert run("add", "evaluation", "--wait", "-o", "id")[1] == "a1\n"
+
+
+def test_waiting_shows_the_whole_error_of_one_item_and_a_result_for_each_of_many(node: FakeNode, run: Any) -> None:
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "FAILED", error="exit code 1\nKeyError: 'lr'"))
+    node.answers["GET", "/work/item/a2"] = (200, item("a2", "COMPLETED", result={"wins": 3}))
+    code, out, err = run("wait", "a1")
+    assert (code, "KeyError: 'lr'" in out, "ringraft work logs a1" in err) == (3, True, True)
+    assert run("wait", "a1", "a2")[1].splitlines()[2].endswith('{"wins": 3}')
+
+
+def ended(attempt: int, outcome: str, node_id: str = "w1") -> dict[str, Any]:
+    return {"attempt": attempt, "node_id": node_id, "token": 9, "outcome": outcome, "at": "2026-01-01T00:00:00Z"}
+
+
+@pytest.mark.parametrize(
+    ("state", "fields", "attempts", "node_id"),
+    [
+        ("PENDING", {}, "0/3", "-"),
+        ("PENDING", {"attempt": 1, "history": [ended(1, "failed")]}, "1/3", "-"),
+        ("RUNNING", {"attempt": 1, "lease": {"node_id": "w2"}, "history": [ended(1, "failed")]}, "2/3", "w2"),
+        ("COMPLETED", {"history": [ended(1, "completed")]}, "1/3", "w1"),
+        ("COMPLETED", {"attempt": 1, "history": [ended(1, "failed"), ended(2, "completed", "w2")]}, "2/3", "w2"),
+        ("COMPLETED", {"attempt": 1, "history": [ended(1, "expired"), ended(1, "completed")]}, "1/3", "w1"),
+        ("FAILED", {"attempt": 3, "history": [ended(3, "failed")]}, "3/3", "w1"),
+        ("CANCELLED", {}, "0/3", "-"),
+        ("CANCELLED", {"history": [ended(1, "cancelled")]}, "1/3", "w1"),
+    ],
+)
+def test_list_and_show_agree_on_attempts_and_node(
+    node: FakeNode, run: Any, state: str, fields: dict[str, Any], attempts: str, node_id: str
+) -> None:
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", state, **fields))
+    node.answers["GET", "/work/items"] = (200, {"items": [item("a1", state, **fields)], "next_cursor": None})
+    assert run("list", "--no-header")[1].split()[4:6] == [attempts, node_id]
+    shown = dict(line.split(maxsplit=1) for line in run("show", "a1")[1].split("\n\n")[0].splitlines())
+    assert (shown["attempts"], shown.get("node", "-"), "attempt" in shown) == (attempts, node_id, False)

@@ -44,7 +44,7 @@ def test_a_type_is_held_back_and_let_go(node: FakeNode, run: Any, verb: str, sta
 def test_a_priority_is_for_items_or_a_group(node: FakeNode, run: Any) -> None:
     node.answers["GET", "/work/item/a1"] = (200, item("a1"))
     node.answers["POST", "/work/priority"] = (200, {"status": "set", "count": 1})
-    assert run("priority", "90", "a1") == (0, "", "set 1\n")
+    assert run("priority", "90", "a1") == (0, "", "changed the priority of 1 item\n")
     assert node.asked[-1][2] == {"work_id": "a1", "priority": 90}
     assert run("priority", "0", "--group", "g")[0] == 0
     assert node.asked[-1][2] == {"group": "g", "priority": 0}
@@ -80,7 +80,7 @@ def test_shares_of_submitters_are_shown_and_changed(node: FakeNode, run: Any) ->
     node.answers["GET", "/work/shares"] = (200, {"items": [alice], "default": usual})
     node.answers["POST", "/work/shares"] = (200, {"status": "set", "count": 1})
     code, out, _ = run("shares")
-    assert (code, out.splitlines()[1].split()) == (0, ["submitter:alice", "10", "7", "any", "2", "40"])
+    assert (code, out.splitlines()[1].split()) == (0, ["submitter:alice", "10", "7", "none", "2", "40"])
     assert run("shares", "--set", "submitter:alice", "--leases", "40", "--weight", "none")[0] == 0
     said = {"submitter": "submitter:alice", "weight": None, "leases": 40}
     assert ("POST", "/work/shares", {"shares": [said]}) in node.asked
@@ -98,5 +98,6 @@ def test_a_quarantine_is_listed_and_lifted(node: FakeNode, run: Any) -> None:
     assert out.splitlines()[1].split()[:3] == ["selfplay", "hex8_2p", "held"]
     told = {"work_type": "selfplay", "config": "hex8_2p"}
     node.answers["POST", "/work/quarantine/lift"] = (200, {"status": "lifted", **told})
-    assert run("lift", "selfplay", "hex8_2p") == (0, "", "selfplay/hex8_2p is granted again\n")
+    for name in ("unquarantine", "lift"):
+        assert run(name, "selfplay", "hex8_2p") == (0, "", "selfplay/hex8_2p is no longer in quarantine\n")
     assert ("POST", "/work/quarantine/lift", told) in node.asked

@@ -18,11 +18,11 @@ import pytest
 import yaml
 
 from ringraft.cli.main import ringraft
-from tests.cli.conftest import Command
 from tests.cli.fake_node import FakeNode, item
+from tests.cli.kit import Command
 from tests.integration.cluster import Cluster, clean_environment, eventually
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_an_answer_has_five_forms(on: Command) -> None:

@@ -1,4 +1,4 @@
-"""The small parts of the command line, each by itself."""
+"""The small parts of ``ringraft dev`` and ``ringraft demo``."""
 
 from __future__ import annotations
 
@@ -9,18 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.cli.admin.token import token
-from ringraft.cli.cluster.node import voter
 from ringraft.cli.demo.dev import read_running
 from ringraft.cli.demo.local_cluster import free_ports, ports_if_free
 from ringraft.cli.demo.prober import longest_gap_s
 from ringraft.cli.demo.rundir import KEEP, RunDirectory
 from ringraft.cli.demo.selfplay import Kill, Plan, Report, games_done
 from ringraft.cli.demo.verify import audit
-from ringraft.cli.main import _run, ringraft
 from ringraft.cli.support.exits import CommandFailed
-from ringraft.cli.support.output import format_duration
-from ringraft.cli.training.game_registry import _check_allowed
 
 
 def test_gap_is_the_longest_that_touches_the_span() -> None:
@@ -29,23 +24,6 @@ def test_gap_is_the_longest_that_touches_the_span() -> None:
     assert longest_gap_s(times, 6.05, 8.0) == pytest.approx(2.9)
     assert longest_gap_s(times, 20.0, 30.0) is None
     assert longest_gap_s([], 0, 1) is None
-
-
-@pytest.mark.parametrize(
-    ("seconds", "said"),
-    [
-        (0.34, "340 ms"),
-        (1.0, "1 s"),
-        (119, "119 s"),
-        (180, "3 min"),
-        (7300, "2 h"),
-        (400_000, "5 d"),
-        (-1, "0 ms"),
-        (None, None),
-    ],
-)
-def test_spans_are_said_as_people_do(seconds: float | None, said: str | None) -> None:
-    assert format_duration(seconds) == said
 
 
 @pytest.mark.parametrize(("games", "sizes"), [(200, [10] * 20), (45, [10] * 4 + [5]), (20, [5] * 4), (3, [1] * 3)])
@@ -104,54 +82,3 @@ def test_dev_cluster_of_an_ended_process_is_none(tmp_path: Path) -> None:
     path.write_text("{")
     with pytest.raises(CommandFailed, match=r"damaged .* remove it"):
         read_running(path)
-
-
-def test_faults_of_settings_are_listed_and_exit_2(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    words = ["ringraft", "node", "--config", os.devnull, "--set", "raft.hartbeat_ms=1", "--set", "stream.window=0"]
-    monkeypatch.setattr("sys.argv", words)
-    assert _run(ringraft, "ringraft") == 2
-    said = capsys.readouterr().err
-    assert "2 settings are wrong" in said
-    assert "did you mean raft.heartbeat_ms?" in said
-
-
-def test_voter_outside_its_peers_is_refused(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    words = ["ringraft-voter", "--config", os.devnull, "--node-id", "n9", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2"]
-    monkeypatch.setattr("sys.argv", words)
-    assert _run(voter, "ringraft-voter") == 2
-    assert "n9 is not among the voters (n1, n2)" in capsys.readouterr().err
-
-
-def test_setting_given_twice_is_refused(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    words = ["ringraft", "node", "--config", os.devnull, "--node-id", "a", "--set", "node.node_id=b"]
-    monkeypatch.setattr("sys.argv", words)
-    assert _run(ringraft, "ringraft") == 2
-    assert "node.node_id is set twice" in capsys.readouterr().err
-
-
-class MixedCluster:
-    """The answers of a cluster in which n2 and the learner n4 are not upgraded, and n3 has never been started."""
-
-    def __init__(self, role):
-        rows = (("n1", "voter", "a", 6), ("n2", "voter", "b", 5), ("n3", "voter", None, 0), ("n4", "learner", "d", 5))
-        items = [dict(zip(("node_id", "role", "data_id", "command_version"), row, strict=True)) for row in rows]
-        self.answers = {"/whoami": {"role": role}, "/raft/members": {"items": items}}
-
-    async def get(self, path):
-        return self.answers[path]
-
-
-async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
-    with pytest.raises(CommandFailed, match="upgrade n2, then"):
-        await _check_allowed(MixedCluster("developer"))
-
-
-async def test_game_add_suggests_a_token_command_that_exists():
-    with pytest.raises(CommandFailed) as refused:
-        await _check_allowed(MixedCluster("submitter"))
-    words = str(refused.value).partition("ringraft token create ")[2].split()
-    assert token.commands["create"].make_context("create", words).params["role"] == "developer"

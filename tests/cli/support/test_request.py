@@ -7,18 +7,18 @@ import re
 
 import pytest
 
-from tests.cli.conftest import Command
+from tests.cli.kit import Command
 
 
 @pytest.mark.parametrize(
     ("words", "shows"),
     [
-        (("election", "status"), ["leader_id              n1", "VOTER", "n1"]),
+        (("election", "status"), ["\nleader_id  ", "VOTER", "n1"]),
         (("raft", "status"), ["commit_index", "VOTER", "leader"]),
         (("raft", "log", "--limit", "3"), ["INDEX", "COMMANDS"]),
         (("raft", "digest"), ["sha256"]),
         (("gossip", "peers"), ["NODE", "SEQUENCE"]),
-        (("swim", "status"), ["enabled                false"]),
+        (("swim", "status"), ["enabled  ", " false\n"]),
         (("swim", "members"), ["NODE"]),
         (("node", "list"), ["w1", "alive", "worker"]),
         (("node", "config"), ["queue.items_max", "default"]),
@@ -57,7 +57,7 @@ def test_a_plan_is_started_and_followed(live: Command) -> None:
     code, out, _ = live("tournament", "start", 'agents=["random", "mcts-16"]', "board_type=hex5")
     assert code == 0
     code, shown, _ = live("tournament", "status", out.strip())
-    assert (code, "id                     " + out.strip() in shown) == (0, True)
+    assert (code, shown.split()[:2] == ["id", out.strip()]) == (0, True)
     assert live("tournament", "status", "nope")[0] == 4
     live("work", "cancel", out.strip())
 

@@ -1,0 +1,61 @@
+"""``ringraft demo`` and ``ringraft dev`` with real processes, which are killed or stopped."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.cli.kit import DEADLINE_S, begin, end, run
+from tests.node.processes import free_ports
+
+
+def test_demo_kills_the_leader_and_every_game_is_there_once(tmp_path: Path) -> None:
+    pytest.importorskip("pyspiel", reason="the games need the extra [selfplay]")
+    before = set(psutil.Process().children(recursive=True))
+    played = run(tmp_path, "demo", "--games", "20", "--json")
+    assert played.returncode == 0, played.stderr
+    report = json.loads(played.stdout)
+    games = report["games"]
+    assert (games["asked"], games["played"], games["lost"], games["twice"]) == (20, 20, 0, 0)
+    assert 10 <= report["killed"]["games_done"] < 20
+    assert report["killed"]["successor"] not in (None, report["killed"]["node_id"])
+    assert report["write_gap_ms"] > 0
+    assert len(list(Path(report["data"]).rglob("*.npz"))) == games["files"] >= 4
+    assert set(psutil.Process().children(recursive=True)) <= before
+
+
+def test_dev_lives_through_the_leaders_death(tmp_path: Path) -> None:
+    port = str(free_ports(1)[0])
+    process = begin(tmp_path, "dev", "--workers", "0", "--port", port, "--restart-after", "0.2")
+    try:
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith("http://127.0.0.1:")
+        second = run(tmp_path, "dev")
+        assert (second.returncode, "runs already" in second.stderr) == (2, True)
+        killed = run(tmp_path, "dev", "kill", "leader")
+        assert killed.returncode == 0, killed.stderr
+        assert [line.split()[0] for line in killed.stdout.splitlines()] == ["killed", "leader"]
+        victim = killed.stdout.split()[1]
+        until_s = time.monotonic() + DEADLINE_S
+        while not json.loads(run(tmp_path, "dev", "status", "--json").stdout)["nodes"][victim]["running"]:
+            assert time.monotonic() < until_s, f"{victim} did not come back"
+        assert run(tmp_path, "dev", "stop").returncode == 0
+    finally:
+        assert end(process) == 0
+    assert run(tmp_path, "dev", "status").returncode == 4
+
+
+def test_killed_demo_leaves_nothing_running(tmp_path: Path) -> None:
+    process = begin(tmp_path, "dev", "--workers", "1", "--port", str(free_ports(1)[0]))
+    assert process.stdout is not None
+    process.stdout.readline()
+    children = psutil.Process(process.pid).children()
+    assert len(children) == 4
+    process.kill()
+    process.communicate(timeout=DEADLINE_S)
+    gone, alive = psutil.wait_procs(children, timeout=10)
+    assert (len(gone), alive) == (4, [])

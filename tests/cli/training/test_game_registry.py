@@ -1,0 +1,33 @@
+"""The checks of ``ringraft game add`` before it uploads."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringraft.cli.admin.token import token
+from ringraft.cli.support.exits import CommandFailed
+from ringraft.cli.training.game_registry import _check_allowed
+
+
+class MixedCluster:
+    """The answers of a cluster in which n2 and the learner n4 are not upgraded, and n3 has never been started."""
+
+    def __init__(self, role):
+        rows = (("n1", "voter", "a", 6), ("n2", "voter", "b", 5), ("n3", "voter", None, 0), ("n4", "learner", "d", 5))
+        items = [dict(zip(("node_id", "role", "data_id", "command_version"), row, strict=True)) for row in rows]
+        self.answers = {"/whoami": {"role": role}, "/raft/members": {"items": items}}
+
+    async def get(self, path):
+        return self.answers[path]
+
+
+async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
+    with pytest.raises(CommandFailed, match="upgrade n2, then"):
+        await _check_allowed(MixedCluster("developer"))
+
+
+async def test_game_add_suggests_a_token_command_that_exists():
+    with pytest.raises(CommandFailed) as refused:
+        await _check_allowed(MixedCluster("submitter"))
+    words = str(refused.value).partition("ringraft token create ")[2].split()
+    assert token.commands["create"].make_context("create", words).params["role"] == "developer"
