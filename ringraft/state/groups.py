@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from ringraft.base.run_config import RUN_TYPE
 from ringraft.state.containers.ordered_index import OrderedIndex
-from ringraft.state.model import WorkState
+from ringraft.state.model import RUN_TYPE, WorkState
 from ringraft.state.records import Item
 
 ARRAY_ITEMS_MIN = 50

@@ -57,6 +57,9 @@ TOKENS_PER_ENTRY = 4096
 
 ATTEMPTS_DEFAULT = 3
 
+RUN_TYPE = "ringraft.run"
+"""The work type of ``ringraft run``. It repeats ``base.run_config``, because this package imports no other."""
+
 GANG_SIZE_MAX = 256
 """Workers that one item may need at once; each has a token in the entry that grants it."""
 

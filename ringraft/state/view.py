@@ -9,9 +9,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from ringraft.base.run_config import RUN_TYPE
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
-from ringraft.state.model import FINAL, LEASED, HistoryEntry, WorkState
+from ringraft.state.model import FINAL, LEASED, RUN_TYPE, HistoryEntry, WorkState
 from ringraft.state.records import Item, needs_code
 from ringraft.state.scheduling.gang import member_on
 from ringraft.state.tables import Tables

@@ -12,8 +12,8 @@ from functools import lru_cache
 
 import msgpack
 
-from ringraft.base.run_config import RUN_TYPE
 from ringraft.state.matching import unpack_map
+from ringraft.state.model import RUN_TYPE
 from ringraft.state.records import ShapeKey, needs_code
 from ringraft.state.scheduling.games import NO_CODE, offer_of
 
