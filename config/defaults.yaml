@@ -155,6 +155,7 @@ worker:
   lease_s: 30              # lease duration that a worker requests; renewed after a third of it
   orphan_s: 3600           # how long a worker keeps running its items while it cannot reach the cluster
   drain_s: 10              # how long running items may finish after SIGTERM, before they are released
+  checkpoint_s: 60         # how often a running item's checkpoint directory is stored, if it has changed
   disk_free_min_gb: 1      # the worker stops claiming below this much free disk, or above the next three limits; null: no check
   memory_percent_max: 95   # memory use of the machine or container
   gpu_celsius_max: 92      # temperature of the hottest GPU; GPUs throttle a little above 80
@@ -186,6 +187,7 @@ data:
   retention_s: 2592000     # 30 days; older files are deleted unless an item, a pin or a config's newest models refer to them
   sync_s: 30               # how often nodes announce their files and the leader plans replication
   link_bytes_per_s: 10485760 # 10 MiB/s; bandwidth limit of background replication between two nodes
+  output_bytes_max: 2147483648 # 2 GiB; the output and metrics of all attempts on one voter; beyond it the oldest are deleted
   wait_s: 300              # how long an item waits for an input that no node can provide; long enough for a node to restart
 
 relay:

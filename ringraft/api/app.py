@@ -22,10 +22,11 @@ from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
 from ringraft.api.training import elo, games, models, plans, priorities
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, groups, locks, offline, policy, schedules
+from ringraft.api.work import campaigns, groups, locks, offline, output, output_sync, policy, schedules
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
+from ringraft.api.work.output_sync import OUTPUT_SYNC, OUTPUT_SYNC_DEADLINE_S, OUTPUT_SYNC_S, OutputSync
 from ringraft.auth.principals import Credentials, Role
 from ringraft.base.loops import Loops
 from ringraft.replica.replica import Replica
@@ -43,6 +44,8 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
     table = [
         *health.routes(),
         *work.routes(submission),
+        *output.routes(),
+        *output_sync.routes(),
         *archive_sync.routes(),
         *groups.routes(),
         *policy.routes(),
@@ -103,6 +106,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
     app[RELAY] = Relay(service, table)
     app[DISPATCHER] = Dispatcher(service)
     app[ELO_SYNC] = EloSync(service)
+    app[OUTPUT_SYNC] = OutputSync(service)
+    app.on_cleanup.append(lambda app: app[OUTPUT_SYNC].close())
     if node.local_adds is not None:
         app[OFFLINE_ADDS] = OfflineAdds(service, app[DISPATCHER], node.local_adds)
     for route in table:
@@ -127,6 +132,7 @@ def begin_loops(app: web.Application, loops: Loops) -> None:
     service = app[SERVICE]
     loops.standing("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.standing("local_adds", app[OFFLINE_ADDS].run)
+    loops.every("output_sync", OUTPUT_SYNC_S, app[OUTPUT_SYNC].run, deadline_s=OUTPUT_SYNC_DEADLINE_S)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)
 

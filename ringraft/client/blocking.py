@@ -46,9 +46,22 @@ class SyncQueue:
     wait = _blocking(Queue.wait)
     cancel = _blocking(Queue.cancel)
     retry = _blocking(Queue.retry)
+    attempts = _blocking(Queue.attempts)
+    logs = _blocking(Queue.logs)
+    metrics = _blocking(Queue.metrics)
     put_file = _blocking(Queue.put_file)
     get_file = _blocking(Queue.get_file)
     download = _blocking(Queue.download)
+
+    def follow_logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> Iterator[str]:
+        """See ``Queue.follow_logs``."""
+        texts = self.queue.follow_logs(work_id, attempt, rank=rank)
+
+        async def following() -> str | None:
+            return await anext(texts, None)
+
+        while (text := self.wait_for(following())) is not None:
+            yield text
 
     def events(self, *, since: int | None = None) -> Iterator[Event]:
         """See ``Queue.events``."""

@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Unpack
 
-from ringraft.client import artifacts, transfer
+from ringraft.client import artifacts, output, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.records import Added, Event, ItemFields, WorkItem
 from ringraft.client.transfer import Progress
@@ -93,6 +93,23 @@ class Queue:
             raise ValueError("give either work_id or group")
         body = {"work_id": work_id} if group is None else {"group": group}
         return int((await self.client.post(path, body))["count"])
+
+    async def attempts(self, work_id: str) -> list[dict[str, Any]]:
+        """The item's attempts, oldest first, each with its number (``attempt``), ``node_id`` and ``outcome``."""
+        return list((await self.client.get(f"/work/item/{work_id}/attempts"))["items"])
+
+    async def logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> str:
+        """The output of one attempt, by default the newest. ``rank`` picks a member of a gang."""
+        return await output.read_log(self.client, work_id, attempt, rank)
+
+    def follow_logs(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> AsyncIterator[str]:
+        """The output as it is written: of one attempt, or from the newest one on until the item is final."""
+        return output.follow_log(self.client, work_id, attempt, rank)
+
+    async def metrics(self, work_id: str, attempt: int | None = None, *, rank: int = 0) -> list[dict[str, Any]]:
+        """The metric points of one attempt, or by default one curve over all attempts."""
+        answer = await self.client.get(f"/work/item/{work_id}/metrics", params=output.selection(attempt, rank))
+        return list(answer["items"])
 
     async def put_file(self, path: str | Path, *, progress: Progress | None = None) -> str:
         """Upload a file under its name and return its SHA-256, once other nodes have copies. A broken upload resumes.

@@ -103,6 +103,7 @@ class ItemFields(TypedDict, total=False):
     priority: int
     max_attempts: int
     timeout_s: float
+    grace_s: float
     depends_on: list[str]
     on_dependency_failure: str
     not_before: datetime | str

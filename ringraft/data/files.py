@@ -121,6 +121,11 @@ class Files:
             self._newest.pop(sha256, None)
         return is_gone
 
+    async def remove(self, sha256: str) -> None:
+        """Delete a file, however recently it was used."""
+        await self.on_disk(self.store.remove, sha256)
+        self._newest.pop(sha256, None)
+
     async def arrived(self, sha256: str, size_bytes: int) -> int:
         """The number of bytes received so far; ``size_bytes`` if the file is complete. Raises StoreError."""
         return await self._on_disk_checked(self._arrived, sha256, size_bytes)

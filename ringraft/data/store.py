@@ -15,7 +15,7 @@ import re
 import secrets
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -38,6 +38,11 @@ IDLE_S: Final = 3600.0
 """A file that was used this recently is not deleted: the item that needs it may not have opened it yet."""
 OWN: Final = re.compile(r"own-(\d{1,9})-[0-9a-f]+\Z")
 """The name of a temporary file of a local process, with its process id."""
+CHECKPOINT_MAGIC: Final = b"ringraft-checkpoint "
+CHECKPOINTS: Final = "checkpoints"
+"""Holds an empty file for each stored file that starts with ``CHECKPOINT_MAGIC``; see ``data.checkpoints``."""
+SYNC_BYTES: Final = 16 << 20
+"""A large file is fsynced in steps of this size. One fsync of gigabytes would stall the Raft log's on the same disk."""
 FILE_MODE: Final = 0o440
 
 
@@ -176,29 +181,41 @@ class Store:
     def remove(self, sha256: str) -> None:
         """Delete the file if it exists."""
         self.path(sha256).unlink(missing_ok=True)
-        (self.root / NAMES / sha256).unlink(missing_ok=True)
+        for notes in (NAMES, CHECKPOINTS):
+            (self.root / notes / sha256).unlink(missing_ok=True)
 
     def keep(self, source: Path, uid: int | None = None) -> Stored:
         """Copy a local file into the store and record its name. Raises StoreError.
 
         With ``uid``, the file must belong to that user.
         """
-        self.sweep(time.time())
         with open_plain(source, uid) as file:
-            size = os.fstat(file.fileno()).st_size
-            self.check_room(size, source.name)
-            digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{id(file):x}"
-            try:
-                with temporary.open("xb") as target:
-                    while chunk := file.read(CHUNK_BYTES):
-                        digest.update(chunk)
-                        target.write(chunk)
-                    target.flush()
-                    os.fsync(target.fileno())
-                self.set_name(digest.hexdigest(), FileName.of(source.name))
-                return self._name(temporary, digest.hexdigest())
-            finally:
-                temporary.unlink(missing_ok=True)
+            chunks = iter(lambda: file.read(CHUNK_BYTES), b"")
+            return self.put(chunks, os.fstat(file.fileno()).st_size, source.name, FileName.of(source.name))
+
+    def put(self, chunks: Iterable[bytes], size_bytes: int, label: str, name: FileName | None = None) -> Stored:
+        """Store a new file of about ``size_bytes``. Errors call it ``label``. Raises StoreError."""
+        self.sweep(time.time())
+        self.check_room(size_bytes, label)
+        digest, temporary = hashlib.sha256(), self.root / PARTIAL / f"own-{os.getpid()}-{secrets.token_hex(8)}"
+        try:
+            with temporary.open("xb") as target:
+                for chunk in chunks:
+                    digest.update(chunk)
+                    _write_paced(target, chunk)
+                target.flush()
+                os.fsync(target.fileno())
+            self.set_name(digest.hexdigest(), name)
+            return self._name(temporary, digest.hexdigest())
+        finally:
+            temporary.unlink(missing_ok=True)
+
+    def checkpoint_files(self) -> list[str]:
+        """The hashes of the files that belong to checkpoints."""
+        try:
+            return list(filter(SHA256.match, os.listdir(self.root / CHECKPOINTS)))
+        except FileNotFoundError:
+            return []
 
     def begin(self, sha256: str, size_bytes: int) -> Partial:
         """Start or resume receiving a file in pieces. Raises StoreError."""
@@ -245,6 +262,10 @@ class Store:
         path = self.path(sha256)
         folder_is_new = not path.parent.exists()
         path.parent.mkdir(exist_ok=True, mode=0o700)
+        with temporary.open("rb") as file:
+            if file.read(len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC:
+                (self.root / CHECKPOINTS).mkdir(exist_ok=True, mode=0o700)
+                (self.root / CHECKPOINTS / sha256).touch()
         os.chmod(temporary, FILE_MODE)
         temporary.replace(path)
         _sync_directory(path.parent)
@@ -277,7 +298,7 @@ class Partial:
         if self.offset + len(chunk) > self._size_bytes:
             self.discard()
             raise HashMismatch(f"{self._sha256} is longer than its declared size of {self._size_bytes} bytes")
-        self._file.write(chunk)
+        _write_paced(self._file, chunk)
 
     def finish(self, name: FileName | None = None) -> Stored:
         """Verify the file and move it into the store. Raises HashMismatch, after discarding bad data."""
@@ -314,6 +335,14 @@ class Partial:
         """Close the file and delete the received part."""
         self._file.close()
         self._path.unlink(missing_ok=True)
+
+
+def _write_paced(file: BinaryIO, chunk: bytes) -> None:
+    """Write, and fsync after every ``SYNC_BYTES``."""
+    file.write(chunk)
+    if file.tell() % SYNC_BYTES < len(chunk):
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def _when(entry: tuple[int, Stored]) -> int:

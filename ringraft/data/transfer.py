@@ -31,6 +31,8 @@ log = logging.getLogger(__name__)
 
 PIECE_TIMEOUT_S: Final = 30.0
 """The timeout for one piece. A retry resumes after the last complete piece."""
+VERIFIED_BYTES_PER_S: Final = 20 << 20
+"""The last piece of an upload gets extra time at this rate, for the peer to hash the whole file."""
 BAD_S: Final = 3600.0
 """How long a peer that sent corrupt data is tried last."""
 PATIENCE_S: Final = 30.0
@@ -346,7 +348,7 @@ class Transfers:
         if size:
             headers["Content-Range"] = f"bytes {offset}-{offset + len(piece) - 1}/{size}"
         async with (
-            asyncio.timeout(PIECE_TIMEOUT_S),
+            asyncio.timeout(PIECE_TIMEOUT_S + (size / VERIFIED_BYTES_PER_S if offset + len(piece) == size else 0)),
             self._session.put(
                 peer.url + path,
                 data=io.BytesIO(piece),  # aiohttp warns of large plain bytes

@@ -57,6 +57,8 @@ def _named_by(item: Item) -> Iterable[str]:
     yield from _named_in(item.progress)
     if item.spec.new.game is not None:
         yield item.spec.new.game[2].hex()
+    if item.checkpoint is not None:
+        yield from (sha256.hex() for sha256 in item.checkpoint.files)
     if item.end is not None:
         yield from _named_in(item.end.result)
         yield from _named_in(item.end.artifacts)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ringraft.config import environment_with
-from ringraft.worker.launch import bind_to_worker
+from ringraft.worker.launch import SIGNAL_FILE, bind_to_worker
 
 LINE_BYTES_MAX: Final = 1_000_000
 """A longer line of output is passed on, but not parsed."""
@@ -121,13 +121,17 @@ def run(name: str, command: Sequence[str], directory: Path, variables: Mapping[s
             try:
                 if signals:  # It came before there was a child to get it.
                     process.terminate()
-                output = _follow(name, process, host)
+                output = _follow(name, process, host, signals)
             finally:
                 process.kill()
                 if not host.is_supervised:
                     with contextlib.suppress(ProcessLookupError, PermissionError):
                         os.killpg(process.pid, signal.SIGKILL)
     code = process.returncode
+    number = -code if code < 0 else code - 128
+    if host.is_supervised and 0 < number < signal.NSIG and (error_file := host.environment.get("RINGRAFT_ERROR_FILE")):
+        # The worker stores no checkpoint that a signal may have cut off.
+        Path(error_file).with_name(SIGNAL_FILE).write_text(str(number))
     if signals:
         # Also after exit code 0: a program that stops early has not played all its games.
         how = "was stopped by SIGTERM"
@@ -158,7 +162,7 @@ def _deferred_sigterm(is_active: bool) -> Iterator[list[int]]:
         signal.signal(signal.SIGTERM, before)
 
 
-def _follow(name: str, process: subprocess.Popen[bytes], host: Host) -> Output:
+def _follow(name: str, process: subprocess.Popen[bytes], host: Host, signals: Sequence[int]) -> Output:
     """Pass the output on until the process has exited."""
     assert process.stdout is not None and process.stderr is not None
     stdout, stderr = Lines(), Lines()
@@ -171,7 +175,9 @@ def _follow(name: str, process: subprocess.Popen[bytes], host: Host) -> Output:
             if not selector.get_map():
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     process.wait(POLL_S)
-            if process.poll() is not None:
+            if signals and process.poll() in (-signal.SIGTERM, 128 + signal.SIGTERM):
+                pass  # A shell has died of the signal. Its child may still print while it saves, until SIGKILL.
+            elif process.poll() is not None:
                 end_at = min(end_at, time.monotonic() + OUTPUT_END_S)
             elif time.monotonic() > timeout_at:
                 raise ProgramFailed(f"{name} ran longer than its timeout_s of {host.timeout_s:g}")

@@ -25,6 +25,7 @@ from ringraft.client import Client
 from ringraft.consensus.modes.switch import LedLog
 from ringraft.consensus.voters import Self
 from ringraft.data.announcer import Announcer
+from ringraft.data.checkpoints import SWEEP_S, CheckpointSweeper
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
@@ -384,6 +385,7 @@ class Node:
         self._own_client = open_client(self)
         self.announcer = build_announcer(self, self._own_client)
         self._run_once_admitted("announce", self.announcer.run)
+        self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
         if settings.node.is_worker:
             await self._begin_work(directory)
         self._memory.settle()

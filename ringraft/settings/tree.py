@@ -321,6 +321,7 @@ class DataSettings:
     retention_s: Annotated[float, Range(3600, 100 * YEAR_S)]
     sync_s: Annotated[float, Range(0.1, 3600)]
     link_bytes_per_s: Annotated[int, Range(1024, 1 << 40)]
+    output_bytes_max: Annotated[int, Range(4 * MIB, 1 << 50)]
     wait_s: Annotated[float, Range(0, DAY_S)]
 
 
@@ -365,6 +366,7 @@ class WorkerSettings:
     lease_s: Annotated[float, Range(0.05, DAY_S)]
     orphan_s: Annotated[float, Range(0, YEAR_S)]
     drain_s: Annotated[float, Range(0, DAY_S)]
+    checkpoint_s: Annotated[float, Range(0.05, DAY_S)]
     disk_free_min_gb: Annotated[float, Range(0, 1_000_000)] | None
     memory_percent_max: Annotated[float, Range(1, 100)] | None
     gpu_celsius_max: Annotated[float, Range(1, 200)] | None

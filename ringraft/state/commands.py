@@ -129,6 +129,22 @@ class Release:
 
 
 @record
+class SaveCheckpoint:
+    """Record a checkpoint or the last progress of an item's newest grant. Done: ``{status: saved}``."""
+
+    work_id: str
+    token: int
+    serial: int = 0
+    files: tuple[bytes, ...] = ()
+    """Empty: the checkpoint stays as it is."""
+    size_bytes: int = 0
+    progress: bytes | None = None
+    hold_ms: int | None = None
+    """Do not grant the item for this long, because its stopped program is still saving. 0 ends the hold."""
+    holder: str | None = None
+
+
+@record
 class Cancel:
     """Cancel one item or a group: exactly one is set. Done: ``{status: cancelled, count}``."""
 
@@ -554,6 +570,7 @@ class AddGame:
     stages: tuple[StageDefaults, ...]
     description: bytes
     by: str = ""
+    graces: tuple[tuple[str, int], ...] = ()
 
 
 @record
@@ -627,7 +644,7 @@ Op = (
     | FormVoters | AnnounceVoter | AdmitVoter | AddLearner | RemoveVoter
     | CreateCampaign | PauseCampaign | ResumeCampaign | SetTarget | EndCampaign | HoldCampaigns | SetFactors
     | SetCurriculum | PromoteModel | CreateSchedule | PauseSchedule | ResumeSchedule | DeleteSchedule | FireSchedule
-    | RunSchedule | AddGame | RemoveGame
+    | RunSchedule | AddGame | RemoveGame | SaveCheckpoint
 )  # fmt: skip
 
 

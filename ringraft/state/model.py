@@ -131,6 +131,8 @@ class NewItem:
     """Refuse instead of warn when no registered node could ever run it."""
     game: Annotated[tuple[str, int, bytes] | None, Since(6)] = None
     """(name, version, bundle) of the registered game that it was made with. Only the state machine sets it."""
+    grace_ms: Annotated[int | None, Since(6)] = None
+    """The time between SIGTERM and SIGKILL when its program is stopped. None leaves it to the executor."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,6 +189,8 @@ class GameRecord:
     """What the API shows and checks requests against, packed. The state machine does not read it."""
     by: str
     added_wall_ms: int
+    graces: tuple[tuple[str, int], ...] = ()
+    """(work type, grace_ms) of each stage that names a grace period."""
 
 
 @record
@@ -360,6 +362,18 @@ class End(NamedTuple):
     then: str | None = None
 
 
+class Checkpoint(NamedTuple):
+    """The newest stored checkpoint of an item. Checkpoints are ordered by ``token`` and ``serial``."""
+
+    token: int
+    serial: int
+    """Counts the saves of one attempt."""
+    files: tuple[bytes, ...]
+    """SHA-256 hashes in the content store. Only workers interpret the files."""
+    size_bytes: int
+    wall_ms: int
+
+
 class Item(NamedTuple):
     """The part of an item that changes."""
 
@@ -382,6 +396,8 @@ class Item(NamedTuple):
     shared_gpus: Annotated[tuple[int, ...], Since(6)] = ()
     """Of a leased item that asks for a fraction of a GPU: the id of the shared GPU on its node; one for each member
     of a gang. See ``load``."""
+    checkpoint: Annotated[Checkpoint | None, Since(6)] = None
+    """Dropped when the item completes."""
 
     @property
     def priority(self) -> int:

@@ -96,6 +96,17 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
         shown["requirements"], shown["runs_code"] = requirements_view(new.requirements), True
     if new.game is not None:
         shown["game"] = {"name": new.game[0], "version": new.game[1], "bundle": new.game[2].hex()}
+    if new.grace_ms is not None:
+        shown["grace_s"] = seconds(new.grace_ms)
+    if (saved := one.checkpoint) is not None:
+        files, saved_at = [sha256.hex() for sha256 in saved.files], rfc3339(saved.wall_ms)
+        shown["checkpoint"] = {
+            "token": saved.token,
+            "serial": saved.serial,
+            "bytes": saved.size_bytes,
+            "files": files,
+            "saved_at": saved_at,
+        }
     if spec.minted is not None:
         shown["campaign"] = spec.minted[0]
     if spec.trace:

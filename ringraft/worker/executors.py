@@ -46,6 +46,7 @@ DECLARATION: Final = schema.Checker(
             "environment": schema.Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256)),
             "inputs": schema.Field(schema.Array(schema.String(256, 1), 256)),
             "collect": schema.Field(schema.Boolean()),
+            "grace_s": schema.Field(schema.Number(0, 3600)),
             "games": schema.Field(schema.Array(schema.ID, 256, 1)),
         },
         one_of=("command", "entry_point"),
@@ -100,6 +101,8 @@ class Executor:
     """Config fields that hold file hashes, or agents that may be models. The files are fetched before the start."""
     collect: bool = False
     """The output directory is new for each attempt, and every file in it becomes an artifact."""
+    grace_s: float | None = None
+    """The time between SIGTERM and SIGKILL, for items that name none themselves."""
     is_declared: bool = False
     """The executor is declared in the worker's settings."""
     partial_input: str | None = None
@@ -247,6 +250,7 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         games=games,
         inputs=inputs,
         collect=declaration.get("collect") is True,
+        grace_s=declaration.get("grace_s"),
         is_declared=True,
     )
     entry_point = declaration.get("entry_point")

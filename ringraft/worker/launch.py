@@ -23,6 +23,8 @@ from typing import Any, Final
 ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
 ERROR_FILE: Final = "error.json"
+SIGNAL_FILE: Final = "signal"
+"""Written by an entry point that runs a command as its child: the number of the signal that ended the command."""
 EXIT_FILE: Final = "exit-code"
 """Holds an entry point's exit code. It overrides the interpreter's, whose shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final
+
+from ringraft.worker.redaction import Redactor
 
 LOG_BYTES_MAX: Final = 1 << 20
 """The size limit of one file. When it is reached the older half is dropped, because errors come last."""
@@ -23,6 +26,9 @@ class ItemLog:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self.redactor = Redactor()
+        self.copy: Callable[[bytes], None] = lambda data: None
+        """Gets all that is written, after redaction."""
         self._file = path.open("w+b", buffering=0)
         self._size = 0
 
@@ -36,6 +42,16 @@ class ItemLog:
 
     def write(self, data: bytes) -> None:
         """Append ``data``, which must be far smaller than the size limit."""
+        self._append(self.redactor.feed(data))
+
+    def flush(self) -> None:
+        """Append the output that the redactor holds back. Call it when the program has ended."""
+        self._append(self.redactor.flush())
+
+    def _append(self, data: bytes) -> None:
+        if not data:
+            return
+        self.copy(data)
         if self._size + len(data) > LOG_BYTES_MAX:
             self._drop_older_half()
         self._file.write(data)
@@ -43,7 +59,7 @@ class ItemLog:
 
     def note(self, text: str) -> None:
         """Append a message from the worker."""
-        self.write(f"{text}\n".encode(errors="replace"))
+        self._append(f"{self.redactor.text(text)}\n".encode(errors="replace"))
 
     def last_line(self, chars_max: int) -> str:
         """The last non-empty line, with printable characters only."""

@@ -45,11 +45,11 @@ from ringraft.worker.environment import (
 )
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
-from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE
+from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, SIGNAL_FILE
 from ringraft.worker.logs import ItemLog, printable
 from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
 from ringraft.worker.staging import named_files
-from ringraft.worker.task import PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
 from ringraft.worker.workdir import Prepared
 
@@ -72,6 +72,7 @@ OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """The open-file limit for programs: the worker's own at startup, before the node raises it."""
 OUTPUT_END_S: Final = 1.0
 """How long to wait for more output after the process exits, because a stray child may hold the pipe open."""
+SESSION_POLL_S: Final = 0.05
 SAME_START_S: Final = 0.05
 """Two readings of one process's start time differ only by rounding."""
 
@@ -166,6 +167,7 @@ class ItemProcess:
         link: Path | None,
     ) -> None:
         self._link = link
+        self._is_terminated = False
         self._process = process
         self._events = events
         self._directory = directory
@@ -238,6 +240,10 @@ class ItemProcess:
         """Wait for the process and its output to end, kill its remaining children, and return the exit code."""
         try:
             await self._events.exited.wait()
+            if self._is_terminated and fatal_signal(self._directory, self._process.get_returncode()) == signal.SIGTERM:
+                # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
+                while await asyncio.to_thread(is_session_alive, self.pid):  # noqa: ASYNC110
+                    await asyncio.sleep(SESSION_POLL_S)
             kill_session(self.pid)
             if self._group is not None:
                 self._oom_message = self._group.oom_message()
@@ -257,6 +263,7 @@ class ItemProcess:
 
     def terminate(self) -> None:
         """Send SIGTERM to the process group."""
+        self._is_terminated = True
         kill_group(self.pid, signal.SIGTERM)
 
     def kill(self) -> None:
@@ -309,6 +316,7 @@ def prepare(
     context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
     context.scratch.mkdir(exist_ok=True)
     (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
+    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
     context.output.mkdir(parents=True, exist_ok=True)
     restore_access(context.output)
     if writable_home(context.user) is None:
@@ -390,6 +398,8 @@ def environment(
         "RINGRAFT_RESULT_FILE": str(context.run / RESULT_FILE),
         "RINGRAFT_ERROR_FILE": str(context.run / ERROR_FILE),
         "RINGRAFT_PROGRESS_FILE": str(context.run / PROGRESS_FILE),
+        "RINGRAFT_METRICS_FILE": str(context.run / METRICS_FILE),
+        "RINGRAFT_CHECKPOINT_DIR": str(context.run / CHECKPOINT_DIRECTORY),
         "RINGRAFT_OUTPUT_DIR": str(context.output),
     }
 
@@ -497,6 +507,25 @@ def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
     """Signal a process group, if it still exists."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(pid, number)
+
+
+def fatal_signal(directory: Path, code: int | None) -> int | None:
+    """The signal that ended an attempt's program, if any. A shell reports its child's as 128 plus the number."""
+    if not code:
+        return None
+    if code < 0:
+        return -code
+    noted = read_json(directory / SIGNAL_FILE)
+    return noted if type(noted) is int else code - 128 if code - 128 in SIGNAL_NAMES else None
+
+
+def is_session_alive(pid: int) -> bool:
+    """Whether a process still runs in the session that ``pid`` led."""
+    for other in psutil.pids():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getsid(other) == pid and psutil.Process(other).status() != psutil.STATUS_ZOMBIE:
+                return True
+    return False
 
 
 def kill_session(pid: int) -> None:

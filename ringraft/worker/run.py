@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import signal
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -16,21 +17,37 @@ from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.telemetry import trace
 from ringraft.worker.bundles import Bundles, SetupFailed
+from ringraft.worker.capture import Capture
+from ringraft.worker.checkpoints import Checkpoints
 from ringraft.worker.executors import Executor, Resolved, SecretMissing
 from ringraft.worker.gang import gang_variables
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.logs import ItemLog, Logs
-from ringraft.worker.process import INPUTS_DIRECTORY, Finished, ItemProcess, RunContext, attempt_of, note_finished
+from ringraft.worker.metrics import MetricsReader
+from ringraft.worker.process import (
+    INPUTS_DIRECTORY,
+    Finished,
+    ItemProcess,
+    RunContext,
+    attempt_of,
+    fatal_signal,
+    note_finished,
+    read_progress,
+)
+from ringraft.worker.redaction import Redactor
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.setup_failover import SetupFailover
 from ringraft.worker.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
-from ringraft.worker.task import ArgumentError
+from ringraft.worker.stopping import GRACE_S, Stopper
+from ringraft.worker.task import METRICS_FILE, ArgumentError
 
 logger = logging.getLogger(__name__)
 
 START_RETRY_S: Final = 0.5
 REPLICATE_RETRY_S: Final = 1.0
+REPLACED: Final = frozenset({"stale_token", "not_found", "forbidden"})
+"""Errors of a renewal which mean that the item is no longer this worker's to save."""
 FAULTS_SHOWN: Final = 5
 T = TypeVar("T")
 
@@ -52,6 +69,8 @@ class Run:
         since_s: float,
         bundles: Bundles,
         failover: SetupFailover,
+        capture: Capture,
+        checkpoint_s: float,
     ) -> None:
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
@@ -63,6 +82,17 @@ class Run:
         self.task: asyncio.Task[None] | None = None
         self.is_passed_on = False
         """The item was released because this worker cannot run it."""
+        self.grace_s: float | None = item.get("grace_s", executor and executor.grace_s)
+        """The grace period that the item, its stage or its executor names."""
+        self.is_saving = False
+        """The program has ended unfinished, and its checkpoint is being stored."""
+        self._capture = capture
+        self._checkpoint_s = checkpoint_s
+        self._checkpoints: Checkpoints | None = None
+        self._redactor = Redactor()
+        self._stopper = Stopper()
+        self._abandoned = asyncio.Event()
+        """Set when the run is killed without notice. Nothing is saved then."""
         self._bundles = bundles
         self._failover = failover
         self._bundle = None if executor is None else executor.bundle
@@ -100,33 +130,52 @@ class Run:
             "progress": self.progress,
         }
 
-    def stop(self, reason: str, *, release: bool = False) -> None:
-        """Kill the process. With ``release`` the item is returned to the queue. Otherwise nothing is reported."""
-        if self._stopped is not None:
-            return
-        self._stopped = reason
-        self._stop_event.set()
-        self._release = release
-        logger.warning("stopped a run action=run_stopped work_id=%s token=%d why=%s", self.work_id, self.token, reason)
-        if self._process is not None:
-            self._process.kill()
+    def stop(self, reason: str, *, release: bool = False, at_once: bool = False) -> None:
+        """End the run: SIGTERM, then SIGKILL after the grace period, or ``at_once``.
+
+        With ``release`` the item is returned to the queue. Otherwise nothing is reported.
+        """
+        if self._stopped is None:
+            self._stopped = reason
+            self._stop_event.set()
+            self._release = release
+            logger.warning(
+                "stopped a run action=run_stopped work_id=%s token=%d why=%s", self.work_id, self.token, reason
+            )
+        if at_once:
+            self._abandoned.set()
+        self._stopper.stop(0 if at_once else GRACE_S if self.grace_s is None else self.grace_s)
 
     def lose(self, code: str) -> None:
         """Handle a lost lease. ``code`` is the error from the renewal."""
+        is_waiting = code in ("wrong_state", "preempted")
         # After expiry or preemption a finished result still counts, unless another worker has claimed the item.
-        if not (self._has_finished and code in ("wrong_state", "preempted")):
-            self.stop(f"lease_gone:{code}")
+        if not (self._has_finished and is_waiting):
+            self.stop(f"lease_gone:{code}", at_once=code in REPLACED)
+            if is_waiting:
+                self._hold()
+
+    def _time_out(self) -> None:
+        """The cluster ends the lease at the same moment, but a renewal would tell that only later."""
+        if self._process is not None:
+            self.stop("timeout")
+            self._hold()
+
+    def _hold(self) -> None:
+        if self._checkpoints is not None and (self._process is not None or self.is_saving):
+            self._checkpoints.hold()
 
     def orphan(self) -> None:
         """Stop an unfinished run after a long loss of contact, because the item may be running elsewhere by now."""
         if not self._has_finished:
             self.stop("orphaned", release=True)
 
-    def terminate(self) -> None:
-        """Ask the process to exit. If it does not complete the item, the item is released."""
+    def terminate(self, grace_s: float) -> None:
+        """Ask the process to exit within ``grace_s``. If it does not complete the item, the item is released."""
         self._ending = True
-        if self._process is not None:
-            self._process.terminate()
+        self._stopper.stop(grace_s)
+        if self._process is None and self.grace_s is not None and not self._has_finished:
+            self.stop("drained", release=True)
 
     async def run(self, cluster: Cluster, reports: Reports, logs: Logs) -> None:
         """Start the item, run it and spool its report, within the item's trace. Cancellation kills the process."""
@@ -162,15 +211,19 @@ class Run:
             return
         try:
             with await reports.on_disk(logs.open, self.work_id, self.token) as log:
+                log.redactor, log.copy = self._redactor, self._capture.write
                 # Prepare before the start, so that the setup does not count against the item's time limit.
                 ending = await self._prepare_bundle(log)
                 if ending is None and not await self._start(cluster):
                     ending = ("release" if self._release else None), {}
                 begun_s = asyncio.get_running_loop().time()
-                verb, body = ending or await self._execute(cluster, log)
+                verb, body = ending or await self._execute_in_time(cluster, log)
         finally:
             if self._sending is not None:
                 self._sending.cancel()
+            if self._checkpoints is not None:
+                self._checkpoints.close()
+        await self._capture.close()
         if verb == "complete":
             self.completed_in_s = asyncio.get_running_loop().time() - begun_s
         if verb is not None:
@@ -179,7 +232,7 @@ class Run:
         await reports.on_disk(remove_tree, self.directory)
 
     async def _report(self, reports: Reports, verb: str, body: dict[str, Any]) -> None:
-        await reports.put(verb, self.work_id, self.token, body)
+        await reports.put(verb, self.work_id, self.token, self._redactor.report(body))
         self._reported = verb
 
     async def _is_for_another_worker(self) -> bool:
@@ -222,6 +275,7 @@ class Run:
         if self._executor is not None and self._executor.secrets is not None and config.get("secrets"):
             secrets = await asyncio.to_thread(self._executor.secrets, config)
             self._context = replace(self._context, variables=secrets)
+            self._redactor = Redactor(secrets.values())
 
     def _fault(self) -> str | None:
         if self._executor is None:
@@ -273,7 +327,7 @@ class Run:
         self._has_finished = True
         sources = self._context.sources
         if ending.artifacts or sources.collect:
-            await asyncio.to_thread(note_finished, self.directory, ending)
+            await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(ending.body())))
         try:
             kept = await self._unless_stopped(self._staging.keep(ending.artifacts, sources, log.note))
             await self._unless_stopped(self._replicate(kept.files))
@@ -292,9 +346,9 @@ class Run:
                 logger.warning(message, self.work_id, error)
             await asyncio.sleep(REPLICATE_RETRY_S)
 
-    async def _unless_stopped(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _unless_stopped(self, work: Coroutine[Any, Any, T], stop: asyncio.Event | None = None) -> T:
         """Await ``work``. If the run is stopped first, cancel it and raise _Stopped."""
-        working, halted = asyncio.create_task(work), asyncio.create_task(self._stop_event.wait())
+        working, halted = asyncio.create_task(work), asyncio.create_task((stop or self._stop_event).wait())
         try:
             await asyncio.wait({working, halted}, return_when=asyncio.FIRST_COMPLETED)
             if not working.done():
@@ -313,6 +367,7 @@ class Run:
 
         Progress that names files is held back until they are replicated.
         """
+        progress = self._redactor.value(progress)
         if named_files(progress):
             if progress != self._sent and (self._sending is None or self._sending.done()):
                 self._sending = asyncio.create_task(self._send(progress))
@@ -341,15 +396,28 @@ class Run:
         self._item = {**self._item, "config": dict(resolved.config)}
         return resolved
 
+    async def _execute_in_time(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
+        timeout_s = self._item.get("timeout_s")
+        timer = None if timeout_s is None else asyncio.get_running_loop().call_later(timeout_s, self._time_out)
+        try:
+            return await self._execute(cluster, log)
+        finally:
+            if timer is not None:
+                timer.cancel()
+
     async def _execute(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Run the program to its end. Returns the verb to report, or None, and the report's body."""
         assert self._executor is not None
+        checkpoints = Checkpoints(self._item, self.directory, self._context.user, self._staging, cluster, log.note)
+        self._checkpoints = checkpoints
         try:
             resolved = await self._unless_stopped(self._resolve(cluster))
             if resolved.completion is not None:
                 return "complete", resolved.completion
             gpus = await self._unless_stopped(self._gpus.visible(self._item, self._executor))
             await self._unless_stopped(self._stage_inputs(log))
+            if "checkpoint" in self._item:
+                await self._unless_stopped(checkpoints.restore())
             if self._item.get("gang"):
                 variables = await self._unless_stopped(gang_variables(cluster, self._item, log.note))
                 self._context = replace(self._context, variables={**self._context.variables, **variables})
@@ -381,20 +449,51 @@ class Run:
             logger.error("cannot start a process action=spawn_failed work_id=%s error=%s", self.work_id, error)
             return "fail", {"error": f"cannot start the executor: {error}", "retryable": True}
         self._process = process
+        metrics = MetricsReader(self.directory / METRICS_FILE, self._context.sources.uid, self._redactor)
+        self._capture.follow_metrics(metrics, log.note)
+        checkpoints.start(process.pid, self._checkpoint_s)
+        self._stopper.attach(process, checkpoints.before_sigterm)
         try:
-            if self._stopped is not None:
-                process.kill()  # stopped while it was being started
             code = await process.wait()
         except asyncio.CancelledError:
             process.kill()
+            self._capture.stop_following()
             raise
+        finally:
+            self._stopper.detach()
         self._process = None  # the pid may be reused
         self._gpus.end_loan(self.token)
+        checkpoints.cancel_periodic()
+        log.flush()
         ending = process.ending(code)
         logger.info("process exited action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
-        if isinstance(ending, Finished) and code == 0 and (self._stopped is None or self._release):
+        if isinstance(ending, Finished) and code == 0 and self._counts_as_done(ending, checkpoints):
+            self._has_finished = True
+            await self._capture.finish_metrics()
             return await self._store_artifacts(ending, log)
+        await self._save(
+            checkpoints, signal.SIGKILL if self._stopper.has_killed else fatal_signal(self.directory, code)
+        )
         if self._stopped is not None or self._ending:
             return self._stopped_ending()
         assert not isinstance(ending, Finished)
         return "fail", {"error": ending.error, "retryable": ending.retryable}
+
+    def _counts_as_done(self, ending: Finished, checkpoints: Checkpoints) -> bool:
+        """Whether exit code 0 completes the item. Many programs also exit with 0 after they have saved on SIGTERM."""
+        if self._stopped is not None and not self._release:
+            return False
+        if not self._stopper.has_signalled:
+            return True
+        return not checkpoints.has_files() and (self.grace_s is None or bool(ending.result))
+
+    async def _save(self, checkpoints: Checkpoints, fatal: int | None) -> None:
+        """Store the checkpoint, the last progress and the metrics of a program that has not finished."""
+        self.is_saving = True
+        with contextlib.suppress(_Stopped):
+            if not self._abandoned.is_set():
+                progress = self._redactor.value(await asyncio.to_thread(read_progress, self.directory))
+                await self._unless_stopped(checkpoints.finish(progress, fatal), self._abandoned)
+        checkpoints.close()
+        await self._capture.finish_metrics()
+        self.is_saving = False

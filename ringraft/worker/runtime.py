@@ -26,6 +26,7 @@ from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker import resources
 from ringraft.worker.bundles import Bundles
+from ringraft.worker.capture import CLOSE_S, Uploader
 from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
 from ringraft.worker.executors import ExecutorError, Executors
 from ringraft.worker.gpus import Gpus
@@ -40,6 +41,7 @@ from ringraft.worker.setup_failover import PAUSE_S, SetupFailover
 from ringraft.worker.speeds import Speeds
 from ringraft.worker.spool import REPORTS_MAX, Spool
 from ringraft.worker.staging import Staging, storage_failure
+from ringraft.worker.stopping import GRACE_S
 from ringraft.worker.user import NoSuchUser, User
 
 logger = logging.getLogger(__name__)
@@ -54,8 +56,8 @@ REREGISTER_AFTER_S: Final = 2 * CLAIM_WAIT_S
 RENEWALS_PER_LEASE: Final = 3
 """Two renewals in a row may fail before a lease is in danger."""
 RENEW_TIMEOUT_MIN_S: Final = 1.0
-KILL_AFTER_S: Final = 2.0
-"""The time between SIGTERM and SIGKILL at the end of a drain, if ``drain_s`` is long enough."""
+SAVE_S_MAX: Final = 600.0
+"""How long a stopping worker waits for a checkpoint to be stored, after the program has ended."""
 ANNOUNCE_S: Final = 10.0
 TIDY_S: Final = 3600.0
 FINAL_REPORT_S: Final = 3.0
@@ -73,6 +75,8 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     def orphan_s(self) -> float: ...
     @property
     def drain_s(self) -> float: ...
+    @property
+    def checkpoint_s(self) -> float: ...
     @property
     def user(self) -> str | None: ...
     @property
@@ -133,6 +137,7 @@ class Worker:
         self._runs_dir = data_dir / "runs"
         self._runs_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._logs = Logs(data_dir / "work-logs")
+        self._uploader = Uploader(node_id, client)
         self._user = self._set_up_user(data_dir)
         try:
             self._groups = set_up_groups(config)
@@ -202,17 +207,21 @@ class Worker:
         Without ``owns_id``, other leases under this node id belong to another machine and are left alone.
         """
         self._phase = "draining"
+        is_abrupt = drain_s == 0
         drain_s = self._config.drain_s if drain_s is None else drain_s
         logger.info("draining action=drain running=%d drain_s=%g", len(self._runs), drain_s)
         if self._claiming is not None:
             self._claiming.cancel()
             await asyncio.gather(self._claiming, return_exceptions=True)
-            await self._end_runs(drain_s)
+            for run in self._runs.values() if is_abrupt else ():
+                run.stop("drained", release=True, at_once=True)
+            await asyncio.gather(*(self._end_run(run, drain_s, is_abrupt=is_abrupt) for run in self._runs.values()))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FINAL_REPORT_S):
                     if owns_id:
                         await self._release_unknown()
                     await self._reports.idle()
+                    await self._uploader.drain()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -271,6 +280,7 @@ class Worker:
         self._phase = "working"
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reports.run(), name="reports")
+            group.create_task(self._uploader.run(), name="output")
             group.create_task(self._renew_loop(), name="renew")
             group.create_task(self._watch_gpus(), name="gpus")
             group.create_task(self._tidy_loop(), name="tidy")
@@ -477,7 +487,18 @@ class Worker:
         if executor is None or not executor.collect:
             context = replace(context, output=self._output_dir / item["work_type"])
         since_s = self._clock.monotonic_s()
-        run = Run(item, executor, context, self._staging, self._gpus, since_s, self._bundles, self._failover)
+        run = Run(
+            item,
+            executor,
+            context,
+            self._staging,
+            self._gpus,
+            since_s,
+            self._bundles,
+            self._failover,
+            self._uploader.capture(item),
+            self._config.checkpoint_s,
+        )
         self._runs[token] = run
         logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
@@ -557,22 +578,21 @@ class Worker:
             for run in self._runs.values():
                 run.orphan()
 
-    async def _end_runs(self, drain_s: float) -> None:
-        """Wait for the running items, then send SIGTERM, then SIGKILL. Unfinished items are released."""
-        grace_s = min(KILL_AFTER_S, drain_s / 2)
-        tasks = {run.task for run in self._runs.values() if run.task is not None}
-        if tasks:
-            await asyncio.wait(tasks, timeout=drain_s - grace_s)
-        for run in self._runs.values():
-            run.terminate()
-        tasks = {task for task in tasks if not task.done()}
-        if tasks:
-            await asyncio.wait(tasks, timeout=grace_s)
-        for run in self._runs.values():
+    async def _end_run(self, run: Run, drain_s: float, *, is_abrupt: bool) -> None:
+        """Let an item finish or save. One that names a grace period gets SIGTERM at once, others near the end."""
+        assert run.task is not None
+        grace_s, left_s = run.grace_s, drain_s
+        if grace_s is None:
+            grace_s = left_s = min(GRACE_S, drain_s / 2)
+            await asyncio.wait({run.task}, timeout=drain_s - grace_s)
+        if not is_abrupt and not run.task.done():
+            run.terminate(grace_s)
+            await asyncio.wait({run.task}, timeout=max(grace_s, left_s))
+        if not run.task.done():
             run.stop("drained", release=True)
-        tasks = {task for task in tasks if not task.done()}
-        if tasks:
-            await asyncio.wait(tasks, timeout=FINAL_REPORT_S)
+            await asyncio.wait({run.task}, timeout=FINAL_REPORT_S + CLOSE_S)
+        if run.is_saving:
+            await asyncio.wait({run.task}, timeout=SAVE_S_MAX)
 
     async def _release_unknown(self) -> None:
         """Release items that were granted to a claim which the shutdown interrupted."""

@@ -24,6 +24,8 @@ from ringraft.data.store import Store
 PAYLOAD_BYTES_MAX: Final = 65_536
 """The size limit of a result or progress report. Store larger data as an artifact."""
 PROGRESS_FILE: Final = "progress.json"
+METRICS_FILE: Final = "metrics.jsonl"
+CHECKPOINT_DIRECTORY: Final = "checkpoint"
 SURROUNDINGS_FILE: Final = "surroundings.json"
 HASH_CHUNK_BYTES: Final = 1 << 20
 _has_warned: Final = threading.Event()
@@ -113,6 +115,27 @@ class Task:
         found: dict[str, Any] = json.loads(path.read_bytes()) if path.exists() else {}
         return found
 
+    @property
+    def checkpoint_dir(self) -> Path:
+        """``RINGRAFT_CHECKPOINT_DIR``: the next attempt finds the files that this one leaves here, on any node."""
+        path = (self.run_dir or self.directory) / CHECKPOINT_DIRECTORY
+        path.mkdir(exist_ok=True)
+        return path
+
+    def metrics(self, values: Mapping[str, Any] | None = None, /, **more: Any) -> None:
+        """Append one point to the item's metrics: ``task.metrics(step=10, loss=0.4)``. Any thread may call this.
+
+        It never raises: a field that cannot be stored is left out, with a warning on standard error.
+        """
+        kept, errors = storable_progress({**(values or {}), **more})
+        try:
+            if kept:
+                with ((self.run_dir or self.directory) / METRICS_FILE).open("ab", buffering=0) as file:
+                    file.write(json.dumps(kept).encode() + b"\n")
+        except OSError as error:
+            errors.append(f"metrics cannot be written: {error.strerror}")
+        _warn_once([error.replace("progress", "metrics", 1) for error in errors])
+
     def progress(self, value: Mapping[str, Any]) -> None:
         """Report progress. The latest value is sent with the next lease renewal. Any thread may call this.
 
@@ -127,9 +150,13 @@ class Task:
                 temporary.replace(path)
             except OSError as error:
                 errors.append(f"progress cannot be written: {error.strerror}")
-        if errors and not _has_warned.is_set():
-            _has_warned.set()
-            print(f"ringraft: warning: {'; '.join(errors)}", file=sys.stderr)
+        _warn_once(errors)
+
+
+def _warn_once(errors: list[str]) -> None:
+    if errors and not _has_warned.is_set():
+        _has_warned.set()
+        print(f"ringraft: warning: {'; '.join(errors)}", file=sys.stderr)
 
 
 def artifact(path: Path, name: str | None = None) -> dict[str, Any]:

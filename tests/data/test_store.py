@@ -100,7 +100,7 @@ def test_large_files_and_full_disks_are_refused_before_a_byte_is_written(store: 
     with pytest.raises(NoRoom, match="the limit is 1000"):
         store.begin(sha256(b""), 1001)
     full = Store(tmp_path / "full", free_bytes_min=1 << 60)
-    with pytest.raises(NoRoom, match="free the disk"):
+    with pytest.raises(NoRoom, match="free disk space"):
         full.begin(sha256(b""), 1)
     (tmp_path / "big").write_bytes(b"x" * 1001)
     with pytest.raises(NoRoom):
@@ -158,7 +158,7 @@ def test_beginning_ever_new_files_has_an_end(store: Store, tmp_path: Path, monke
     names = [sha256(bytes([number])) for number in range(4)]
     for name in names[:3]:
         store.begin(name, 1).close()
-    with pytest.raises(NoRoom, match="3 files are on their way"):
+    with pytest.raises(NoRoom, match="3 uploads are incomplete"):
         store.begin(names[3], 1)
     going_on = store.begin(names[0], 1)
     going_on.write(bytes([0]))

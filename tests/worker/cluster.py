@@ -110,6 +110,10 @@ class FakeCluster:
             case "/work/start":
                 self._held(body)["state"] = "RUNNING"
                 return {"status": "running"}
+            case "/work/output":
+                return {"items": [update["end"] for update in body["updates"]]}
+            case "/work/checkpoint":
+                return self._save(body)
             case "/work/renew":
                 if self.refuses_progress and any("progress" in lease for lease in body["leases"]):
                     self.refuses_progress = False
@@ -139,6 +143,16 @@ class FakeCluster:
         if key is not None and items:
             self._granted[key] = items
         return {"items": items, "work": items[0] if items else None}
+
+    def _save(self, body: dict[str, Any]) -> dict[str, Any]:
+        item = self.items[body["work_id"]]
+        if body["token"] != item["newest"]:
+            raise refusal(409, "stale_token")
+        if "checkpoint" in body:
+            item["checkpoint"] = body["checkpoint"] | {"token": body["token"]}
+        if "progress" in body:
+            self.progress[body["work_id"]] = body["progress"]
+        return {"status": "saved"}
 
     def _held(self, body: dict[str, Any]) -> dict[str, Any]:
         item = self.items.get(body["work_id"])

@@ -28,10 +28,12 @@ from ringraft.base.schema import (
     String,
     shown,
 )
+from ringraft.state.decide.checkpoint import CHECKPOINT_FILES_MAX
 from ringraft.state.model import GANG_SIZE_MAX, Limits
 
 WAIT_S_MAX = 60
 TIMEOUT_S_MAX = 366 * 86_400
+GRACE_S_MAX = 3600
 ATTEMPTS_MAX = 1000
 WORK_TYPES_MAX = 64
 GPUS_MAX = 64
@@ -154,6 +156,15 @@ GANG = Object(
 )
 
 
+CHECKPOINT = Object(
+    {
+        "serial": Field(Integer(1), "Counts the saves of this attempt.", required=True),
+        "files": Field(Array(String(64, 64, "^[0-9a-f]{64}$", "a SHA-256"), CHECKPOINT_FILES_MAX, 1), required=True),
+        "bytes": Field(Integer(0), "The size of the checkpoint directory.", required=True),
+    }
+)
+
+
 def item_object(limits: Limits, *, is_open: bool) -> Object:
     """One item as submitted. ``is_open``: members that are no item field go into ``config``."""
     fields = {
@@ -163,6 +174,7 @@ def item_object(limits: Limits, *, is_open: bool) -> Object:
         "priority": Field(Nullable(Integer(0, 100)), "100 goes first; 50 when left out."),
         "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "3 when left out."),
         "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "The longest run of one attempt."),
+        "grace_s": Field(Nullable(Number(0, GRACE_S_MAX)), "The time between SIGTERM and SIGKILL when it is stopped."),
         "depends_on": Field(Nullable(Array(ID, limits.depends_on_max)), "Items that must end first.", refers=True),
         "on_dependency_failure": Field(Nullable(Choice(("cancel", "run", "wait"))), "cancel when left out."),
         "not_before": Field(Nullable(TIME), "Held back until this time."),
@@ -243,6 +255,11 @@ def bodies(limits: Limits) -> dict[str, Object]:
             retryable=Field(Nullable(Boolean()), "false fails it for ever; true when left out."),
         ),
         "release": _by_token(),
+        "checkpoint": _by_token(
+            checkpoint=Field(Nullable(CHECKPOINT), "Files that are replicated already."),
+            progress=Field(Anything(), "At most 64 KiB."),
+            hold_s=Field(Nullable(AMOUNT), "Delay the next grant while a stopped program saves; 0 ends the delay."),
+        ),
         "cancel": Object(choice, one_of=("work_id", "group")),
         "retry": Object(choice, one_of=("work_id", "group")),
         "priority": Object(

@@ -111,7 +111,7 @@ WORK_ITEM = shape(
         "artifacts": ANY,
         "history": listed(HISTORY_ENTRY),
     },
-    optional={"traceparent": TEXT},
+    optional={"grace_s": NUMBER, "checkpoint": MAP, "traceparent": TEXT},
 )
 PROBLEM = shape(
     {

@@ -34,6 +34,7 @@ from ringraft.state.commands import (
     Release,
     Renew,
     Retry,
+    SaveCheckpoint,
     SetPriority,
     Start,
 )
@@ -121,6 +122,7 @@ class Submission:
             ("complete_batch", Role.WORKER, False, True, self._complete_batch, _as_is),
             ("fail", Role.WORKER, False, False, _fail, _failed),
             ("release", Role.WORKER, False, False, _release, _as_is),
+            ("checkpoint", Role.WORKER, False, False, self._checkpoint, _as_is),
             ("cancel", Role.SUBMITTER, True, False, _cancel, _as_is),
             ("retry", Role.SUBMITTER, True, False, _retry, _as_is),
             ("priority", Role.SUBMITTER, True, False, _priority, _as_is),
@@ -175,6 +177,23 @@ class Submission:
         if faults:
             raise of_faults(faults)
         return Renew(body["node_id"], leases)
+
+    def _checkpoint(self, body: Body, principal: Principal) -> Op:
+        faults: list[Fault] = []
+        progress, saved, hold_s = body.get("progress"), body.get("checkpoint") or {}, body.get("hold_s")
+        op = SaveCheckpoint(
+            body["work_id"],
+            body["token"],
+            serial=saved.get("serial", 0),
+            files=tuple(map(bytes.fromhex, saved.get("files", ()))),
+            size_bytes=saved.get("bytes", 0),
+            progress=self._payload(progress, "/progress", faults),
+            hold_ms=None if hold_s is None else round(hold_s * 1000),
+            holder=principal.node_id,
+        )
+        if faults:
+            raise of_faults(faults)
+        return op
 
     def _complete(self, body: Body, principal: Principal) -> Op:
         faults: list[Fault] = []
@@ -256,6 +275,7 @@ class Submission:
             gang_size=0 if gang is None else gang["size"],
             gang_timeout_ms=0 if gang is None else round((gang.get("timeout_s") or GANG_TIMEOUT_S) * 1000),
             strict=find("strict") or False,
+            grace_ms=None if (grace_s := find("grace_s")) is None else round(grace_s * 1000),
         )
 
     def _warning_faults(self, body: Body, config: Body, *, later: bool = False) -> list[Fault]:

@@ -114,8 +114,13 @@ def _registration(game: manifest.Manifest, sha256: str, principal: Principal) ->
         for work_type, name in STAGE_NAMES.items()
         if (stage := game.stages.get(name)) is not None
     )
+    graces = tuple(
+        (work_type, round(stage.grace_s * 1000))
+        for work_type, name in STAGE_NAMES.items()
+        if (stage := game.stages.get(name)) is not None and stage.grace_s is not None
+    )
     return AddGame(
-        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name
+        game.name, bytes.fromhex(sha256), game.agents, stages, game_catalog.description(game), principal.name, graces
     )
 
 

@@ -1,160 +1,249 @@
-"""The output of a work item's latest attempt, fetched from the node that ran it."""
+"""Routes that read the attempts of an item, with their output and metrics.
+
+Attempts are numbered in the order of their grants. Unlike an item's ``attempt``, which counts failures, this numbering
+includes released and preempted attempts and continues after a retry.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import os
-from contextlib import closing
-from pathlib import Path
-from typing import Any, BinaryIO
+import codecs
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+from typing import Any, Final
 
 from aiohttp import web
 
 from ringraft.api.server.forward import Forwarded
-from ringraft.api.server.route import Call, Reply
-from ringraft.api.server.stream_proxy import StreamProxy, ask_node, from_cluster
-from ringraft.archive.store import ArchiveBusy
+from ringraft.api.server.responses import ANY, COUNT, FLAG, MAP, TEXT, listed, shape
+from ringraft.api.server.route import Answer, Call, Reply, Route
+from ringraft.api.server.stream_proxy import from_cluster
+from ringraft.api.work.output_sync import OUTPUT_SYNC
+from ringraft.api.work.routes import ITEM_ID, find_item
+from ringraft.api.work.worker_log import FOLLOW_S_MAX, TEXT_TYPE, local_log, worker_log
+from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
-from ringraft.relay.wire import Head
-from ringraft.worker.logs import HALF_BYTES
+from ringraft.base.schema import Boolean, Field, Integer, Number
+from ringraft.data import curve
+from ringraft.data.output import Position, with_gap_marked
+from ringraft.data.output_store import Stream
+from ringraft.state.model import GANG_SIZE_MAX, TOKENS_PER_ENTRY
 
-TAIL_BYTES_MAX = 256 * 1024
-"""How much of the end is sent; the whole file lies on the worker."""
-
-CHUNK_BYTES = 64 * 1024
-FOLLOW_POLL_S = 0.5
-FOLLOW_S_MAX = 3600.0
-"""A reader that follows for longer has to ask again."""
-
-TEXT_TYPE = "text/plain; charset=utf-8"
-
-
-async def work_log(call: Call) -> Reply | web.StreamResponse:
-    """The output, from here if it ran here last, else from where it did."""
-    work_id, service = call.params["id"], call.service
-    if not call.is_forwarded:
-        if not service.has_log:
-            # Only the cluster knows whether another node has tried it since.
-            return await from_cluster(call, Forwarded("GET", call.request.path, call.query, None))
-        node_id = await _ran_on(call, work_id)
-        if node_id != service.node_id:
-            return await _fetched(call, work_id, node_id)
-    path: Path | None = call.node.worker.log_path(work_id) if call.node.worker is not None else None
-    if path is None:
-        raise Problem("not_found", f"{service.node_id} keeps no output of {work_id}")
-    return await _local(call, work_id, path)
+POLL_S: Final = 0.2
+WAIT_S_MAX: Final = 60
+LATE_OUTPUT_S: Final = 15.0
+"""How long a stopped attempt may be silent before its worker counts as gone. A worker learns of the stop with its
+next renewal, by default within 10 s."""
 
 
-async def _ran_on(call: Call, work_id: str) -> str:
-    item: dict[str, Any] | None = call.node.replica.machine.item(work_id)
-    if item is None and call.node.archive is not None:
-        try:
-            item = await call.node.archive.item(work_id)
-        except ArchiveBusy as error:
-            raise Problem("rate_limited", str(error)) from None
+@dataclass(slots=True)
+class Attempt:
+    """One grant of an item."""
+
+    number: int
+    token: int
+    node_id: str
+    is_leased: bool = False
+    end: Mapping[str, Any] = field(default_factory=dict)
+    """Its entry in the item's history. Empty while it is leased, and once the history has dropped it."""
+    streams: dict[int, Stream] = field(default_factory=dict)
+    """By rank."""
+
+    def is_complete(self, rank: int) -> bool:
+        """Whether no further output is expected."""
+        stream = self.streams.get(rank)
+        if stream is not None and stream.position.is_closed:
+            return True
+        if self.is_leased or stream is None or self.end.get("outcome") == "expired" or not self.end:
+            return not self.is_leased
+        ended_s = datetime.fromisoformat(self.end["at"]).timestamp()
+        return time.time() - max(ended_s, stream.updated_s) > LATE_OUTPUT_S
+
+
+async def _attempts(call: Call) -> tuple[dict[str, Any], list[Attempt]]:
+    """The item and its attempts, oldest first, as this voter knows them now."""
+    sync, item = call.request.app[OUTPUT_SYNC], await find_item(call, call.params["id"])
     if item is None:
-        raise Problem("not_found", f"there is no item {work_id}")
+        raise Problem("not_found", f"there is no item {call.params['id']}")
+    by_entry: dict[int, Attempt] = {}
+
+    def attempt(token: int, node_id: str) -> Attempt:
+        return by_entry.setdefault(token // TOKENS_PER_ENTRY, Attempt(0, token, node_id))
+
+    for entry in item["history"]:
+        attempt(entry["token"], entry["node_id"]).end = entry
     if item["lease"] is not None:
-        return str(item["lease"]["node_id"])
-    if item["history"]:
-        return str(item["history"][-1]["node_id"])
-    raise Problem("not_found", f"{work_id} has not been tried yet")
+        attempt(item["lease"]["token"], item["lease"]["node_id"]).is_leased = True
+    for stream in await sync.on_disk(sync.store.streams, item["work_id"], item["created_at"]):
+        attempt(stream.token, stream.node_id).streams[stream.rank] = stream
+    found = [by_entry[entry] for entry in sorted(by_entry)]
+    for number, one in enumerate(found, 1):
+        one.number = number
+    return item, found
 
 
-async def _local(call: Call, work_id: str, path: Path) -> Reply | web.StreamResponse:
-    try:
-        file = await asyncio.to_thread(_open_tail, path)
-    except FileNotFoundError:
-        raise Problem("not_found", f"the output of {work_id} is gone from this node") from None
-    with closing(GrowingFile(path, file)) as growing:
-        if not call.query.get("follow"):
-            return Reply(await asyncio.to_thread(file.read, TAIL_BYTES_MAX), content_type=TEXT_TYPE)
-        return await _follow(call, work_id, growing)
+async def _fresh_attempts(call: Call) -> tuple[dict[str, Any], list[Attempt]]:
+    """Like ``_attempts``, but first asks the other voters if this one may lack something."""
+    item, found = await _attempts(call)
+    rank = call.query.get("rank", 0)
+    if all(rank in one.streams and one.streams[rank].position.is_closed for one in found):
+        return item, found
+    await call.request.app[OUTPUT_SYNC].refresh()
+    return await _attempts(call)
 
 
-class GrowingFile:
-    """An output that is read on as it grows, also when it loses its older half and goes on in another file."""
+def _chosen(call: Call, item: Mapping[str, Any], found: list[Attempt]) -> Attempt | None:
+    """The attempt that the query names, by default the newest. None if there has been none."""
+    number, size = call.query.get("attempt"), item["gang"]["size"] if item["gang"] else 1
+    if call.query.get("rank", 0) >= size:
+        raise Problem("not_found", f"{item['work_id']} has no rank {call.query['rank']}; its highest is {size - 1}")
+    if number is not None and number > len(found):
+        raise Problem("not_found", f"{item['work_id']} has no attempt {number}; it has had {len(found)}")
+    return found[(number or 0) - 1] if found else None
 
-    def __init__(self, path: Path, file: BinaryIO) -> None:
-        self._path = path
-        self._file = file
 
-    def read(self) -> bytes:
-        """What comes next; nothing when that is not written yet."""
-        if part := self._file.read(CHUNK_BYTES):
-            return part
+async def _read(call: Call, attempt: Attempt, offset: int) -> tuple[bytes, int]:
+    """The stored output from ``offset`` on, and the offset of its end."""
+    sync, stream = call.request.app[OUTPUT_SYNC], attempt.streams.get(call.query.get("rank", 0))
+    if stream is None or stream.position.size <= offset:
+        return b"", offset
+    read = partial(sync.store.read, stream.work_id, stream.token, Position(offset), with_points=False)
+    if (found := await sync.on_disk(read)) is None:
+        return b"", offset
+    return with_gap_marked(found[1].data, offset, found[1].end.size), found[1].end.size
+
+
+async def attempts(call: Call) -> Reply:
+    _, found = await _fresh_attempts(call)
+    rows = [
+        {
+            "attempt": one.number,
+            "token": one.token,
+            "node_id": one.node_id,
+            "outcome": one.end.get("outcome"),
+            "reason": one.end.get("reason"),
+            "ended_at": one.end.get("at"),
+            "output_bytes": one.streams[0].position.size if 0 in one.streams else 0,
+        }
+        for one in found
+    ]
+    return Reply({"items": rows})
+
+
+async def output(call: Call) -> Reply:
+    """The output from an offset on. With ``wait_s``, waits for new output or for the end of the attempt."""
+    offset, until_s = call.query.get("offset", 0), time.monotonic() + call.wait_s
+    item, found = await (_attempts(call) if offset and call.wait_s else _fresh_attempts(call))
+    while True:
+        attempt, text, end = _chosen(call, item, found), "", offset
+        is_complete = item["finished_at"] is not None
+        if attempt is not None:
+            is_complete = attempt.is_complete(call.query.get("rank", 0))
+            data, end = await _read(call, attempt, offset)
+            # A character that is cut in two is left for the next request.
+            text, used = codecs.utf_8_decode(data, "replace", is_complete)
+            end -= len(data) - used
+        if text or is_complete or time.monotonic() >= until_s or call.service.stopping.is_set():
+            break
+        await asyncio.sleep(POLL_S)
+        item, found = await _attempts(call)
+    return Reply(
+        {
+            "attempt": attempt.number if attempt else 0,
+            "attempts": len(found),
+            "token": attempt and attempt.token,
+            "node_id": attempt and attempt.node_id,
+            "state": item["state"],
+            "text": text,
+            "next_offset": end,
+            "is_complete": is_complete,
+        }
+    )
+
+
+async def log(call: Call) -> Reply | web.StreamResponse:
+    """The output as plain text. If no voter has any of the newest attempt, its worker is asked."""
+    if call.is_forwarded:
+        return await local_log(call)
+    if not call.service.has_log:
+        return await from_cluster(call, Forwarded("GET", call.request.path, call.query, None))
+    item, found = await _fresh_attempts(call)
+    if (attempt := _chosen(call, item, found)) is None:
+        raise Problem("not_found", f"{item['work_id']} has not been tried yet")
+    has_uploaded = any(one.streams for one in found if one.node_id == attempt.node_id)
+    if not has_uploaded and attempt is found[-1] and not call.query.get("rank"):
+        # The attempt has only just begun, or its worker is of a release that uploads nothing.
         try:
-            present = self._path.open("rb")
-        except FileNotFoundError:
-            return b""
-        if os.path.sameopenfile(present.fileno(), self._file.fileno()):
-            present.close()
-            return b""
-        self._file.close()
-        self._file = present
-        present.seek(HALF_BYTES)
-        return present.read(CHUNK_BYTES)
-
-    def close(self) -> None:
-        self._file.close()
+            return await worker_log(call, attempt.node_id)
+        except Problem as problem:
+            if problem.code not in ("not_found", "unreachable"):
+                raise
+    if not call.query.get("follow"):
+        return Reply((await _read(call, attempt, 0))[0], content_type=TEXT_TYPE)
+    return await _follow(call, attempt)
 
 
-def _open_tail(path: Path) -> BinaryIO:
-    file = path.open("rb")
-    file.seek(max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES_MAX))
-    return file
-
-
-async def _follow(call: Call, work_id: str, growing: GrowingFile) -> web.StreamResponse:
+async def _follow(call: Call, attempt: Attempt | None) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": TEXT_TYPE})
     await response.prepare(call.request)
-    loop = asyncio.get_running_loop()
-    end_s = loop.time() + FOLLOW_S_MAX
-    while loop.time() < end_s and not call.service.stopping.is_set():
-        # Asked before reading: what was written before the end is sent before the stream ends.
-        is_running = any(run["work_id"].lower() == work_id.lower() for run in call.node.worker.status()["running"])
-        part = await asyncio.to_thread(growing.read)
-        if part:
-            await response.write(part)
-        elif not is_running:
+    offset, until_s = 0, time.monotonic() + FOLLOW_S_MAX
+    while attempt is not None and time.monotonic() < until_s and not call.service.stopping.is_set():
+        data, offset = await _read(call, attempt, offset)
+        await response.write(data)
+        if attempt.is_complete(call.query.get("rank", 0)):
             break
-        else:
-            await asyncio.sleep(FOLLOW_POLL_S)
+        await asyncio.sleep(POLL_S)
+        token = attempt.token
+        attempt = next((one for one in (await _attempts(call))[1] if one.token == token), None)
     await response.write_eof()
     return response
 
 
-async def _fetched(call: Call, work_id: str, node_id: str) -> web.StreamResponse:
-    """The output of a node that says itself where it is and what it sends."""
-    follows = bool(call.query.get("follow"))
-    within_s = FOLLOW_S_MAX if follows else max(call.left_s(), 0.05)
-    output = _Output(call, node_id, work_id, None if follows else TAIL_BYTES_MAX)
-    target = Forwarded("GET", f"/work/item/{work_id}/log", call.query, None).target
-    try:
-        async with asyncio.timeout(within_s):
-            return await ask_node(call, output, target, {}, idle_s=within_s)
-    except TimeoutError:
-        raise output.broken(f"{node_id} took longer than {within_s:g} s") from None
+async def metrics(call: Call) -> Reply:
+    """The metric points of one attempt, or one curve over all of them."""
+    sync, rank = call.request.app[OUTPUT_SYNC], call.query.get("rank", 0)
+    item, found = await _fresh_attempts(call)
+    if (attempt := _chosen(call, item, found)) is not None and "attempt" in call.query:
+        found = [attempt]
+    streams = [one.streams[rank] for one in found if rank in one.streams]
+    points = await sync.on_disk(lambda: curve.join(sync.store.points(streams)))
+    x = next(filter(None, map(curve.x_field, points)), None)
+    return Reply({"items": points, "x": x, "total": sum(stream.position.points for stream in streams)})
 
 
-class _Output(StreamProxy):
-    """What a worker answers, as text whatever it says it is, and no longer than agreed."""
-
-    def __init__(self, call: Call, node_id: str, work_id: str, bytes_max: int | None) -> None:
-        super().__init__(call, node_id)
-        self._work_id = work_id
-        self._left_bytes = bytes_max
-
-    async def begin(self, head: Head) -> None:
-        if head["status"] == 404:
-            raise Problem("not_found", f"{self.node_id} keeps no output of {self._work_id}")
-        if head["status"] != 200:
-            raise Problem("unreachable", f"{self.node_id} gave no output of {self._work_id}: status {head['status']}")
-        await super().begin({"status": 200, "headers": {"Content-Type": TEXT_TYPE}})
-
-    async def take(self, data: bytes) -> None:
-        if self._left_bytes is not None:
-            data = data[: self._left_bytes]
-            self._left_bytes -= len(data)
-        if data:
-            await super().take(data)
+def routes() -> list[Route]:
+    attempt = Field(Integer(1), "Which attempt, from 1, as `/attempts` numbers them. Default: the newest.")
+    rank = Field(Integer(0, GANG_SIZE_MAX), "Which member of a gang. Default: 0.")
+    route = partial(Route, roles=(Role.READER,), tag="work", path_fields=ITEM_ID)
+    problems = ("not_found", "rate_limited", "disk_full", "no_leader")
+    row = {"attempt": 1, "token": 8192, "node_id": "w1", "outcome": "released", "reason": None,
+           "ended_at": "2026-01-31T12:00:00.000Z", "output_bytes": 15}  # fmt: skip
+    return [
+        route("GET", "/work/item/{id}/attempts", attempts, summary="List an item's attempts", problems=problems,
+              answers=[Answer(200, "Every grant, oldest first. `outcome` is null while it runs.",
+                              shape({"items": listed(MAP)}), {"items": [row]})]),
+        route("GET", "/work/item/{id}/log", log, summary="Get the output of an attempt as text", is_local=True,
+              answers=[Answer(200, "The beginning and the end of the output.", TEXT, "game 1 of 1000\n", "text/plain")],
+              problems=(*problems, "unreachable"),
+              query={"attempt": attempt, "rank": rank,
+                     "follow": Field(Boolean(), "Keep streaming new output until the attempt ends.")}),
+        route("GET", "/work/item/{id}/output", output, summary="Read the output of an attempt from an offset",
+              doc="To follow an attempt, repeat the request with its `attempt` and `next_offset` until `is_complete`.",
+              problems=problems,
+              query={"attempt": attempt, "rank": rank,
+                     "offset": Field(Integer(0), "`next_offset` of the previous answer."),
+                     "wait_s": Field(Number(0, WAIT_S_MAX), "How long to wait for new output.")},
+              answers=[Answer(200, "The new output. `attempt` is 0 before the first attempt.",
+                              shape({"attempt": COUNT, "attempts": COUNT, "token": ANY, "node_id": ANY, "state": TEXT,
+                                     "text": TEXT, "next_offset": COUNT, "is_complete": FLAG}),
+                              {"attempt": 1, "attempts": 1, "token": 8192, "node_id": "w1", "state": "RUNNING",
+                               "text": "game 1 of 1000\n", "next_offset": 15, "is_complete": False})]),
+        route("GET", "/work/item/{id}/metrics", metrics, summary="Get an item's metrics", problems=problems,
+              query={"attempt": Field(Integer(1), "Only this attempt. Default: one curve over all."), "rank": rank},
+              answers=[Answer(200, "The points, the field that counts their steps, and their number before thinning.",
+                              shape({"items": listed(MAP), "x": ANY, "total": COUNT}),
+                              {"items": [{"step": 10, "loss": 0.4}], "x": "step", "total": 1})]),
+    ]  # fmt: skip

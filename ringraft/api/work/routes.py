@@ -17,7 +17,6 @@ from ringraft.api.server.responses import AT, COUNT, ITEM_EXAMPLE, TEXT, TOKEN, 
 from ringraft.api.server.route import Answer, Bound, Call, Consistency, Handler, Reply, Route
 from ringraft.api.server.verbs import Submission
 from ringraft.api.work.offline import LOCAL, OFFLINE_ADDS, QUEUED
-from ringraft.api.work.output import work_log
 from ringraft.api.work.websocket import work_stream
 from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
@@ -387,6 +386,10 @@ def _lease_routes(submission: Submission) -> list[Route]:
         verb("fail", "Report a failed attempt", {**BY_TOKEN, "error": "exit code 1"},
              Answer(200, "The item will be retried, or has failed permanently.", FAILED,
                     {"status": "retry", "state": "PENDING", "not_before": AT}), *of_lease),
+        verb("checkpoint", "Record an item's checkpoint or last progress", BY_TOKEN | {"progress": {"step": 10}},
+             Answer(200, "It is recorded.", shape({"status": word("saved")}), {"status": "saved"}),
+             "not_found", "stale_token", "already_final",
+             doc="The item's newest token is accepted even after its lease has ended, until the next grant."),
         verb("release", "Return an item to the queue without spending an attempt", BY_TOKEN,
              Answer(200, "The item is PENDING.", shape({"status": word("released")}), {"status": "released"}),
              *of_lease),
@@ -398,11 +401,6 @@ def _item_routes() -> list[Route]:
     return [
         _read_route("/work/item/{id}", item, "Get an item", Answer(200, "The item.", ref("WorkItem"), ITEM_EXAMPLE),
                     "not_found", "rate_limited", consistency=Consistency.LINEARIZABLE, path_fields=ITEM_ID, query=WAIT),
-        Route("GET", "/work/item/{id}/log", work_log, (Role.READER,), "Get the output of the latest attempt", "work",
-              answers=[Answer(200, "The end of the output, unmodified.", TEXT, "game 1 of 1000\n", "text/plain")],
-              problems=("not_found", "rate_limited", "unreachable", "no_leader"),
-              query={"follow": Field(Boolean(), "Keep streaming new output until the attempt ends.")},
-              path_fields=ITEM_ID, is_local=True),
         _read_route("/work/capable/{id}", capable, "List the live workers that could run an item",
                     Answer(200, "Each worker with the number of leases that it holds.", workers,
                            {"items": [{"node_id": "w1", "leases": 2}]}),

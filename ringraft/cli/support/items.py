@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import json
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import age, as_text, echo, echo_err, output_options, print_fields, print_json
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError, Unreachable
-
-if TYPE_CHECKING:
-    from ringraft.client import Client
+from ringraft.client import ApiError
 
 Item = dict[str, Any]
 
@@ -31,8 +27,6 @@ LONG_POLL_S = 20.0
 """How long a node may hold a request that waits for an item to finish."""
 POLL_S = 0.5
 """The polling interval for changes other than finishing."""
-ENDED_S = 2.0
-"""How often to check whether a followed attempt has ended, and how long to wait for its remaining output."""
 
 
 class Reader(Protocol):
@@ -105,59 +99,6 @@ async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item
                 open_ids.remove(work_id)
         if open_ids:
             await asyncio.sleep(POLL_S)
-
-
-async def log(client: Reader, work_id: str) -> str:
-    """The tail of the latest attempt's output."""
-    text = await client.get(f"/work/item/{work_id}/log")
-    return text if isinstance(text, str) else str(text.get("log", ""))
-
-
-async def follow_log(client: Client, work_id: str, write: Callable[[str], None]) -> None:
-    """The output of each attempt as it is written, until the item is final."""
-    followed: int | None = 0
-    while True:
-        item: Item = await client.get(f"/work/item/{work_id}")
-        token = _newest_token(item)
-        if token != followed:
-            try:
-                await _follow_attempt(client, work_id, token, write)
-                followed = token
-            except ApiError as error:
-                # An attempt that was granted only now has no output yet.
-                if error.code != "not_found" or item["state"] in FINAL:
-                    raise
-            except Unreachable as error:
-                echo_err(f"{error}; from where the output still is:")
-        elif item["state"] in FINAL:
-            return
-        await asyncio.sleep(POLL_S)
-
-
-async def _follow_attempt(client: Client, work_id: str, token: int | None, write: Callable[[str], None]) -> None:
-    """Until the attempt ends, as its node says or, should that be silent, as the cluster does."""
-    decode = codecs.getincrementaldecoder("utf-8")("replace").decode
-    path = f"/work/item/{work_id}/log"
-    reading = asyncio.create_task(
-        client.download(path, lambda piece: write(decode(piece)), params={"follow": "1"}, stall_s=None)
-    )
-    try:
-        while not (await asyncio.wait({reading}, timeout=ENDED_S))[0]:
-            item: Item = await client.get(f"/work/item/{work_id}")
-            if item["state"] in FINAL or _newest_token(item) != token:
-                await asyncio.wait({reading}, timeout=ENDED_S)
-                break
-        if reading.done():
-            await reading
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)
-
-
-def _newest_token(item: Item) -> int | None:
-    """Of the latest attempt; None before the first."""
-    grants = [item["lease"], *item["history"][-1:]]
-    return next((grant["token"] for grant in grants if grant), None)
 
 
 @asynccontextmanager

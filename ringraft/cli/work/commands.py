@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
@@ -23,7 +22,6 @@ from ringraft.cli.support.output import (
     echo_err,
     format_duration,
     is_terminal,
-    log_text,
     plural,
     print_fields,
     print_json,
@@ -33,13 +31,27 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 from ringraft.cli.work import policy
 from ringraft.cli.work.add import add
+from ringraft.cli.work.output import logs, metrics
 
 READY_CODES = frozenset({"Ready", "LowerPriority", "FairShare"})
 """Reasons from ``/work/why`` that only mean that the item is waiting for its turn."""
 
 
 SECTIONS = {
-    "Items": ("add", "list", "show", "logs", "why", "wait", "watch", "download", "cancel", "retry", "priority"),
+    "Items": (
+        "add",
+        "list",
+        "show",
+        "logs",
+        "metrics",
+        "why",
+        "wait",
+        "watch",
+        "download",
+        "cancel",
+        "retry",
+        "priority",
+    ),
     "Queue": ("pause", "resume", "weights", "limits", "shares", "quarantine", "unquarantine", "local", "reset"),
 }
 
@@ -58,6 +70,8 @@ def work() -> None:
 
 
 work.add_command(add)
+work.add_command(logs)
+work.add_command(metrics)
 work.add_command(transfer.download)
 work.add_command(policy.pause)
 work.add_command(reset_queue)
@@ -283,34 +297,6 @@ async def _named(client: items.Reader, work_ids: tuple[str, ...], group: str | N
     if not found:
         raise CommandFailed(ExitCode.NOT_FOUND, f"no items in group {group}")
     return found
-
-
-@work.command()
-@click.argument("work_id", shell_complete=completion.work_ids)
-@click.option("-f", "--follow", is_flag=True, help="Keep printing until the item finishes.")
-@cluster_command
-async def logs(target: Target, work_id: str, follow: bool) -> int:
-    """Print the output of an item's latest attempt.
-
-    \b
-    Examples:
-      ringraft work logs 7f3a --follow
-    """
-    async with target.client() as client:
-        full_id = (await items.read(client, work_id))["work_id"]
-        if target.as_json:
-            print_json({"work_id": full_id, "log": await items.log(client, full_id)})
-            return ExitCode.OK
-        if follow:
-            await items.follow_log(client, full_id, _write)
-        else:
-            _write(await items.log(client, full_id))
-    return ExitCode.OK
-
-
-def _write(part: str) -> None:
-    sys.stdout.write(log_text(part) if is_terminal() else part)
-    sys.stdout.flush()
 
 
 @work.command()

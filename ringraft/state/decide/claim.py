@@ -147,7 +147,20 @@ def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at:
 def _leased(item: Item, state: WorkState, grant: Grant, progress: bytes | None, shared_gpus: tuple[int, ...]) -> Item:
     spec, attempt, error, history, priority = item.spec, item.attempt, item.error, item.history, item.set_priority
     return Item(
-        spec, state, attempt, None, None, grant, progress, error, history, None, priority, item.members, shared_gpus
+        spec,
+        state,
+        attempt,
+        None,
+        None,
+        grant,
+        progress,
+        error,
+        history,
+        None,
+        priority,
+        item.members,
+        shared_gpus,
+        item.checkpoint,
     )
 
 

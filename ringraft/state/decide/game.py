@@ -27,7 +27,7 @@ def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejecte
     if known is None and len(tables.games) >= GAMES_MAX:
         return Rejected("conflict", f"{GAMES_MAX} games are registered, the most there may be; remove one first")
     version = 1 if known is None else known.version + 1
-    record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms)
+    record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
     faults, lifted = after_new_version(tables, op.name)
     return Decision(
         Done({"status": "added", "name": op.name, "version": version}),

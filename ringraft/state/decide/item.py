@@ -87,6 +87,7 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
         End(at.wall_ms, at.log_ms + limits.retention_ms),
         item.set_priority,
         item.members,
+        checkpoint=item.checkpoint,
     )
     return done, ("WORK_CANCELLED", data)
 
@@ -149,6 +150,7 @@ def spent(
             end,
             item.set_priority,
             item.members,
+            checkpoint=item.checkpoint,
         )
     if not is_delayed:
         back = item._replace(attempt=attempt, grant=grant._replace(verdict=outcome), history=history, error=reason)
@@ -168,6 +170,7 @@ def spent(
         None,
         item.set_priority,
         item.members,
+        checkpoint=item.checkpoint,
     )
 
 

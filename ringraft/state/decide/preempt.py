@@ -21,6 +21,7 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
+from ringraft.state.decide.checkpoint import with_notice
 from ringraft.state.decide.gang import begun, begun_news, offer, remembered_grant, withdraw
 from ringraft.state.decide.item import freed, lease_news
 from ringraft.state.decide.node import still_there
@@ -60,8 +61,8 @@ PREEMPTED = "preempted"
 
 
 def has_checkpoint(item: Item) -> bool:
-    """Whether it has said where to go on: its progress names files, which outlive the worker."""
-    return bool(unpacked_map(item.progress).get("files"))
+    """Whether the item can resume elsewhere: it has a stored checkpoint, or its progress names files."""
+    return item.checkpoint is not None or bool(unpacked_map(item.progress).get("files"))
 
 
 def able_to_yield(renewed: Iterable[Item | None]) -> list[Item]:
@@ -189,7 +190,7 @@ def _promise(
 def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
     """The renewal without one of its leases, which ends for what waits."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
-    back = freed(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}")
+    back = with_notice(freed(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
     told = [
         {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == lowest.spec.id else one
         for one in renewal.outcome.value["leases"]

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN
+from ringraft.state.decide.checkpoint import with_notice
 from ringraft.state.decide.item import cancelled, freed, lease_news, news_of, place, spent, unblocked_state
 from ringraft.state.decide.node import RETIRES_SINCE
 from ringraft.state.model import Done, Rejected, WorkState
@@ -66,7 +67,7 @@ def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
     if timeout_ms is not None and grant.started_log_ms is not None:
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
-            after = spent(item, at, limits, "timeout", reason=reason, is_delayed=True)
+            after = with_notice(spent(item, at, limits, "timeout", reason=reason, is_delayed=True), at)
             return _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
     reason = f"{_silent(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
     if item.state is WorkState.RUNNING:

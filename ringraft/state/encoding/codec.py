@@ -33,6 +33,7 @@ from ringraft.state.records import (
     AgendaRecord,
     AuditRecord,
     CampaignRecord,
+    Checkpoint,
     ClassRecord,
     ConfigRecord,
     ConfiguredRecord,
@@ -243,6 +244,8 @@ def pack_item(item: Item) -> bytes:
         ),
     )
     # Few items ever get another priority, fewer are a gang's, and the others need not say so.
+    if item.checkpoint is not None:
+        return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
     if item.shared_gpus:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus))
     if item.members:
@@ -305,6 +308,7 @@ def _item_parts() -> list[Reader]:
     hints = get_type_hints(Item)
     listed = {"grant": optional(_listed(_GRANT)), "end": optional(_listed(_END))}
     listed["history"] = sequence(_listed(_HISTORY))
+    listed["checkpoint"] = optional(_listed(RecordCodec(Checkpoint)))
     listed["members"] = sequence(_listed(_MEMBER))
     codings = {name: listed.get(name) or codec_for(hints[name]) for name in Item._fields if name != "spec"}
     defaults = Item._field_defaults

@@ -39,6 +39,7 @@ OPS: dict[str, type[Any]] = {
     "complete_batch": ops.CompleteBatch,
     "fail": ops.Fail,
     "release": ops.Release,
+    "save_checkpoint": ops.SaveCheckpoint,
     "cancel": ops.Cancel,
     "retry": ops.Retry,
     "set_priority": ops.SetPriority,
@@ -96,7 +97,7 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((ops.ChangeLimits, ops.PinFile, ops.UnpinFile, PinRecord, LineageRecord), 5),
     **dict.fromkeys((ops.SetShares, ShareRecord, SubmitterRecord, ConfigRecord, ops.PromoteModel, ConfiguredRecord), 5),
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
-    **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord), 6),
+    **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
 }
 """The version since which a kind exists, of those that came after ``BASELINE``. It is proposed only once every voter
 has announced that version; forming and announcing, by which versions become known, were there from the start."""

@@ -170,6 +170,7 @@ def with_game(tables: Tables, new: NewItem) -> NewItem:
                 new,
                 requirements=merged(requirements, new.requirements),
                 timeout_ms=new.timeout_ms or timeout_ms,
+                grace_ms=dict(game.graces).get(work_type) if new.grace_ms is None else new.grace_ms,
                 max_attempts=new.max_attempts if new.max_attempts != ATTEMPTS_DEFAULT else max_attempts,
             )
     return new
@@ -202,6 +203,7 @@ def is_same_request(stored: NewItem, asked: NewItem) -> bool:
         game=stored.game,
         requirements=merged(stored.requirements, asked.requirements),
         timeout_ms=asked.timeout_ms or stored.timeout_ms,
+        grace_ms=stored.grace_ms if asked.grace_ms is None else asked.grace_ms,
         max_attempts=asked.max_attempts if asked.max_attempts != ATTEMPTS_DEFAULT else stored.max_attempts,
     )
 

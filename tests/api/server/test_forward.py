@@ -460,7 +460,7 @@ async def test_output_comes_from_where_it_ran(cluster: FakeCluster, worker: Fake
     await follower.post("/work/add", {**SELFPLAY, "work_id": "job"})
     assert (await follower.get("/work/item/job/log"))[0] == 404
     await follower.post("/work/claim", {"node_id": "w1"})
-    assert (await follower.get("/work/item/job/log"))[0] == 404
+    assert (await follower.get("/work/item/job/log"))[:2] == (200, "")
     (worker.worker.directory / "job").write_text("x" * 300_000 + "the end\n")
     status, text, headers = await follower.get("/work/item/job/log")
     assert status == 200 and text.endswith("the end\n") and len(text) == 256 * 1024
@@ -469,8 +469,7 @@ async def test_output_comes_from_where_it_ran(cluster: FakeCluster, worker: Fake
         assert (await asker.get("/work/item/job/log"))[1] == text
     assert worker.server is not None
     await worker.server.close()
-    status, body, _ = await follower.get("/work/item/job/log")
-    assert (status, body["code"]) == (503, "unreachable")
+    assert (await follower.get("/work/item/job/log"))[:2] == (200, ""), "this worker has uploaded nothing"
 
 
 async def test_output_is_the_latest_attempts_whichever_node_is_asked(
@@ -487,7 +486,7 @@ async def test_output_is_the_latest_attempts_whichever_node_is_asked(
     await follower.post("/work/release", lease)
     assert (await follower.post("/work/claim", {"node_id": "w2"}))[1]["work"]
     async with Asker(worker) as at_first:
-        assert (await at_first.get("/work/item/job/log"))[0] == 404, "w2 has none yet"
+        assert (await at_first.get("/work/item/job/log"))[:2] == (200, ""), "w2 has none yet"
         (other.worker.directory / "job").write_text("second")
         for asker in (follower, at_first):
             assert (await asker.get("/work/item/job/log"))[1] == "second"

@@ -128,7 +128,12 @@ EVERY_OP_SINCE_5 = (
 
 
 NIM = ops.AddGame("nim", bytes(32), ("random",), (("selfplay", b"\x81\xa4cpus\x02", 60_000, 5),), b"\x80", "dev")
-EVERY_OP_SINCE_6 = (NIM, ops.RemoveGame("nim", "dev"), ops.Claim("w1", None, 1, None, None, (), b"\x80"))
+EVERY_OP_SINCE_6 = (
+    NIM,
+    ops.RemoveGame("nim", "dev"),
+    ops.SaveCheckpoint("a", 4096, 2, (bytes(32),), 9, b"\x80", 0, "w1"),
+    ops.Claim("w1", None, 1, None, None, (), b"\x80"),
+)
 """The same for version 6."""
 
 

@@ -1,0 +1,81 @@
+"""Reads the output of an item's attempts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Final
+
+from ringraft.client.cluster import Client
+from ringraft.client.errors import ApiError
+from ringraft.client.records import FINAL
+
+LONG_POLL_S: Final = 10.0
+POLL_S: Final = 0.5
+
+
+def selection(attempt: int | None, rank: int) -> dict[str, int]:
+    """The query that picks an attempt and a member of its gang. Defaults are left out, for clusters of 0.2."""
+    return ({} if attempt is None else {"attempt": attempt}) | ({"rank": rank} if rank else {})
+
+
+async def read_log(client: Client, work_id: str, attempt: int | None = None, rank: int = 0) -> str:
+    """The kept output of one attempt, by default the newest."""
+    answer = await client.request("GET", f"/work/item/{work_id}/log", params=selection(attempt, rank))
+    return answer.content.decode(errors="replace")
+
+
+async def follow_log(
+    client: Client,
+    work_id: str,
+    attempt: int | None = None,
+    rank: int = 0,
+    on_attempt: Callable[[int, str], None] = lambda number, node_id: None,
+) -> AsyncIterator[str]:
+    """The output as it is written: of one attempt, or from the newest one on until the item is final.
+
+    ``on_attempt`` is called with the number and the node of each attempt, before its first text.
+    """
+    number, offset, announced, may_lag = attempt, 0, 0, True
+    while True:
+        query = selection(number, rank) | {"offset": offset, "wait_s": LONG_POLL_S}
+        try:
+            page = await client.get(f"/work/item/{work_id}/output", params=query, wait_s=LONG_POLL_S)
+        except ApiError as error:
+            if error.code != "not_found" or selection(number, rank):
+                raise
+            if may_lag:  # The node may not have applied the item's addition yet.
+                may_lag = False
+                await client.get(f"/work/item/{work_id}")
+                await asyncio.sleep(POLL_S)
+                continue
+            yield await _log_when_final(client, work_id)  # The cluster's release does not have this route.
+            return
+        number, offset = page["attempt"] or None, page["next_offset"]
+        if number is not None and number != announced:
+            on_attempt(announced := number, page["node_id"])
+        if page["text"]:
+            yield page["text"]
+        if not page["is_complete"]:
+            continue
+        if number is None:
+            return
+        if offset == 0 and (text := await read_log(client, work_id, number, rank)):
+            yield text  # A worker of an earlier release keeps its output to itself.
+            offset = len(text.encode())
+        while attempt is None and page["attempts"] == number and page["state"] not in FINAL:
+            await asyncio.sleep(POLL_S)
+            page = await client.get(f"/work/item/{work_id}/output", params=selection(number, rank) | {"offset": offset})
+            offset = page["next_offset"]
+            if page["text"]:
+                yield page["text"]
+        if attempt is not None or page["attempts"] == number:
+            return
+        number, offset = number + 1, 0
+
+
+async def _log_when_final(client: Client, work_id: str) -> str:
+    item: dict[str, Any] = {"state": None}
+    while item["state"] not in FINAL:
+        item = await client.get(f"/work/item/{work_id}", params={"wait_s": LONG_POLL_S}, wait_s=LONG_POLL_S)
+    return await read_log(client, work_id)

@@ -1,0 +1,127 @@
+"""Checkpoint files in the content store, and the deletion of those that a newer checkpoint has replaced.
+
+Each such file starts with a line that names its item and the save that created it. Its hash therefore never equals that
+of an artifact or an upload with the same content, and deleting it early affects nothing else.
+
+A save refers only to files of the save before it and to new ones. So a file is garbage once the item's checkpoint is at
+least as new as the file and does not list it, or the item is completed. That stays true forever: the rule needs no
+clock, and a stale read of the item is safe.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, BinaryIO, Final, NamedTuple, Protocol
+
+from ringraft.client import ApiError, ClientError
+from ringraft.data.files import Files
+from ringraft.data.store import CHECKPOINT_MAGIC, NoSuchFile
+
+log = logging.getLogger(__name__)
+
+HEADER: Final = re.compile(re.escape(CHECKPOINT_MAGIC) + rb"([A-Za-z0-9][A-Za-z0-9._-]{0,63}) (\d{1,16}) (\d{1,16})\n")
+HEADER_BYTES_MAX: Final = 256
+SWEEP_S: Final = 2.0
+RECHECK_S_MAX: Final = 60.0
+"""An item whose files stay the same is read ever less often, down to this interval."""
+FINAL_RECHECK_S: Final = 3600.0
+"""The same for a failed or cancelled item, which keeps its checkpoint for a retry."""
+
+
+class Origin(NamedTuple):
+    """The save that created a file."""
+
+    work_id: str
+    token: int
+    serial: int
+
+    def header(self) -> bytes:
+        return CHECKPOINT_MAGIC + f"{self.work_id} {self.token} {self.serial}\n".encode()
+
+    @classmethod
+    def read(cls, file: BinaryIO) -> Origin:
+        """Read the header, leaving the file at its content. Raises ValueError."""
+        if (found := HEADER.fullmatch(file.readline(HEADER_BYTES_MAX))) is None:
+            raise ValueError("it is not a checkpoint file")
+        return cls(found[1].decode(), int(found[2]), int(found[3]))
+
+
+def is_garbage(sha256: str, origin: Origin, item: Mapping[str, Any]) -> bool:
+    """Whether no present or future checkpoint of the item can need the file."""
+    current = item.get("checkpoint")
+    if current is None:
+        # The token is compared because an earlier item may have had the same id.
+        return item["state"] == "COMPLETED" and any(one["token"] >= origin.token for one in item["history"])
+    return sha256 not in current["files"] and (origin.token, origin.serial) <= (current["token"], current["serial"])
+
+
+class Cluster(Protocol):
+    async def get(self, path: str, **options: Any) -> Any: ...
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The files of one item on this node, and when to read the item again."""
+
+    files: set[str]
+    due_s: float = 0.0
+    pause_s: float = SWEEP_S / 2
+
+
+class CheckpointSweeper:
+    """Deletes this node's garbage checkpoint files. Those of items that nobody knows expire like any other file."""
+
+    def __init__(self, files: Files, cluster: Cluster) -> None:
+        self._files = files
+        self._cluster = cluster
+        self._origins: dict[str, Origin] = {}
+        self._watches: dict[str, _Watch] = {}
+
+    async def run(self) -> None:
+        """One round. It makes no request on a node without checkpoint files."""
+        self._origins = await self._files.on_disk(self._list)
+        by_item: dict[str, set[str]] = {}
+        for sha256, origin in self._origins.items():
+            by_item.setdefault(origin.work_id, set()).add(sha256)
+        self._watches = {
+            work_id: known if (known := self._watches.get(work_id)) and known.files >= files else _Watch(files)
+            for work_id, files in by_item.items()
+        }
+        for work_id, watch in self._watches.items():
+            if watch.due_s <= time.monotonic():
+                try:
+                    await self._sweep(work_id, by_item[work_id], watch)
+                except ClientError:
+                    return
+
+    async def _sweep(self, work_id: str, files: set[str], watch: _Watch) -> None:
+        try:
+            item = await self._cluster.get(f"/work/item/{work_id}", params={"consistency": "stale"})
+        except ApiError as error:
+            if error.code != "not_found":
+                raise
+            item = None
+        is_final = item is None or item["finished_at"] is not None
+        watch.pause_s = min(FINAL_RECHECK_S if is_final else RECHECK_S_MAX, watch.pause_s * 1.3)
+        watch.due_s = time.monotonic() + watch.pause_s
+        for sha256 in files:
+            if item is not None and is_garbage(sha256, self._origins[sha256], item):
+                await self._files.remove(sha256)
+                log.debug("deleted an old checkpoint file action=checkpoint_removed sha256=%s", sha256)
+
+    def _list(self) -> dict[str, Origin]:
+        origins = {}
+        for sha256 in self._files.store.checkpoint_files():
+            try:
+                if sha256 in self._origins:
+                    origins[sha256] = self._origins[sha256]
+                else:
+                    with self._files.store.open(sha256) as file:
+                        origins[sha256] = Origin.read(file)
+            except (NoSuchFile, ValueError):
+                continue
+        return origins

@@ -1,0 +1,35 @@
+"""Joins the metric points of an item's attempts into one curve."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from ringraft.data.output import Point
+
+X_FIELDS: Final = ("step", "global_step", "iteration", "iter", "epoch")
+"""The fields that count a program's progress, in order of preference."""
+
+
+def x_field(point: Mapping[str, Any]) -> str | None:
+    """The field that gives a point's position on the x axis."""
+    return next((name for name in X_FIELDS if type(point.get(name)) in (int, float)), None)
+
+
+def join(attempts: Sequence[Sequence[Point]]) -> list[dict[str, Any]]:
+    """The points of all attempts, oldest first.
+
+    An attempt that resumes from a checkpoint repeats the steps after it. Its points replace those of earlier attempts
+    from its first step on. Each series is cut separately: an evaluation at step 0 does not erase the training loss.
+    """
+    joined: list[list[dict[str, Any]]] = []
+    resumed_at: dict[frozenset[str], float] = {}
+    for attempt in reversed(attempts):
+        points = [json.loads(point.text) for point in attempt]
+        placed = [(point, frozenset(point), x_field(point)) for point in points]
+        joined.append([one for one, kind, x in placed if x is None or one[x] < resumed_at.get(kind, float("inf"))])
+        for point, kind, x in placed:
+            if x is not None:
+                resumed_at[kind] = min(point[x], resumed_at.get(kind, point[x]))
+    return [point for points in reversed(joined) for point in points]

@@ -1,0 +1,263 @@
+"""A voter's copy of the output and metrics of all attempts: one SQLite file, bounded in size.
+
+Commits are not fsynced, because other voters have copies. The file is created by the first write. All calls block and
+must come from one thread at a time; they raise sqlite3.Error and OSError.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import secrets
+import shutil
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, Point, Position, Update, kept_ranges, tail_start
+
+log = logging.getLogger(__name__)
+
+OUTPUT_FILE: Final = "output.db"
+CURVE_POINTS_MAX: Final = 4000
+"""A series that spans several attempts is thinned further for reading, to about this many points."""
+CURVE_BYTES_MAX: Final = 4 << 20
+EVICTED_AT_ONCE: Final = 64
+
+SCHEMA: Final = """
+PRAGMA auto_vacuum = INCREMENTAL;
+PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL;
+PRAGMA journal_size_limit = 4194304;
+PRAGMA foreign_keys = ON;
+CREATE TABLE IF NOT EXISTS streams (
+    id INTEGER PRIMARY KEY, work_id TEXT NOT NULL, created_at TEXT NOT NULL, token INTEGER NOT NULL,
+    node_id TEXT NOT NULL, rank INTEGER NOT NULL, size INTEGER NOT NULL DEFAULT 0, points INTEGER NOT NULL DEFAULT 0,
+    is_closed INTEGER NOT NULL DEFAULT 0, strides TEXT NOT NULL DEFAULT '[]', updated_s REAL NOT NULL DEFAULT 0,
+    seq INTEGER NOT NULL DEFAULT 0, UNIQUE (work_id, token));
+CREATE INDEX IF NOT EXISTS streams_by_seq ON streams (seq);
+CREATE INDEX IF NOT EXISTS streams_by_age ON streams (updated_s);
+CREATE TABLE IF NOT EXISTS chunks (
+    stream INTEGER NOT NULL REFERENCES streams ON DELETE CASCADE, stop INTEGER NOT NULL, data BLOB NOT NULL,
+    PRIMARY KEY (stream, stop));
+CREATE TABLE IF NOT EXISTS points (
+    stream INTEGER NOT NULL REFERENCES streams ON DELETE CASCADE, series INTEGER NOT NULL, place INTEGER NOT NULL,
+    number INTEGER NOT NULL, text TEXT NOT NULL, PRIMARY KEY (stream, series, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS cursors (node_id TEXT PRIMARY KEY, store_id TEXT NOT NULL, seq INTEGER NOT NULL);
+"""
+OWN: Final = ""
+"""The row of ``cursors`` that holds this store's own id and its count of changes."""
+COLUMNS: Final = "id, work_id, created_at, token, node_id, rank, size, points, is_closed, strides, updated_s, seq"
+
+
+@dataclass(frozen=True, slots=True)
+class Stream:
+    """What one process of one attempt has written. A gang has a stream for each rank."""
+
+    id: int
+    work_id: str
+    created_at: str
+    """Of the item. It tells apart two items that had the same id one after the other."""
+    token: int
+    node_id: str
+    rank: int
+    position: Position
+    strides: tuple[int, ...]
+    updated_s: float
+    """The wall time of its last change. The oldest streams are evicted first."""
+    seq: int
+
+    @classmethod
+    def of(cls, row: Sequence[Any]) -> Stream:
+        position = Position(row[6], row[7], bool(row[8]))
+        return cls(row[0], row[1], row[2], row[3], row[4], row[5], position, tuple(json.loads(row[9])), *row[10:])
+
+
+class OutputStore:
+    """Holds at most ``bytes_max``, nothing older than ``retention_s``, and leaves ``free_bytes_min`` on the disk."""
+
+    def __init__(self, path: Path, *, bytes_max: int, retention_s: float, free_bytes_min: int) -> None:
+        self._path = path
+        self._bytes_max = bytes_max
+        self._retention_s = retention_s
+        self._free_bytes_min = free_bytes_min
+        self._connection: sqlite3.Connection | None = None
+
+    @property
+    def _db(self) -> sqlite3.Connection:
+        if self._connection is None:
+            os.close(os.open(self._path, os.O_CREAT | os.O_WRONLY, 0o600))
+            db = sqlite3.connect(self._path, check_same_thread=False)
+            try:
+                db.executescript(SCHEMA)
+                with db:
+                    db.execute("INSERT OR IGNORE INTO cursors VALUES (?, ?, 0)", (OWN, secrets.token_hex(8)))
+            except sqlite3.Error:
+                db.close()
+                raise
+            self._connection = db
+        return self._connection
+
+    def _select(self, query: str, *values: object) -> list[Any]:
+        if self._connection is None and not self._path.exists():
+            return []
+        return self._db.execute(query, values).fetchall()
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def discard(self) -> None:
+        """Delete a damaged database. It is refilled from the other voters."""
+        self.close()
+        for suffix in ("", "-wal", "-shm"):
+            Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+
+    def stream(self, work_id: str, token: int) -> Stream | None:
+        rows = self._select(f"SELECT {COLUMNS} FROM streams WHERE work_id = ? AND token = ?", work_id.lower(), token)
+        return Stream.of(rows[0]) if rows else None
+
+    def streams(self, work_id: str, created_at: str) -> list[Stream]:
+        """The streams of an item, oldest first."""
+        query = f"SELECT {COLUMNS} FROM streams WHERE work_id = ? AND created_at = ? ORDER BY token"
+        return [Stream.of(row) for row in self._select(query, work_id.lower(), created_at)]
+
+    def changes(self, after: int, limit: int) -> list[Stream]:
+        """The streams that changed after the change numbered ``after``, in the order of their last change."""
+        rows = self._select(f"SELECT {COLUMNS} FROM streams WHERE seq > ? ORDER BY seq LIMIT ?", after, limit)
+        return [Stream.of(row) for row in rows]
+
+    def cursor(self, node_id: str = OWN) -> tuple[str, int]:
+        """The id of a voter's store, and the last of its changes that this store has; by default its own."""
+        rows = self._select("SELECT store_id, seq FROM cursors WHERE node_id = ?", node_id)
+        return (rows[0][0], rows[0][1]) if rows else ("", 0)
+
+    def set_cursor(self, node_id: str, store_id: str, seq: int) -> None:
+        with self._db as db:
+            db.execute("INSERT OR REPLACE INTO cursors VALUES (?, ?, ?)", (node_id, store_id, seq))
+
+    def apply(self, updates: Iterable[tuple[Update, str, float]]) -> list[Position]:
+        """Store updates, each with its item's creation time and its own wall time. Returns each stream's position.
+
+        An update that starts beyond a stream's position is ignored, and the sender goes back to that position.
+        """
+        with self._db:
+            positions = [self._apply(*one) for one in updates]
+        self.evict()
+        return positions
+
+    def _apply(self, update: Update, created_at: str, updated_s: float) -> Position:
+        db, stream = self._db, self.stream(update.work_id, update.token)
+        have, start, end = Position() if stream is None else stream.position, update.start, update.end
+        if start.size > have.size or start.points > have.points or not have.lacks(end):
+            return have
+        if stream is None:
+            values = (update.work_id.lower(), created_at, update.token, update.node_id, update.rank)
+            db.execute("INSERT INTO streams (work_id, created_at, token, node_id, rank) VALUES (?, ?, ?, ?, ?)", values)
+            stream = self.stream(update.work_id, update.token)
+            assert stream is not None
+        if end.size > have.size:
+            self._append_output(stream.id, update, have.size)
+        if end.points > have.points:
+            self._append_points(stream.id, update, have.points)
+        now = Position(max(have.size, end.size), max(have.points, end.points), have.is_closed or end.is_closed)
+        db.execute("UPDATE cursors SET seq = seq + 1 WHERE node_id = ?", (OWN,))
+        db.execute(
+            "UPDATE streams SET size = ?, points = ?, is_closed = ?, updated_s = ?, seq = ? WHERE id = ?",
+            (*now, updated_s, self.cursor()[1], stream.id),
+        )
+        return now
+
+    def _append_output(self, stream_id: int, update: Update, have: int) -> None:
+        data = update.data
+        for first, stop in kept_ranges(update.start.size, update.end.size):
+            part, data = data[: stop - first], data[stop - first :]
+            if stop > have:
+                self._db.execute("INSERT INTO chunks VALUES (?, ?, ?)", (stream_id, stop, part[max(0, have - first) :]))
+        dropped = (stream_id, HEAD_BYTES, tail_start(update.end.size))
+        self._db.execute("DELETE FROM chunks WHERE stream = ? AND stop > ? AND stop <= ?", dropped)
+
+    def _append_points(self, stream_id: int, update: Update, have: int) -> None:
+        db = self._db
+        rows = [(stream_id, one.series, one.place, one.number, one.text) for one in update.points if one.number >= have]
+        db.executemany("INSERT OR IGNORE INTO points VALUES (?, ?, ?, ?, ?)", rows)
+        db.execute("UPDATE streams SET strides = ? WHERE id = ?", (json.dumps(list(update.strides)), stream_id))
+        db.executemany(
+            "DELETE FROM points WHERE stream = :stream AND series = :series AND place % :stride"
+            " AND place < (SELECT max(place) FROM points WHERE stream = :stream AND series = :series)",
+            ({"stream": stream_id, "series": n, "stride": step} for n, step in enumerate(update.strides) if step > 1),
+        )
+        [[size]] = self._select("SELECT total(length(text)) FROM points WHERE stream = ?", stream_id)
+        if size > 2 * METRICS_BYTES_MAX:  # The sender does not thin its points.
+            db.execute("DELETE FROM points WHERE stream = ? AND number >= ?", (stream_id, have))
+
+    def evict(self) -> None:
+        """Delete expired streams, then the oldest ones while the store is too large or the disk too full."""
+        if not self._select("SELECT 1 FROM streams LIMIT 1"):
+            return
+        allowed = min(self._bytes_max, self._used_bytes() + shutil.disk_usage(self._path).free - self._free_bytes_min)
+        oldest = "SELECT id FROM streams WHERE updated_s < ? ORDER BY updated_s LIMIT ?"
+        delete, count = f"DELETE FROM streams WHERE id IN ({oldest})", 0
+        with self._db as db:
+            count += db.execute(delete, (time.time() - self._retention_s, EVICTED_AT_ONCE)).rowcount
+            # A nearly full disk is rarely this store's doing: the newest output is worth its few megabytes.
+            while self._used_bytes() > max(allowed, min(self._bytes_max, 16 << 20)):
+                if not db.execute(delete, (float("inf"), 1)).rowcount:
+                    break
+                count += 1
+        if count:
+            db.executescript("PRAGMA incremental_vacuum")
+            log.debug("deleted the oldest output action=output_evicted streams=%d", count)
+
+    def _used_bytes(self) -> int:
+        pages, free, size = (
+            self._select(f"PRAGMA {name}")[0][0] for name in ("page_count", "freelist_count", "page_size")
+        )
+        return int((pages - free) * size)
+
+    def read(
+        self, work_id: str, token: int, start: Position, *, with_points: bool = True
+    ) -> tuple[Stream, Update] | None:
+        """A stream, and all that it has beyond ``start``."""
+        stream = self.stream(work_id, token)
+        if stream is None:
+            return None
+        end, parts = stream.position, []
+        for first, last in kept_ranges(start.size, end.size):
+            query = "SELECT stop, data FROM chunks WHERE stream = ? AND stop > ? AND stop <= ? ORDER BY stop"
+            rows = self._select(query, stream.id, first, last)
+            parts += [data[max(0, first - stop + len(data)) :] for stop, data in rows]
+        query = "SELECT number, series, place, text FROM points WHERE stream = ? AND number >= ? ORDER BY number"
+        points = [Point(*row) for row in self._select(query, stream.id, start.points)] if with_points else []
+        data = b"".join(parts)
+        return stream, Update(work_id, token, stream.node_id, stream.rank, start, end, data, points, stream.strides)
+
+    def points(self, streams: Sequence[Stream]) -> list[list[Point]]:
+        """The points of each stream, thinned so that all streams together stay within the bounds of a curve."""
+        query = "SELECT series, count(*), total(length(text)), max(place) FROM points WHERE stream = ? GROUP BY series"
+        summaries = [self._select(query, stream.id) for stream in streams]
+        counts, sizes = Counter[int](), Counter[int]()
+        for summary in summaries:
+            for series, count, size, _ in summary:
+                counts[series] += count
+                sizes[series] += int(size)
+        share = CURVE_BYTES_MAX // max(1, len(counts))
+        query = (
+            "SELECT number, series, place, text FROM points"
+            " WHERE stream = ? AND series = ? AND (place % ? = 0 OR place = ?)"
+        )
+        found = []
+        for stream, summary in zip(streams, summaries, strict=True):
+            points = []
+            for series, _, _, last in summary:
+                factor = 1 + max(counts[series] // CURVE_POINTS_MAX, sizes[series] // share)
+                stride = factor * (stream.strides[series] if series < len(stream.strides) else 1)
+                points += [Point(*row) for row in self._select(query, stream.id, series, stride, last)]
+            found.append(sorted(points))
+        return found

@@ -1,0 +1,58 @@
+"""Recording an item's checkpoint and last progress, and holding the item back while a stopped program saves.
+
+The newest token of an item may save even after its lease has ended, since a cancel, a time-out or a preemption ends
+the lease before the program gets SIGTERM. The next grant makes that token stale, so a worker that was replaced can
+never overwrite its successor's checkpoint.
+"""
+
+from __future__ import annotations
+
+from ringraft.state import commands as ops
+from ringraft.state.model import Done, Rejected, WorkState
+from ringraft.state.records import Checkpoint, Item
+from ringraft.state.scheduling.policy import backoff_ms
+from ringraft.state.tables import Decision, EntryContext, Tables
+
+CHECKPOINT_FILES_MAX = 256
+NOTICE_MS = 5_000
+"""How long a stopped item waits for its worker to ask for more time."""
+BACKED_OFF = ("timeout", "retry")
+"""The ends of a lease that are followed by a back-off."""
+
+
+def save(tables: Tables, op: ops.SaveCheckpoint, at: EntryContext) -> Decision | Rejected:
+    item, limits = tables.item(op.work_id), tables.limits
+    if item is None:
+        return Rejected("not_found", f"there is no work item {op.work_id}")
+    grant = item.grant
+    if item.state is WorkState.COMPLETED:
+        return Rejected("already_final", f"{op.work_id} is COMPLETED already", members={"state": item.state.value})
+    if grant is None or grant.token != op.token:
+        newest = "none" if grant is None else grant.token
+        return Rejected("stale_token", f"the newest token of {op.work_id} is {newest}, not {op.token}")
+    if op.holder is not None and op.holder.lower() != grant.node_id.lower():
+        return Rejected("forbidden", f"the lease of {op.work_id} is {grant.node_id}'s, not {op.holder}'s")
+    if len(op.progress or b"") > limits.payload_bytes_max or len(op.files) > CHECKPOINT_FILES_MAX:
+        return Rejected("too_large", f"at most {CHECKPOINT_FILES_MAX} files and {limits.payload_bytes_max} bytes")
+    if op.files and (item.checkpoint is None or (op.token, op.serial) > item.checkpoint[:2]):
+        item = item._replace(checkpoint=Checkpoint(op.token, op.serial, op.files, op.size_bytes, at.wall_ms))
+    if op.progress is not None:
+        item = item._replace(progress=op.progress)
+    if op.hold_ms is not None and op.hold_ms > 0:
+        item = held_back(item, at, min(op.hold_ms, limits.lease_max_ms))
+    elif op.hold_ms is not None and item.wake_log_ms is not None:
+        delay_ms = backoff_ms(limits, item.attempt, at.index, item.spec.id) if grant.verdict in BACKED_OFF else 1
+        item = held_back(item._replace(wake_log_ms=None, wake_wall_ms=None), at, delay_ms)
+    return Decision(Done({"status": "saved"}), {item.spec.id: item})
+
+
+def held_back(item: Item, at: EntryContext, delay_ms: int) -> Item:
+    """The item, delayed for at least ``delay_ms`` if it is PENDING."""
+    if item.state is not WorkState.PENDING or (item.wake_log_ms or 0) >= at.log_ms + delay_ms:
+        return item
+    return item._replace(wake_log_ms=at.log_ms + delay_ms, wake_wall_ms=at.wall_ms + delay_ms)
+
+
+def with_notice(item: Item, at: EntryContext) -> Item:
+    """An item whose running attempt the cluster has just ended, delayed if its program is likely to save."""
+    return held_back(item, at, NOTICE_MS) if item.checkpoint is not None or item.spec.new.grace_ms else item

@@ -1,0 +1,67 @@
+"""Stops a program: SIGTERM first, and SIGKILL once its grace period is over."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final, Protocol
+
+GRACE_S: Final = 2.0
+"""The grace period unless the item, its stage or its executor names one."""
+
+
+class Process(Protocol):
+    def terminate(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+
+class Stopper:
+    """Signals one attempt's process. A stop that is requested before the process exists is applied when it starts."""
+
+    def __init__(self) -> None:
+        self.has_killed = False
+        self._process: Process | None = None
+        self._before_sigterm: Callable[[], None] = lambda: None
+        self._kill_at_s = math.inf
+        self._timer: asyncio.TimerHandle | None = None
+        self._has_terminated = False
+
+    @property
+    def has_signalled(self) -> bool:
+        return self._has_terminated or self.has_killed
+
+    def attach(self, process: Process, before_sigterm: Callable[[], None]) -> None:
+        self._process, self._before_sigterm = process, before_sigterm
+        if self._kill_at_s < math.inf:
+            self._signal(process)
+
+    def detach(self) -> None:
+        """The process has ended, and its id may be reused."""
+        self._process = None
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def stop(self, grace_s: float) -> None:
+        """Send SIGTERM unless that was done, and SIGKILL after ``grace_s`` at the latest. With 0, only SIGKILL."""
+        self._kill_at_s = min(self._kill_at_s, asyncio.get_running_loop().time() + grace_s)
+        if self._process is not None:
+            self._signal(self._process)
+
+    def _signal(self, process: Process) -> None:
+        loop = asyncio.get_running_loop()
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._kill_at_s <= loop.time():
+            self._kill(process)
+            return
+        if not self._has_terminated:
+            self._has_terminated = True
+            self._before_sigterm()
+            process.terminate()
+        self._timer = loop.call_at(self._kill_at_s, self._kill, process)
+
+    def _kill(self, process: Process) -> None:
+        self.has_killed = True
+        process.kill()
