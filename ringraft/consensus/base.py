@@ -1,9 +1,9 @@
-"""The interface every consensus mode has, and the three ways a proposal can fail.
+"""The interface of the replicated log, and the three ways in which a proposal can fail.
 
 ProposalError
-├── NotLeader      not applied: ask ``leader_id`` instead
-├── Unavailable    not applied: nobody can take it now, try again later
-└── Indeterminate  unknown: repeat with the same idempotency key
+├── NotLeader      not applied: send it to ``leader_id`` instead
+├── Unavailable    not applied: no node can accept it now, retry later
+└── Indeterminate  outcome unknown: retry with the same idempotency key
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from ringraft.state.records import VoterTable
 
 
 class ProposalError(Exception):
-    """A proposal that did not end in an outcome of the state machine."""
+    """A proposal failed without an outcome from the state machine."""
 
 
 class NotLeader(ProposalError):
-    """Not applied: another node leads, or nobody does (``leader_id`` is None)."""
+    """Not applied: another node is the leader, or there is no leader (``leader_id`` is None)."""
 
     def __init__(self, leader_id: str | None) -> None:
         super().__init__(f"the leader is {leader_id}" if leader_id else "there is no leader")
@@ -31,7 +31,7 @@ class NotLeader(ProposalError):
 
 
 class Unavailable(ProposalError):
-    """Not applied, and no other node to ask. ``code`` is one of the 503 codes of the REST contract."""
+    """Not applied, and there is no other node to try. ``code`` is one of the REST API's 503 codes."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -39,11 +39,11 @@ class Unavailable(ProposalError):
 
 
 class Indeterminate(ProposalError):
-    """It may have been applied and may still be: only a repeat with the same key can tell."""
+    """The proposal may have been applied, or may be applied later. Only a retry with the same key can tell."""
 
 
 class Role(StrEnum):
-    """What this node is to the log."""
+    """A node's Raft role."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -52,7 +52,7 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class VoterStatus:
-    """What this node knows of one voter's log. ``last_contact_s`` is None before the first."""
+    """One voter's replication status, as this node sees it. ``last_contact_s`` is None before the first contact."""
 
     node_id: str
     match_index: int
@@ -62,7 +62,7 @@ class VoterStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A view of the consensus at one instant; never waits for anything."""
+    """A point-in-time view of the consensus state."""
 
     node_id: str
     role: Role
@@ -74,28 +74,28 @@ class Status:
     snapshot_index: int
     log_bytes: int
     has_quorum: bool
-    """The leader hears a majority; or this node hears a leader that says so."""
+    """On the leader: a majority is responding. On a follower: the leader was heard within an election timeout."""
     leader_contact_s: float | None
-    """Seconds since this node last heard the leader; 0 at the leader, None if never."""
+    """Seconds since the last message from the leader; 0 on the leader, None if there has been none."""
     voters: Sequence[VoterStatus]
     learners: Sequence[VoterStatus] = ()
-    """Who is sent the log and does not vote yet."""
+    """Nodes that receive the log but do not vote yet."""
     standing: str = "member"
-    """Of this node's data directory: ``fresh``, ``learner``, ``member`` or ``removed``; only a member votes."""
+    """The data directory's voter state: ``fresh``, ``learner``, ``member`` or ``removed``. Only a member votes."""
     leader_last_index: int = 0
-    """Where the leader's log ended when it was heard last."""
+    """The leader's last log index, as of its last message."""
     has_vote_floor: bool = False
-    """The end of this node's journal was cut off, and it may lack entries that it has acknowledged."""
+    """The tail of this node's write-ahead log was truncated at startup, so acknowledged entries may be missing."""
 
     @property
     def acting_leader_id(self) -> str | None:
-        """Who leads a majority. ``leader_id`` still names whom this node followed last when there is none."""
+        """The leader, if it has a quorum. Without a quorum, ``leader_id`` may still name the last known leader."""
         return self.leader_id if self.has_quorum else None
 
 
 @record
 class Leadership:
-    """Who leads from when on."""
+    """The current leader and its epoch."""
 
     leader_id: str | None
     epoch: Epoch
@@ -103,7 +103,7 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class Logged:
-    """One entry as it stands in this node's log; ``entry`` is None for what the log adds itself."""
+    """One entry of this node's log. ``entry`` is None for Raft's own no-op entries."""
 
     index: int
     term: int
@@ -113,7 +113,7 @@ class Logged:
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """A snapshot on this node's disk; ``took_ms`` is 0 for one that was there already."""
+    """A snapshot on this node's disk."""
 
     index: int
     size_bytes: int
@@ -121,76 +121,76 @@ class Made:
 
 
 class Rebuilding(Protocol):
-    """A state that is built from an image that ``snapshot`` made, while the present one goes on serving."""
+    """Builds a state from a snapshot while the current state keeps serving."""
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        """Take the image's next bytes, in steps of about a millisecond."""
+        """Consume the next chunk of the snapshot, in steps of about a millisecond."""
         ...
 
     def end(self) -> None:
-        """Check that the image was whole; raises when it was not. Nothing is replaced yet."""
+        """Raise an error if the snapshot was incomplete. The current state is not replaced yet."""
         ...
 
     def replace(self) -> Iterator[None]:
-        """The built state serves from this call on. The steps let go of the old one, a millisecond each."""
+        """Switch to the new state. The returned steps free the old state, about a millisecond each."""
         ...
 
     def give_up(self) -> Iterator[None]:
-        """It is not needed after all: the steps let go of what was built."""
+        """Discard the new state. The returned steps free it."""
         ...
 
 
 class Replicated(Protocol):
-    """What the consensus drives: the state machine with whatever listens to it (``replica.replica``)."""
+    """The replicated state machine and its listeners, as implemented by ``replica.replica``."""
 
     @property
     def log_ms(self) -> int:
-        """The newest log time applied."""
+        """The log time of the last applied entry."""
         ...
 
     @property
     def generation(self) -> int:
-        """Of the newest epoch begun: how often the log's history was replaced."""
+        """The generation of the latest epoch. It rises on a recovery, a restore or a change of mode."""
         ...
 
     @property
     def epoch(self) -> Epoch:
-        """The newest begun."""
+        """The latest epoch that has begun."""
         ...
 
     @property
     def begun_by(self) -> str:
-        """The leader whose epoch that is; empty for none."""
+        """The leader that began the latest epoch; empty if there is none."""
         ...
 
     @property
     def mode(self) -> str:
-        """How it is decided who leads; empty until the log says so."""
+        """The consensus mode; empty until an entry sets it."""
         ...
 
     def is_drained(self, node_id: str) -> bool:
-        """Whether a node is to lead only where no other can."""
+        """Whether the node is drained. A drained node leads only if no other can."""
         ...
 
     @property
     def voter_table(self) -> VoterTable:
-        """Who keeps the log, as of the newest entry applied: another object as soon as it has changed."""
+        """The voter table as of the last applied entry. Every change creates a new object."""
         ...
 
     def apply(self, index: int, entry: Entry) -> Applied:
-        """Total and deterministic. Called once per entry, in order."""
+        """Apply an entry. Called once per entry, in order; must be deterministic and must not raise."""
         ...
 
     def prepare(self) -> Iterator[None]:
-        """What ``snapshot`` would do first, in steps of about a millisecond: it begins at once after that."""
+        """Do the preparatory work of ``snapshot`` in steps of about a millisecond, so that it can start at once."""
         ...
 
     def snapshot(self) -> Iterator[bytes]:
-        """A consistent image as of now, in slices; apply may go on between slices."""
+        """A consistent snapshot of the current state, in chunks. Entries may be applied between chunks."""
         ...
 
     def rebuild(self) -> Rebuilding:
-        """Begin to build the state of an image beside the present one."""
+        """Start building a state from a snapshot, next to the current state."""
         ...
 
 
@@ -204,15 +204,15 @@ class Consensus(Protocol):
     def status(self) -> Status: ...
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
-        """Ends within ``deadline_s`` seconds: an outcome, or NotLeader, Unavailable, Indeterminate."""
+        """Resolves within ``deadline_s`` seconds to an outcome, NotLeader, Unavailable or Indeterminate."""
         ...
 
     async def read_barrier(self, *, deadline_s: float) -> int:
-        """The index a linearizable read must have applied; applied here when this returns."""
+        """Wait until this node has applied enough for a linearizable read, and return that read index."""
         ...
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Hand leadership over and return the new leader; on failure it stays here."""
+        """Transfer leadership and return the new leader. On failure this node remains the leader."""
         ...
 
     def send_commit(self) -> None:
@@ -220,9 +220,9 @@ class Consensus(Protocol):
         ...
 
     def campaign(self, reason: str) -> None:
-        """Ask for an election now; does nothing while a live leader is heard."""
+        """Start an election now, unless the leader is alive."""
         ...
 
     def watch(self) -> AsyncIterator[Leadership]:
-        """Every change of leader or epoch from now on, the present one first."""
+        """Yield the current leadership, then every change of leader or epoch."""
         ...

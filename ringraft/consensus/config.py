@@ -1,4 +1,4 @@
-"""Times and bounds of the log."""
+"""Timeouts and limits of the Raft log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ MIB = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """Times and bounds of the log; the settings section ``raft``."""
+    """The ``raft`` section of the settings."""
 
     heartbeat_ms: int = 75
     election_min_ms: int = 300
@@ -19,7 +19,7 @@ class RaftConfig:
     entry_commands_max: int = 4096
     segment_bytes: int = 64 * MIB
     formation_wait_ms: int = 3000
-    """How long a majority of fresh voters waits for the others before it forms a cluster without them."""
+    """How long a majority of fresh voters waits for the rest before it bootstraps the cluster without them."""
 
     def __post_init__(self) -> None:
         if self.election_min_ms <= 3 * self.heartbeat_ms:

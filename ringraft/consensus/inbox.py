@@ -1,4 +1,9 @@
-"""What arrives on the links, and who it is for."""
+"""Routes incoming peer messages and link events to the parts of the node.
+
+A step checks everything that may be due, so it costs more than most messages do. The log therefore handles each message
+at once and reports whether a step is needed. An idle heartbeat needs none, nor does a response that does not advance
+the quorum.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ from ringraft.consensus.voter_changes import Enrolment
 
 
 class Inbox:
-    """The ``LinkListener`` of one node, until it is closed."""
+    """One node's ``LinkListener``."""
 
     def __init__(
         self,
@@ -47,8 +52,10 @@ class Inbox:
         sync: Callable[[], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
-        """``say`` takes what is for whoever says who leads; ``soon`` lets the node's next step come,
-        ``sync`` makes durable what was taken, which a step does at its end."""
+        """``to_policy`` receives messages for the leadership policy, and ``soon`` schedules a step.
+
+        ``sync`` starts a sync of the write-ahead log when no step is needed. A step starts one itself.
+        """
         self._log = log
         self._enrolment = enrolment
         self._handover = handover
@@ -64,7 +71,7 @@ class Inbox:
         self._is_closed = False
 
     def close(self) -> None:
-        """Take nothing more."""
+        """Ignore all further messages and events."""
         self._is_closed = True
 
     def on_messages(self, peer_id: str, messages: list[Message]) -> None:
@@ -79,7 +86,7 @@ class Inbox:
                     is_news = True
                 elif self._enrolment.may_be_heard(peer_id):
                     is_news = self._take(peer_id, message) or is_news
-        except Exception as error:  # noqa: BLE001 - the top of what a peer drives: the node logs it and stops
+        except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
             self._fail(error)
         if is_news:
             self._soon()
@@ -90,10 +97,10 @@ class Inbox:
         self._on_failure(error)
 
     def _take(self, peer_id: str, message: Message) -> bool:
-        """False if nothing but the log had to hear it: a heartbeat, or an answer that completes no majority."""
+        """Route one message. Returns whether a step is needed."""
         match message:
             case Append() | Appended():
-                # Who takes over is told so in a step, when its log has caught up.
+                # During a leadership transfer, a step sends TimeoutNow once the target has caught up.
                 return self._log.receive(peer_id, message) or self._handover.is_under_way
             case Chunk():
                 self._images.take(peer_id, message)

@@ -1,7 +1,7 @@
-"""The hint that a leader's process is gone: a redial of its port was refused.
+"""Starts an election early when the leader's port refuses a reconnect, which suggests that its process is dead.
 
-Only a hint, and only votes elect: a wrong one costs an election at most. It counts once for each
-leadership, and still when another's request for a vote was faster than the refusal.
+This is only a hint: a wrong one costs at most one election. The hint is used once per leadership, even if another
+node's vote request arrived before the refusal.
 """
 
 from __future__ import annotations
@@ -10,29 +10,29 @@ import random
 from collections.abc import Callable, Sequence
 
 HINT_DELAY_MS = 10
-"""A follower whose redial of the leader is refused stands for election this much later …"""
+"""The first follower campaigns this long after the leader refuses a reconnect."""
 HINT_STAGGER_MS = 40
-"""… and each further voter in the order of names this much later still, so that votes do not split."""
+"""Each further voter, in order of node id, waits this much longer, to avoid a split vote."""
 
 
 class Refusals:
-    """What refused redials mean to one node."""
+    """Turns refused reconnects to the leader into election delays."""
 
     def __init__(self, node_id: str, voters: Callable[[], Sequence[str]], rng: random.Random) -> None:
         self._node_id = node_id
         self._voters = voters
         self._rng = rng
         self._leader_id: str | None = None
-        """Who led last."""
+        """The last known leader."""
         self._is_taken = False
 
     def follow(self, leader_id: str | None) -> None:
-        """The leadership changed; None: nobody leads, and the last leader is still the one to be gone."""
+        """Record a new leader. With None, the last known leader is kept."""
         if leader_id is not None:
             self._leader_id, self._is_taken = leader_id, False
 
     def delay_s(self, peer_id: str) -> float | None:
-        """In how many seconds to stand for election, since ``peer_id`` refused a redial; None: it means nothing."""
+        """The seconds until this node should campaign after ``peer_id`` refused a reconnect, or None to ignore it."""
         voters = [voter for voter in self._voters() if voter != peer_id]
         if peer_id != self._leader_id or self._is_taken or self._node_id not in voters:
             return None

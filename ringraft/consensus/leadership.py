@@ -8,19 +8,18 @@ from collections.abc import AsyncIterator
 from ringraft.consensus.base import Leadership
 
 CHANGES_MAX = 256
-"""A watcher that is further behind than this misses the oldest changes."""
+"""A watcher that falls further behind than this misses the oldest changes."""
 
 
 class LeadershipFeed:
-    """The present leadership and its changes."""
+    """Publishes the current leadership and its changes to watchers."""
 
     def __init__(self, present: Leadership) -> None:
         self.present = present
-        # In order of arrival, so that who is woken first does not depend on where a queue lies in memory.
+        # A dict keeps insertion order, so watchers wake in a deterministic order.
         self._watchers: dict[asyncio.Queue[Leadership], None] = {}
 
     def tell(self, present: Leadership) -> None:
-        """It is so from now on."""
         self.present = present
         for changes in self._watchers:
             if changes.full():
@@ -28,7 +27,7 @@ class LeadershipFeed:
             changes.put_nowait(present)
 
     async def watch(self) -> AsyncIterator[Leadership]:
-        """The present leadership, then every change."""
+        """Yield the current leadership, then every change."""
         changes: asyncio.Queue[Leadership] = asyncio.Queue(CHANGES_MAX)
         changes.put_nowait(self.present)
         self._watchers[changes] = None

@@ -10,13 +10,13 @@ from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.state.encoding.codec import decode_entry
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Entries that one look decodes, together; the first one always."""
+"""The most bytes of entries that one call decodes. The first entry is always returned."""
 ON_LOOP_BYTES_MAX: Final = 32 * 1024
-"""A larger entry is decoded in a thread: a full one takes longer than a heartbeat."""
+"""Larger entries are decoded in a thread, because a full entry takes longer than a heartbeat interval."""
 
 
 async def read_log(log: RaftLog, first: int, limit: int) -> list[Logged]:
-    """At most ``limit`` entries from ``first`` on, fewer when they are large or there are no more."""
+    """Decode up to ``limit`` entries from ``first`` on, within ``READ_BYTES_MAX``."""
     found: list[Logged] = []
     size = 0
     for command, index, term in log.entries(first, limit):

@@ -1,4 +1,4 @@
-"""How long the log's steps take, for whoever counts it."""
+"""Measures the durations of syncs, commits, applies and snapshots for the metrics."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from ringraft.base.clock import Clock
 
 
 class Timings(Protocol):
-    """Who is told how long things took. Called on the event loop: neither blocks nor raises."""
+    """Receives durations. The methods are called on the event loop and must neither block nor raise."""
 
     def synced(self, seconds: float) -> None:
-        """One write and sync of the journal."""
+        """One write and sync of the write-ahead log."""
         ...
 
     def committed(self, seconds: float) -> None:
-        """One entry, from its append at the leader to the majority's."""
+        """One entry, from its append on the leader to its commit."""
         ...
 
     def took_apply(self, seconds: float) -> None:
@@ -24,40 +24,39 @@ class Timings(Protocol):
         ...
 
     def took_snapshot(self, seconds: float) -> None:
-        """Making one snapshot, beside everything else."""
+        """Creating one snapshot in the background."""
         ...
 
 
 class Meter:
-    """Measures on the node's own clock; measures nothing until somebody wants to know."""
+    """Measures durations on the node's clock. Does nothing until ``report_to`` is called."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._timings: Timings | None = None
         self._appended: deque[tuple[int, float]] = deque()
-        """(index, when) of the entries appended here as the leader and not committed yet."""
+        """(index, time) of each uncommitted entry that this node appended as the leader."""
 
     def tell(self, timings: Timings) -> None:
-        """Tell what is measured from now on."""
         self._timings = timings
 
     def now_s(self) -> float:
         return self._clock.monotonic_s()
 
     def appended(self, index: int) -> None:
-        """An entry is in the leader's log."""
+        """Record that the leader has appended an entry."""
         if self._timings is not None:
             self._appended.append((index, self.now_s()))
 
     def committed(self, index: int) -> None:
-        """Entries up to here are committed."""
+        """Report the entries up to ``index`` as committed."""
         while self._appended and self._appended[0][0] <= index:
             _, since_s = self._appended.popleft()
             if self._timings is not None:
                 self._timings.committed(self.now_s() - since_s)
 
     def follows(self) -> None:
-        """This node does not lead: what it had appended may never be committed."""
+        """Forget uncommitted entries, because this node is no longer the leader."""
         self._appended.clear()
 
     def synced(self, seconds: float) -> None:
@@ -65,11 +64,11 @@ class Meter:
             self._timings.synced(seconds)
 
     def applied(self, since_s: float) -> None:
-        """An entry was applied, begun at ``since_s``."""
+        """Report an apply that started at ``since_s``."""
         if self._timings is not None:
             self._timings.took_apply(self.now_s() - since_s)
 
     def made_snapshot(self, since_s: float) -> None:
-        """A snapshot is durable, begun at ``since_s``."""
+        """Report a snapshot that started at ``since_s`` and is now durable."""
         if self._timings is not None:
             self._timings.took_snapshot(self.now_s() - since_s)

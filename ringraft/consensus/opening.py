@@ -1,4 +1,4 @@
-"""A node's log as it stands in its data directory: the newest snapshot restored, the journal behind it."""
+"""Opens a data directory at startup: reads the voter status, restores the latest snapshot and opens the log."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from ringraft.consensus.voters import Roll, Self
 logger = logging.getLogger(__name__)
 
 PROGRESS_S = 2.0
-"""How often a long restoration says how far it is."""
+"""The interval between progress messages during a long restore."""
 LOG_DIRECTORY = "log"
 SNAPSHOT_DIRECTORY = "snapshot"
 
 
 class VoterRemoved(Exception):
-    """The cluster removed the node of this data directory; it must not start on it."""
+    """This node was removed from its cluster and must not start on the same data directory."""
 
 
 def open_roll(
@@ -43,13 +43,13 @@ def open_roll(
     clock: Clock,
     formation_wait_s: float,
 ) -> Roll:
-    """The roll as the directory's seat has it. Raises JournalDamaged, DiskFailed, VoterRemoved."""
+    """Create the voter set from the persisted voter status. Raises WalDamaged, DiskFailed, VoterRemoved."""
     directory = data_dir / LOG_DIRECTORY
     seat = read_seat(disk, directory)
     if seat.standing == Standing.REMOVED:
         raise VoterRemoved(
-            f"{own.node_id} was removed from its cluster by entry {seat.since_index} of the log; to let it keep the "
-            f"log again, empty {data_dir}, start it, and add it"
+            f"{own.node_id} was removed from its cluster by entry {seat.since_index} of the log; to make it a voter "
+            f"again, empty {data_dir}, start the node, and add it"
         )
 
     def keep(seat: Seat) -> None:
@@ -69,7 +69,7 @@ def open_roll(
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """What a data directory held."""
+    """The contents of an opened data directory."""
 
     journal: Journal
     log: RaftLog
@@ -89,9 +89,9 @@ def open_log(
     host: LogHost,
     disk: Disk,
 ) -> Opened:
-    """Open the log, with the state as of the newest snapshot; what follows it is for the caller to apply.
+    """Restore the latest snapshot and open the log. The caller applies the entries after the snapshot.
 
-    Raises JournalDamaged, SnapshotDamaged, DiskFailed: the node must not start on this directory.
+    Raises WalDamaged, SnapshotDamaged or DiskFailed if the node must not start on this directory.
     """
     directory = data_dir / LOG_DIRECTORY
     store = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY, disk=disk)
@@ -123,7 +123,7 @@ def open_log(
 
 
 def restore(replicated: Replicated, snapshot: Snapshot) -> None:
-    """Let the state be that of the snapshot, in one go: nothing is served yet."""
+    """Restore the state from a snapshot without yielding. The node serves nothing yet."""
     began_s, said_s, taken = time.monotonic(), time.monotonic(), 0
     building = replicated.rebuild()
     for chunk in snapshot.chunks():
@@ -133,7 +133,7 @@ def restore(replicated: Replicated, snapshot: Snapshot) -> None:
         if time.monotonic() - said_s >= PROGRESS_S:
             said_s = time.monotonic()
             logger.info(
-                "restoring action=snapshot_restoring index=%d bytes=%d of=%d",
+                "restoring a snapshot action=snapshot_restoring index=%d bytes=%d of=%d",
                 snapshot.index,
                 taken,
                 snapshot.chunks_bytes,
@@ -142,6 +142,6 @@ def restore(replicated: Replicated, snapshot: Snapshot) -> None:
     for _ in building.replace():
         pass
     logger.info(
-        "restored action=snapshot_restored index=%d bytes=%d took_ms=%d",
+        "restored a snapshot action=snapshot_restored index=%d bytes=%d took_ms=%d",
         snapshot.index, taken, round((time.monotonic() - began_s) * 1000),
     )  # fmt: skip

@@ -1,9 +1,9 @@
-"""Proposals on their way into the log: group commit, deadlines, and one ending for each.
+"""Proposals on their way into the log: group commit, deadlines and results.
 
-A proposal waits until an entry is made, then travels in it with all others that waited (group
-commit). It ends exactly once: with an outcome, as not applied, or as unknown. Until it is in an
-entry it can only end as applied-never; from then on only what is applied at that entry's index
-tells, and at the deadline without that, nobody knows.
+A proposal waits for the next entry and shares it with all other waiting proposals, so consensus costs per entry and not
+per request. Each proposal ends exactly once: with an outcome, as not applied, or as unknown. A proposal that fails
+before it is in an entry was certainly not applied. After that, only the entry applied at its index decides, and a
+timeout leaves the outcome unknown.
 """
 
 from __future__ import annotations
@@ -20,22 +20,24 @@ from ringraft.state.commands import weight
 from ringraft.state.model import Command, Entry, Outcome, record
 
 WEIGHT_MAX = 500
-"""What the commands of one entry may weigh together (``commands.weight``); a heavier one travels alone. An entry is
-applied in one piece, so that nobody ever reads half of one: at 20 µs an item that takes 10 ms."""
+"""The limit on the total ``commands.weight`` of one entry. A heavier command gets an entry of its own.
+
+An entry is applied atomically, so that no read sees half of one. At 20 µs per item, this limit takes 10 ms.
+"""
 WAITING_MAX = 65_536
-"""Proposals that wait for an entry; more means that nothing is being committed."""
+"""The limit on waiting proposals. Reaching it means that nothing is being committed."""
 
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """One command on its way."""
+    """One proposed command."""
 
     command: Command
     future: asyncio.Future[Outcome] | None
-    """None once it has ended."""
+    """None once the proposal has ended."""
     deadline_s: float
     index: int = 0
-    """The entry it travels in; 0 while it waits."""
+    """The index of its entry; 0 while it waits for one."""
 
     def end(self, result: Outcome) -> None:
         future, self.future = self.future, None
@@ -50,25 +52,25 @@ class Proposal:
 
 @record
 class Made:
-    """An entry this node made, until something is applied at its index."""
+    """An entry that this node appended as the leader. It is tracked until its index is applied."""
 
     term: int
     entry: Entry
     proposals: tuple[Proposal, ...]
-    """In the order of ``entry.commands``, after the leader's own."""
+    """In the order of ``entry.commands``, after the leader's own commands."""
     own_commands: int
-    """How many of the entry's first commands nobody proposed: the Begin of a term."""
+    """The number of leading commands without a proposal: the ``Begin`` of an epoch."""
 
 
 class Proposals:
-    """All proposals of one node that have not ended."""
+    """One node's unfinished proposals."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._waiting: deque[Proposal] = deque()
         self._taken: list[Proposal] = []
-        """Neither waiting nor in an entry: between ``take`` and ``made``."""
-        # More than one at an index only when this node led, lost its entry, and leads again.
+        """Proposals between ``take`` and ``appended``."""
+        # An index has several entries only if this node lost an entry as the leader and was elected again.
         self._made: dict[int, list[Made]] = {}
         self._deadlines: list[tuple[float, int, Proposal]] = []
         self._order = itertools.count()
@@ -77,12 +79,12 @@ class Proposals:
         return len(self._waiting)
 
     def add(self, command: Command, deadline_s: float) -> asyncio.Future[Outcome]:
-        """Let it wait for the next entry; ``deadline_s`` is on the monotonic clock."""
+        """Queue a command for the next entry. ``deadline_s`` is a monotonic time."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
         proposal = Proposal(command, future, deadline_s)
         if len(self._waiting) >= WAITING_MAX:
             proposal.fail(
-                Unavailable("no_quorum", f"{WAITING_MAX} proposals wait already and none is committed; try again later")
+                Unavailable("no_quorum", f"{WAITING_MAX} proposals are waiting to be committed; try again later")
             )
             return future
         self._waiting.append(proposal)
@@ -90,8 +92,10 @@ class Proposals:
         return future
 
     def take(self, count_max: int) -> list[Proposal]:
-        """The oldest that still wait, in order, up to ``WEIGHT_MAX``, but one at least; those whose caller has
-        gone are dropped."""
+        """Remove and return the oldest waiting proposals, up to ``WEIGHT_MAX`` but at least one.
+
+        Cancelled proposals are dropped.
+        """
         taken: list[Proposal] = []
         room = WEIGHT_MAX
         while self._waiting and len(taken) < count_max:
@@ -106,26 +110,26 @@ class Proposals:
         return taken
 
     def put_back(self, proposals: Iterable[Proposal]) -> None:
-        """They did not fit; they are the oldest again."""
+        """Return proposals that did not fit to the front of the queue."""
         self._waiting.extendleft(reversed(list(proposals)))
         self._taken = []
 
     def made(self, index: int, made: Made) -> None:
-        """The entry is in this node's log: from now on its fate is the log's."""
+        """Track an entry that is being appended at ``index``."""
         self._made.setdefault(index, []).append(made)
         self._taken = []
         for proposal in made.proposals:
             proposal.index = index
 
     def entry_at(self, index: int, term: int) -> Entry | None:
-        """The entry made here, if it is the one that was committed there: it need not be decoded."""
+        """The entry at ``index`` if this node appended it in ``term``, which saves decoding it."""
         for made in self._made.get(index, ()):
             if made.term == term:
                 return made.entry
         return None
 
     def applied(self, index: int, term: int, outcomes: tuple[Outcome, ...], leader_id: str | None) -> None:
-        """Something was applied at ``index``: whoever travelled there has ended, one way or the other."""
+        """Resolve the proposals at ``index``: with their outcomes, or with NotLeader if their entry was replaced."""
         for made in self._made.pop(index, ()):
             if made.term == term:
                 _hand_out(made, outcomes)
@@ -134,20 +138,20 @@ class Proposals:
                     proposal.fail(NotLeader(leader_id))
 
     def skipped_to(self, index: int) -> None:
-        """The state jumped to ``index``: what was applied on the way is not known here."""
+        """Fail the proposals up to ``index`` as unknown, because a snapshot skipped their entries."""
         for passed in [at for at in self._made if at <= index]:
             for made in self._made.pop(passed):
                 _end_unknown(made)
 
     def refuse_waiting(self, error: NotLeader | Unavailable) -> None:
-        """Nothing that waits will be proposed here."""
+        """Fail the proposals that are not in an entry yet."""
         waiting, self._waiting = self._waiting, deque()
         for proposal in waiting:
             proposal.fail(error)
 
     def give_up(self) -> None:
-        """This node stops: nobody will tell how those on the way ended."""
-        self.refuse_waiting(Unavailable("shutting_down", "this node stops; nothing was proposed"))
+        """Fail all proposals because the node is stopping. Those already in an entry end as unknown."""
+        self.refuse_waiting(Unavailable("shutting_down", "this node is stopping; the write was not proposed"))
         for made in itertools.chain.from_iterable(self._made.values()):
             _end_unknown(made)
         for proposal in self._taken:
@@ -157,20 +161,20 @@ class Proposals:
         self._deadlines.clear()
 
     def next_deadline_s(self) -> float | None:
-        """The earliest deadline of a proposal that has not ended."""
+        """The earliest deadline of an unfinished proposal."""
         while self._deadlines and self._deadlines[0][2].future is None:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
     def expire(self, now_s: float) -> None:
-        """End those whose deadline has come."""
+        """Fail the proposals whose deadline has passed."""
         while self._deadlines and (self._deadlines[0][0] <= now_s or self._deadlines[0][2].future is None):
             _, _, proposal = heapq.heappop(self._deadlines)
             if proposal.index:
                 proposal.fail(_unknown(proposal))
             else:
                 proposal.fail(
-                    Unavailable("no_quorum", "no majority took it before the deadline; it was not proposed, try again")
+                    Unavailable("no_quorum", "no quorum before the deadline; the write was not proposed, try again")
                 )
 
 
@@ -186,5 +190,5 @@ def _end_unknown(made: Made) -> None:
 
 def _unknown(proposal: Proposal) -> Exception:
     return Indeterminate(
-        f"entry {proposal.index} holds it, and whether that was committed is not known; repeat with the same key"
+        f"the write is in entry {proposal.index}, which may or may not be committed; retry with the same key"
     )

@@ -1,13 +1,11 @@
-"""Linearizable reads without an entry: the leader proves that it still leads, once for all reads that wait.
+"""Linearizable reads by ReadIndex (Raft dissertation, 6.4), which needs no log entry and no sync.
 
-The leader notes its commit index and begins a round: a heartbeat with a number, which followers of this
-term repeat in their answers. When a majority has answered a round begun after a read came, no other
-leader can have committed anything before the round began, so a state that has applied the index noted
-then is fresh enough. That holds once the leader has applied the first entry of its term: before, its
-commit index may lag behind what earlier leaders committed.
+The leader notes its commit index and starts a round: a numbered heartbeat, whose number the followers echo. Once a
+majority has answered, no other leader can have committed anything before the round began. Any state that has applied
+the noted index can then serve the reads that arrived before the round. The leader must first apply an entry of its own
+term, because until then its commit index may be too low.
 
-A follower asks the leader for such an index, one question at a time for all reads that wait here. A
-question or an answer that was lost is asked again.
+A follower asks the leader for a read index. All waiting reads share one request, and a lost request is repeated.
 """
 
 from __future__ import annotations
@@ -22,25 +20,25 @@ from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import AskIndex, ReadIndex, encode
 
 WAITING_MAX = 65_536
-"""Reads that wait here for the leader to be confirmed; more means that it cannot be."""
+"""The limit on waiting reads. Reaching it means that leadership cannot be confirmed."""
 
 Told = Callable[[int | Exception], None]
-"""Told the index that the read must have applied, or why there is none."""
+"""Receives the read index, or the error that prevented one."""
 
 
 @dataclass(slots=True)
 class Question:
-    """What is being confirmed: as the leader a round, as a follower a question to the leader."""
+    """The confirmation in progress: a heartbeat round on the leader, a request to the leader on a follower."""
 
     number: int
     index: int
-    """As the leader: the commit index when the round began."""
+    """On the leader: the commit index at the start of the round."""
     asked_s: float
     reads: list[Told]
 
 
 class Reads:
-    """Reads that wait for a confirmation, and those that then wait for this node to apply as much."""
+    """Tracks reads that wait for a read index, and then for this node to apply up to it."""
 
     def __init__(
         self,
@@ -52,10 +50,10 @@ class Reads:
         send: Callable[[str, bytes], None],
         may_read: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``first_number`` differs from one start to the next, so that an old answer fits no question.
+        """``first_number`` must differ between starts, so that a stale response matches no request.
 
-        A follower's question without an answer for ``patience_s`` is asked again. ``may_read``: whether this
-        node, which leads the log, also leads.
+        A follower repeats a request after ``patience_s``. ``may_read`` returns whether the leadership policy lets this
+        Raft leader confirm reads.
         """
         self._log = log
         self._clock = clock
@@ -68,7 +66,7 @@ class Reads:
         self._applying: list[tuple[int, asyncio.Future[int]]] = []
 
     async def barrier(self, *, deadline_s: float) -> int:
-        """The index that a read begun now must have applied; applied here. Raises NotLeader, Unavailable."""
+        """Get a read index and wait until it is applied. Raises NotLeader, Unavailable."""
         log = self._log
         leader_id = log.leader_id()
         if leader_id is None or not (log.is_leader() or log.is_linked(leader_id)):
@@ -93,7 +91,7 @@ class Reads:
             raise Unavailable("no_quorum", "no majority confirmed the read before the deadline; try again") from None
 
     def asked_by(self, peer_id: str, request: int) -> None:
-        """A follower's reads: answer with the index, or with 0 when this node cannot confirm that it leads."""
+        """Answer a follower with a read index, or with 0 if this node cannot confirm its leadership."""
 
         def told(result: int | Exception) -> None:
             index = 0 if isinstance(result, Exception) else result
@@ -105,7 +103,7 @@ class Reads:
             told(NotLeader(self._log.leader_id()))
 
     def answered(self, number: int, index: int) -> None:
-        """The leader's answer; 0: it could not confirm that it leads."""
+        """Handle the leader's response. An index of 0 means that it could not confirm its leadership."""
         question = self._question
         if question is None or question.number != number or self._log.is_leader():
             return
@@ -113,7 +111,7 @@ class Reads:
         _tell(question.reads, index or NotLeader(self._log.leader_id()))
 
     def drive(self) -> None:
-        """See what is confirmed and applied by now, and begin the next question if somebody waits."""
+        """Resolve the reads that are confirmed and applied, and start the next confirmation if any are waiting."""
         log, question = self._log, self._question
         if question is not None and log.is_leader() and log.confirmed_round() >= question.number:
             self._question = None
@@ -132,22 +130,22 @@ class Reads:
                     future.set_result(index)
 
     def next_deadline_s(self) -> float | None:
-        """When a question that a leader has not answered is asked again."""
+        """The time at which an unanswered request to the leader is repeated."""
         if self._question is None or self._log.is_leader():
             return None
         return self._question.asked_s + self._patience_s
 
     def leader_changed(self) -> None:
-        """Whoever was asked may no longer lead: ask anew, and let followers do the same."""
+        """Restart the confirmation in progress, because it involved the previous leader."""
         self._ask_again()
 
     def link_changed(self, peer_id: str) -> None:
-        """A question that was on its way to the leader may be lost."""
+        """Repeat the request if the link to the leader changed, because it may have been lost."""
         if peer_id == self._log.leader_id():
             self._ask_again()
 
     def give_up(self, error: Unavailable) -> None:
-        """This node stops."""
+        """Fail all reads because the node is stopping."""
         self._ask_again()
         waiting, self._waiting = self._waiting, []
         _tell(waiting, error)
@@ -158,7 +156,7 @@ class Reads:
 
     def _add(self, told: Told) -> None:
         if len(self._waiting) >= WAITING_MAX:
-            told(Unavailable("no_quorum", f"{WAITING_MAX} reads wait already and the leader is not confirmed"))
+            told(Unavailable("no_quorum", f"{WAITING_MAX} reads are waiting for the leader to be confirmed"))
         else:
             self._waiting.append(told)
 
@@ -175,7 +173,7 @@ class Reads:
                 index = log.commit_index()
                 self._question = Question(log.begin_round(), index, now_s, reads)
                 if log.confirmed_round() >= self._question.number:
-                    # The only voter is a majority by itself.
+                    # A sole voter is a majority by itself.
                     self._question = None
                     _tell(reads, index)
             return

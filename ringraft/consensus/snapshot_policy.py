@@ -1,4 +1,4 @@
-"""When a snapshot is made, and who waits for one: one at a time, when it is due or somebody asks."""
+"""Decides when to create a snapshot: when one is due or requested, and one at a time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringraft.consensus.snapshot.coordinator import Images
 
 
 class Imaging:
-    """The task that makes a node's snapshots."""
+    """Owns the task that creates a node's snapshots."""
 
     def __init__(
         self,
@@ -37,20 +37,20 @@ class Imaging:
             self._begin()
 
     async def ask(self) -> Made:
-        """Make a snapshot now, unless the newest is as of now. Raises Unavailable."""
+        """Create a snapshot now, unless the latest is current. Raises Unavailable."""
         started_s = self._clock.monotonic_s()
         index = self._log.applied_index()
         if index < 2:
-            raise Unavailable("starting", "nothing is applied yet that a snapshot could hold")
+            raise Unavailable("starting", "no entries have been applied yet, so there is nothing to snapshot")
         while not self._is_halted and self._images.index < index:
             await asyncio.wait({self._begin()})
         if self._is_halted:
-            raise Unavailable("shutting_down", "this node stopped before the snapshot was whole")
+            raise Unavailable("shutting_down", "this node stopped before the snapshot was complete")
         took_ms = round((self._clock.monotonic_s() - started_s) * 1000)
         return Made(self._images.index, self._images.newest_bytes, took_ms)
 
     def halt(self) -> None:
-        """Begin no more, and give up the one under way."""
+        """Cancel the snapshot in progress and start no more."""
         self._is_halted = True
         if self._task is not None:
             self._task.cancel()
@@ -70,5 +70,5 @@ class Imaging:
         try:
             await self._images.make()
             self._meter.made_snapshot(begun_s)
-        except Exception as error:  # noqa: BLE001 - a task's top: logged, and the node stops
+        except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)

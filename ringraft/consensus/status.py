@@ -1,4 +1,4 @@
-"""What a node can say of itself and of the other voters at one instant."""
+"""Read-only views of a node's consensus state: its status, changes of leadership, and decoded log entries."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ringraft.state.model import Epoch
 
 
 class View:
-    """Reads everything anew when asked; keeps only when each voter was last heard."""
+    """Builds ``Status`` on demand. It stores only the time of the last message from each peer."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class View:
         self._heard_s: dict[str, float] = {}
 
     def heard(self, peer_id: str) -> None:
-        """Something came from this voter."""
+        """Record a message from ``peer_id``."""
         self._heard_s[peer_id] = self._clock.monotonic_s()
 
     def status(self) -> Status:

@@ -1,7 +1,7 @@
-"""When a node's log takes its next step: soon after something arrived, or when a deadline has come.
+"""Schedules a node's next step: soon after an event, or at a deadline.
 
-No thread and no fixed tick: what arrives together is dealt with in one step, and an idle node wakes
-for its deadlines only.
+There is no thread and no fixed tick. Events that arrive together share one step, and an idle node wakes only for its
+deadlines.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from ringraft.base.clock import Clock
 from ringraft.base.timeslice import ROUNDS
 
 TIMER_SLACK_S = 0.0005
-"""Deadlines so close together share one waking."""
+"""Deadlines this close together share one wakeup."""
 
 
 class Pace:
-    """Calls ``step``, with the seconds by which the timer that was due is late."""
+    """Calls ``step`` with the number of seconds by which the due timer is late."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, step: Callable[[float], None]) -> None:
         self._loop = loop
@@ -28,16 +28,16 @@ class Pace:
         self._is_step_due = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
-        """When the timer is to run, or last ran."""
+        """The time at which the timer will fire, or last fired."""
 
     def soon(self) -> None:
-        """Take a step as soon as what is ready now has run."""
+        """Schedule a step after the callbacks that are ready now."""
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._loop.call_soon(self._step)
 
     def later(self) -> None:
-        """Take a step once all that is due by now has run: the one that ends took long."""
+        """Schedule a step after pending I/O and timers have run. Used after a long step."""
         if not self._is_step_due and not self._is_stopped:
             self._is_step_due = True
             self._wait(ROUNDS)
@@ -49,19 +49,19 @@ class Pace:
             self._step()
 
     def wake_at(self, due_s: float) -> None:
-        """Take a step at ``due_s`` on the monotonic clock. An early timer costs less than moving it each time."""
+        """Schedule a step at monotonic time ``due_s``. An earlier timer is kept, which is cheaper than moving it."""
         if self._is_stopped:
             return
         if self._timer is not None:
             if self._timer_s <= due_s + TIMER_SLACK_S:
                 return
             self._timer.cancel()
-        # The library's time-outs fire only after their instant.
+        # The library's timeouts fire only strictly after their deadline.
         self._timer_s = max(due_s, self._clock.monotonic_s()) + TIMER_SLACK_S
         self._timer = self._loop.call_later(self._timer_s - self._clock.monotonic_s(), self._on_timer)
 
     def stop(self) -> None:
-        """No step is taken any more."""
+        """Cancel all further steps."""
         self._is_stopped = True
         self._disarm()
 
@@ -72,7 +72,7 @@ class Pace:
 
     def _on_timer(self) -> None:
         self._timer = None
-        # A step that is due already comes at its own time.
+        # A step that is already scheduled covers this timer.
         if not self._is_step_due:
             self._step()
 
@@ -82,6 +82,6 @@ class Pace:
             return
         late_s = max(0.0, self._clock.monotonic_s() - self._timer_s)
         if late_s > TIMER_SLACK_S:
-            # It is told once: the timer is set anew at the end of the step.
+            # Report the lateness only once. The step sets a new timer when it ends.
             self._disarm()
         self._do_step(late_s)

@@ -1,49 +1,47 @@
-"""How a voter takes part in elections after the end of its journal was cut off.
+"""Keeps elections safe after the tail of a voter's write-ahead log was truncated at startup.
 
-A torn write and damage to an acknowledged write can leave the same bytes. The voter cannot tell them apart alone, so it
-asks the others (the approach of Protocol-Aware Recovery, Alagappan et al., FAST 2018).
+A torn write and a corrupted acknowledged write can leave the same bytes. Telling them apart locally would take a second
+sync per write, so the voter asks its peers (as in Protocol-Aware Recovery, Alagappan et al., FAST 2018).
 
 The rule
 --------
-The start sets a *vote floor* (``consensus/storage/vote_floor.py``):
-a log position at or after everything that this voter may have
-acknowledged. While it has a floor, the voter does not stand for election and gives no vote or pre-vote to a candidate
-whose log ends below it. It follows a leader and acknowledges entries as usual. The floor survives restarts.
+Startup sets a *vote floor* (``storage/vote_floor.py``): a log position at or after everything that this voter may have
+acknowledged. A voter with a floor does not campaign, and gives no vote or pre-vote to a candidate whose log ends below
+the floor. It follows a leader and acknowledges entries as usual. The floor survives restarts.
 
-Raft keeps a committed entry because a voter that acknowledged it refuses every log that ends before it. So the rule is
-safe as long as this holds: *the floor is at or after each lost entry that is ever committed with this voter's
-acknowledgement.* Let T be the term of the floor at the start; all lost entries were acknowledged in T or earlier.
+Raft preserves a committed entry because each voter that acknowledged it rejects candidates whose logs end before it.
+So the rule is safe under this invariant: *the floor is at or after every lost entry that is ever committed with this
+voter's acknowledgement.* Let T be the floor's term at startup. All lost entries were acknowledged in T or earlier.
 
-What lowers the floor
----------------------
-The voter asks its peers where their logs end (``AskLogEnd``). Each answer is made after this start, so after the lost
-acknowledgements.
+Lowering the floor
+------------------
+The voter asks its peers where their logs end (``AskLogEnd``). Every response is newer than the lost acknowledgements.
 
-1. *A peer has led T or a later term since its process started.* Its log holds all that is ever committed in those
-   terms. The floor falls to the end of that log. This is the usual case, and needs no other voter.
-2. *All other voters have answered from terms after T.* They acknowledge nothing more in T or earlier. A committed entry
-   was stored by a majority, so some answer covers it unless every copy of it is damaged. The floor falls to the most
-   up-to-date of the logs, this voter's included. That log's voter then has no floor and can win every vote. So a
-   cluster recovers when every voter has a floor, and a sole voter recovers at once.
-3. *This voter applies the entry that announces its present start.* That entry is committed and was made after the lost
-   ones, so the log holds all of them that are ever committed. The floor falls to the end of the log.
+1. *A peer has been the leader of T or a later term since its process started.* Its log contains everything that is
+   ever committed in those terms. The floor drops to the end of that log. This is the usual case.
+2. *All other voters have responded from terms after T.* They acknowledge nothing more in T or earlier. A committed
+   entry was stored by a majority, so some response covers it unless every copy is corrupt. The floor drops to the most
+   up-to-date log, this voter's included. That log's voter then has no floor and can win every vote. So a cluster
+   recovers even if every voter has a floor, and a sole voter recovers at once.
+3. *This voter applies the entry that announces its current incarnation.* That entry is committed and newer than the
+   lost ones, so the log contains all of them that are ever committed. The floor drops to the end of the log.
 
-The floor is removed when the voter's own log reaches it. Only the removal is stored: after a restart it asks again.
+The floor is removed when the voter's log reaches it. Only the removal is stored, so after a restart it asks again.
 
-Details of 2
-------------
-- The answers must come from after T. Otherwise a voter could answer, then store the entry, and let the old leader
-  commit it with the lost acknowledgement. So once all have answered and there is no leader, this voter moves to term
-  T + 1, and its next question takes the others there. To move earlier would depose a healthy leader.
-- The lost entries may have changed the voters. Each answer names the voters by that peer's table, and a learner whose
-  admission its log holds. The newest table decides who must answer.
-- A peer whose directory has no vote, such as an emptied one, holds no acknowledged copy and need not answer.
+Details of case 2
+-----------------
+- The responses must come from terms after T. Otherwise a peer could respond, then store the entry, and let the old
+  leader commit it with the lost acknowledgement. So once all peers have responded and there is no leader, this voter
+  moves to term T + 1, and its next request moves the others. Moving earlier would depose a healthy leader.
+- The lost entries may have changed the membership. Each response lists the voters in that peer's table, plus a learner
+  whose promotion is in its log. The newest table decides which peers must respond.
+- A peer whose directory has no vote, such as a wiped one, holds no acknowledged copy and need not respond.
 
-The price is availability. While a voter that may hold the only intact copy is away, and 1 does not apply, there is no
+The cost is availability. If a voter that may hold the only intact copy is down and case 1 does not apply, there is no
 leader unless the voters without a floor are a majority.
 
-Voters of command version 5 do not know the question and are not asked. Their pre-vote requests say where their logs
-end, which serves for 2, and 3 works with a leader of any version.
+Voters of command version 5 do not know ``AskLogEnd`` and are not asked. Their pre-vote requests give their last log
+position, which serves for case 2. Case 3 works with a leader of any version.
 """
 
 from __future__ import annotations
@@ -65,11 +63,11 @@ logger = logging.getLogger(__name__)
 ASKED_SINCE_VERSION = 6
 """The first command version whose voters know ``AskLogEnd``. An unknown message would close the link."""
 WARN_EVERY_S = 10.0
-"""How often a voter says whose answer it waits for."""
+"""The interval between warnings that name the voters that have not responded."""
 
 
 class TailRecovery:
-    """Lowers this voter's floor, and answers the peers that have one."""
+    """Lowers this voter's floor, and responds to peers that have one."""
 
     def __init__(self, *, log: RaftLog, roll: Roll, ask_every_s: float, send: Callable[[str, bytes], None]) -> None:
         self._log = log
@@ -83,7 +81,7 @@ class TailRecovery:
         self._warn_at_s: float | None = None
 
     def asked(self, peer_id: str, question: AskLogEnd) -> None:
-        """Answer a peer. The answer leaves once the term and the log that it names are durable."""
+        """Respond to a peer, once the term and log position in the response are durable."""
         log = self._log
         if question.term > log.term() and not log.has_live_leader():
             log.step_down(question.term)
@@ -91,21 +89,21 @@ class TailRecovery:
             log.promise(peer_id, self._own_end())
 
     def answered(self, peer_id: str, answer: LogEnd) -> None:
-        """Take a peer's answer."""
+        """Record a peer's response."""
         if self._log.vote_floor() is not None:
             self._answers[peer_id] = answer
 
     def overheard(self, peer_id: str, request: PreVote) -> None:
-        """Take the pre-vote request of a voter that cannot be asked as its answer."""
+        """Use the pre-vote of a peer that does not know ``AskLogEnd`` as its response."""
         if not self._can_be_asked(peer_id):
             self.answered(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
 
     def next_deadline_s(self) -> float:
-        """When ``drive`` has something to do though nothing arrives."""
+        """The time at which ``drive`` must next be called."""
         return math.inf if self._log.vote_floor() is None else self._ask_at_s
 
     def drive(self, now_s: float) -> None:
-        """Lower the floor as far as the answers allow, and ask again when that is due."""
+        """Lower the floor as far as the responses allow, and repeat the request when it is due."""
         log = self._log
         if log.vote_floor() is None:
             return
@@ -122,7 +120,7 @@ class TailRecovery:
                 self._send(peer_id, encode(AskLogEnd(log.term())))
 
     def _bound_by_all_voters(self, answers: dict[str, LogEnd], now_s: float) -> list[Position]:
-        """The end of the most up-to-date log, once all voters have answered from later terms; nothing before."""
+        """The end of the most up-to-date log once all voters have responded from later terms; otherwise empty."""
         log, own = self._log, self._own_end()
         voters = max(
             [own, *answers.values()], key=lambda end: (end.table_index, bool(end.voters), _position(end))
@@ -154,7 +152,7 @@ class TailRecovery:
         return said is not None and said.command_version >= ASKED_SINCE_VERSION
 
     def _has_no_vote(self, peer_id: str) -> bool:
-        """The peer is linked and says so itself. One that is away may have been admitted since."""
+        """Whether a connected peer reports that it is no voter. A disconnected one may have been promoted since."""
         said = self._roll.said(peer_id)
         if said is None or not self._log.is_linked(peer_id):
             return False

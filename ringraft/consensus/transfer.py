@@ -1,4 +1,4 @@
-"""Leadership handed to another voter, and an answer whether it arrived."""
+"""Leadership transfer (Raft dissertation, 3.10), with a result for the caller."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Transfer:
-    """Leadership on its way to ``to``."""
+    """A leadership transfer in progress."""
 
     to: str
     until_s: float
     future: asyncio.Future[str]
     is_asked: bool = False
-    """``to`` has all entries and was told to stand for election."""
+    """The target has caught up and was sent TimeoutNow."""
 
 
 class Handover:
-    """At most one transfer at a time. While one is under way no entry is made, so that ``to`` catches up."""
+    """Runs at most one transfer at a time. No entries are appended meanwhile, so that the target can catch up."""
 
     def __init__(self, *, log: RaftLog, roll: Roll, patience_s: float, is_drained: Callable[[str], bool]) -> None:
         self._log = log
@@ -40,16 +40,16 @@ class Handover:
         return self._transfer is not None
 
     def until_s(self) -> float | None:
-        """When the transfer under way has failed."""
+        """The deadline of the transfer in progress."""
         return self._transfer.until_s if self._transfer is not None else None
 
     def begin(self, to: str | None, *, now_s: float, deadline_s: float) -> asyncio.Future[str]:
-        """Begin a transfer; raises NotLeader, or Unavailable when it cannot even begin."""
+        """Start a transfer. Raises NotLeader, or Unavailable if there is no suitable target."""
         log = self._log
         if not log.is_leader():
             raise NotLeader(log.leader_id())
         if self._transfer is not None:
-            raise Unavailable("conflict", f"a transfer to {self._transfer.to} is under way")
+            raise Unavailable("conflict", f"a transfer to {self._transfer.to} is in progress")
         voters = self._roll.voters()
         if to is not None and to not in voters:
             raise Unavailable("conflict", f"{to} is not one of the voters {', '.join(voters)}")
@@ -57,15 +57,14 @@ class Handover:
         if to is None and linked:
             to = max(linked, key=lambda voter: (not self._is_drained(voter), log.progress[voter].match_index))
         if to is None or to not in linked:
-            raise Unavailable(
-                "no_quorum", f"{to or 'no other voter'} is not connected or not admitted; leadership stays here"
-            )
+            reason = f"{to} is not connected or has no vote yet" if to else "no other voter is connected"
+            raise Unavailable("no_quorum", f"{reason}; leadership stays here")
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._transfer = Transfer(to, now_s + min(deadline_s, self._patience_s), future)
         return future
 
     def drive(self, now_s: float) -> None:
-        """Take the next step of the transfer, or see how it ended."""
+        """Advance the transfer, and resolve it once it has succeeded, failed or timed out."""
         transfer, log = self._transfer, self._log
         if transfer is None:
             return
@@ -81,14 +80,14 @@ class Handover:
             transfer.is_asked = True
             log.hand_over(transfer.to)
         if self._transfer is not None and now_s >= transfer.until_s:
-            stays = f"{leader_id} leads" if leader_id is not None else "nobody leads yet"
+            stays = f"{leader_id} leads" if leader_id is not None else "there is no leader yet"
             why = ""
             if transfer.is_asked and log.is_leader():
-                why = ": it stands only when a majority of the voters answers it, so check its links"
+                why = ": the target campaigns only if it can reach a majority of the voters, so check its connections"
             self._end(Unavailable("conflict", f"{transfer.to} did not take over in time; {stays}{why}"))
 
     def give_up(self, error: Unavailable) -> None:
-        """This node stops."""
+        """Fail the transfer because the node is stopping."""
         self._end(error)
 
     def _end(self, error: Unavailable | None) -> None:
@@ -96,7 +95,7 @@ class Handover:
         if transfer is None or transfer.future.done():
             return
         if error is None:
-            logger.info("handed over action=transfer node=%s to=%s", self._log.node_id, transfer.to)
+            logger.info("transferred leadership action=transfer node=%s to=%s", self._log.node_id, transfer.to)
             transfer.future.set_result(transfer.to)
         else:
             transfer.future.set_exception(error)

@@ -1,7 +1,8 @@
-"""What a node does for the roll: introduces itself, forms a cluster, and as the leader enters changes.
+"""Drives membership: exchanges introductions, bootstraps the cluster and proposes membership changes.
 
-The leader lets the log know each voter as it introduces itself, and proposes to admit a learner
-that has caught up. It has one such proposal under way at a time.
+The leader records each voter's current identity in the log, and promotes learners that have caught up. It has at most
+one such proposal in flight. The leader checks a removal when it creates the entry. An earlier check could be overtaken
+by another change, and ``apply`` cannot see which peers are connected.
 """
 
 from __future__ import annotations
@@ -26,27 +27,30 @@ from ringraft.state.records import VoterRecord
 logger = logging.getLogger(__name__)
 
 PROPOSE_S = 5.0
-"""How long a proposal of this part may take."""
+"""The deadline of a membership proposal."""
 RETRY_S = 0.2
-"""After one that was refused or did not end in an outcome."""
+"""The pause after a proposal was rejected or failed."""
 FIRST_STAND_STAGGER_S = 0.04
-"""In a cluster that has just been formed each voter in the order of names stands this much later."""
+"""In a new cluster, each voter in order of node id campaigns this much later than the one before."""
 NEAR_ENTRIES = 64
-"""A learner that stays this close to the leader's end has caught up, however long its round took."""
+"""A learner within this many entries of the leader has caught up, however long its last round took."""
 
 Propose = Callable[[Command, float], "asyncio.Future[Outcome]"]
 
 
 class CatchUp:
-    """Whether learners have caught up: a round is the way to where the leader's log ended when it began."""
+    """Decides when a learner has caught up (Raft dissertation, 4.2.1).
+
+    A round ends when the learner reaches the index that was the leader's last when the round began.
+    """
 
     def __init__(self, round_s: float) -> None:
         self._round_s = round_s
         self._rounds: dict[str, tuple[int, float]] = {}
-        """Peer to (where its round ends, when it began)."""
+        """For each learner: (target index, start time) of its current round."""
 
     def has_caught_up(self, peer_id: str, match_index: int, last_index: int, now_s: float) -> bool:
-        """True once the learner has finished a round within an election time-out, or stays near the end."""
+        """Whether the learner has finished a round within an election timeout, or is close to the end of the log."""
         goal, began_s = self._rounds.setdefault(peer_id, (last_index, now_s))
         if match_index < goal:
             return False
@@ -54,12 +58,12 @@ class CatchUp:
         return now_s - began_s <= self._round_s or last_index - match_index <= NEAR_ENTRIES
 
     def forget(self, peer_id: str) -> None:
-        """What it had is void, or it is a learner no longer."""
+        """Discard the learner's current round."""
         self._rounds.pop(peer_id, None)
 
 
 class Enrolment:
-    """Keeps the roll and the log of one node in step."""
+    """Keeps one node's voter set and its log consistent with each other."""
 
     def __init__(
         self,
@@ -75,7 +79,7 @@ class Enrolment:
         stop_sending: Callable[[str], None],
         on_removed: Callable[[], None],
     ) -> None:
-        """``on_removed`` is told once when the cluster has removed this node."""
+        """``on_removed`` is called once when this node is removed from the cluster."""
         self._roll = roll
         self._log = log
         self._clock = clock
@@ -92,23 +96,23 @@ class Enrolment:
         self._pause_until_s = 0.0
         self._told: tuple[object, ...] = ()
         self._told_to: set[str] = set()
-        """What the last introductions were made from."""
+        """The peers as of the last introductions."""
         self._is_settled = False
-        """As the leader: nothing is left to enter until a node introduces itself or the roll changes."""
+        """On the leader: there is nothing to propose until an introduction arrives or the voter set changes."""
 
     # Introductions
 
     def introduce(self, peer_id: str, *, asks: bool = False) -> None:
-        """Say to a peer who this node is: its link has come up, or what is said of it has changed."""
+        """Send this node's introduction, after a link came up or the introduction changed."""
         self._is_settled = False
         self._send(peer_id, encode(self._roll.introduction(peer_id, has_log=self._has_log(), asks=asks)))
 
     def _has_log(self) -> bool:
-        # A term begins after a majority has said that it would vote, so a majority has its seats already.
+        # A term starts only after a majority has granted a pre-vote, so a majority has already bootstrapped.
         return self._log.last_index() > 1 or self._log.term() > 0
 
     def take(self, peer_id: str, said: Introduce) -> None:
-        """A peer says who it is."""
+        """Handle a peer's introduction."""
         self._is_settled = False
         if self._roll.heard(peer_id, said):
             self._catch_up.forget(peer_id)
@@ -120,16 +124,16 @@ class Enrolment:
             self._log.resign()
 
     def may_be_heard(self, peer_id: str) -> bool:
-        """Whether what a peer sends counts: it has introduced itself and belongs to this cluster."""
+        """Whether to accept a peer's messages. It must have introduced itself and belong to this cluster."""
         if self._roll.said(peer_id) is None:
             self.introduce(peer_id, asks=True)
             return False
         return not self._roll.is_foreign(peer_id)
 
-    # What time and the log bring
+    # Timers
 
     def drive(self, now_s: float) -> None:
-        """Form, tell the others what has changed, and as the leader enter the next change that is due."""
+        """Bootstrap if due, announce changes to the peers, and on the leader propose the next membership change."""
         roll, log = self._roll, self._log
         if roll.form_if_due(log.is_linked):
             log.wait_anew()
@@ -154,17 +158,17 @@ class Enrolment:
             self._told = told
             self._is_settled = False
             peer_ids = self._roll.addresses().keys()
-            # Who is in the table no more learns of it so, if the log does not reach it.
+            # Include removed peers, since the log may no longer reach them.
             for peer_id in sorted(peer_ids | self._told_to):
                 if self._log.is_linked(peer_id):
                     self.introduce(peer_id)
             self._told_to = set(peer_ids)
 
     def _stand_first(self) -> None:
-        """Nobody leads a new cluster: its first voter need not wait for a time-out to find that out.
+        """Start a new cluster's first election without waiting for the election timeout.
 
-        It does wait, that long at most, for founders that are linked and about to take their seats. A term would make
-        learners of them, and until they are admitted the cluster could not do without its leader.
+        It waits, at most that long, for connected founders that are about to bootstrap. A term would turn them into
+        learners, and the cluster could not survive the loss of its leader until they were promoted.
         """
         voters, own = self._roll.voters(), self._roll.own.node_id
         ready = sum(1 for peer_id in voters if peer_id == own or self._roll.counts(peer_id))
@@ -174,28 +178,28 @@ class Enrolment:
             self._log.campaign_within(voters.index(own) * FIRST_STAND_STAGGER_S)
 
     def next_deadline_s(self) -> float | None:
-        """When ``drive`` has something to do though nothing arrives."""
+        """The time at which ``drive`` must next be called."""
         if self._log.is_leader() and self._pause_until_s > self._clock.monotonic_s():
             return self._pause_until_s
         return self._roll.forms_at_s()
 
-    # What the leader enters
+    # The leader's proposals
 
     def refusal(self, change: Command) -> Rejected | None:
-        """Why the leader does not put this change of the voters into its log now, or None."""
+        """The reason why the leader cannot append this membership change now, or None."""
         if self._log.has_change_under_way() or not self._has_begun():
-            return try_again("the leader has begun only now, or a change of the voters is under way")
+            return try_again("the leader was just elected, or another membership change is in progress")
         return self._standstill_without(change.op.node_id) if isinstance(change.op, RemoveVoter) else None
 
     def _standstill_without(self, node_id: str) -> Rejected | None:
-        """Those who are left must be able to decide, or nothing could ever be changed again."""
+        """Reject a removal that would leave no working quorum, because no further change could then be committed."""
         roll = self._roll
         left = [voter for voter in roll.voters() if voter.lower() != node_id.lower()]
         if not left or left == roll.voters():
             return None
         others = [voter for voter in left if voter != roll.own.node_id]
         silent = [voter for voter in others if not self._log.is_linked(voter)]
-        # An emptied directory answers, and its admission needs a majority without it.
+        # A wiped voter is connected, but promoting it needs a majority without it.
         seatless = [voter for voter in others if voter not in silent and not roll.counts(voter)]
         needed = quorum_size(left)
         told = f"without {node_id} the voters are {', '.join(left)}: {needed} must answer"
@@ -234,7 +238,7 @@ class Enrolment:
         return None
 
     def _sayings(self, record: VoterRecord) -> Introduce | None:
-        """How the node introduced itself, or None while it is away."""
+        """The node's introduction, or None if it is disconnected, foreign or removed."""
         roll = self._roll
         if record.node_id == roll.own.node_id:
             return roll.introduction(record.node_id, has_log=True)
@@ -263,4 +267,4 @@ class Enrolment:
         if error is not None and not isinstance(error, ProposalError):
             raise error
         told = error if error is not None else "cancelled" if future.cancelled() else future.result()
-        logger.info("the roll was not changed action=roll_unchanged node=%s: %s", self._roll.own.node_id, told)
+        logger.info("membership change failed action=roll_unchanged node=%s: %s", self._roll.own.node_id, told)

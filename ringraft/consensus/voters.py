@@ -1,44 +1,47 @@
-"""The roll of voters as one node sees it: who votes, whose copy counts, and what this directory may do.
+"""One node's view of the voter configuration: which nodes vote, and whose acknowledgements count.
 
-Three sources, each with its own authority. The *table* in the applied state says who votes and which
-data directory of each counts; before a cluster is formed the *configured* list stands in for it. This
-directory's *seat* (``consensus/storage/voter_status.py``) says whether it takes part. And each peer *introduces* itself
-when a link comes up: its standing, its directory, and what its table says of ours.
+There are three sources. The *voter table* in the applied state lists the voters and the data directory of each. Before
+bootstrap, the configured list takes its place. This directory's *persisted status* (``storage/voter_status.py``) says
+whether it may vote. Each peer sends an *introduction* when a link comes up, with its own status, its data directory,
+and its table's record of this node.
 
-Which table is in force
------------------------
-Leader, candidate and follower use the newest table they have applied. Two rules make that safe:
+The configured list alone would not be enough. It cannot tell a wiped directory from the one whose votes counted, and
+editing it on one node would change that node's idea of a majority.
 
-- A change is proposed by a leader that has begun its term and has applied every change in its log
-  (``entries.py``), so of two changes in any log the older one is committed. A node therefore takes a
-  change as committed as soon as its log holds another one behind it, and stands for election only when
-  it has applied all it knows to be committed (``consensus/core/log.py``). So a candidate's table is at most one
-  change older than the newest change in its log.
-- A change adds or removes one voter, so majorities of two tables that are one change apart share a
-  voter, and that voter votes once in a term.
+Which table applies
+-------------------
+Every node uses the latest table that it has applied. Joint consensus is not needed, because of two rules:
 
-Let a candidate win with table k while change k+2 or a later one is committed. Its log holds at most change
-k+1. Change k+2 was stored by a majority of table k+1, which shares a voter with every majority of table k;
-that voter's log is newer than the candidate's, so it refused its vote. Hence tables of two leaders
-of one term are at most one change apart, and there are no two.
+- A leader proposes a change only after it has begun its term and applied every change in its log. So of any two changes
+  in a log, the older is committed. A node commits a change as soon as its log holds a later one, and campaigns only
+  after applying all that it knows to be committed (``core/log.py``). A candidate's table is therefore at most one
+  change behind its log.
+- A change adds or removes one voter. Majorities of two consecutive tables thus share a voter, who votes once per term.
 
-Votes of a directory that is lost
----------------------------------
-The directory that takes its place knows nothing of them. Admitted in term t, it may vote in a later term in which
-the lost one has voted. That older vote elects nobody: its candidate stood before the admission was made, so its log
-lacks it, and a majority without the lost directory stored the admission while still in term t and refuses that log.
+Suppose a candidate wins with table k while change k+2 or a later one is committed. Its log holds at most change k+1.
+Change k+2 was stored by a majority of table k+1, which shares a voter with every majority of table k. That voter's log
+is more up to date than the candidate's, so it refused its vote. Hence two leaders of one term would have tables at most
+one change apart, which is impossible.
 
-Forming
--------
-A fresh directory forms a cluster with the configured voters when it reaches all of them and none has
-met a log; when it reaches a majority only, after a bounded wait, so that two of three can begin. It
-writes its seat before its first vote. It joins the cluster that others have formed, but have not begun
-to use, in the same way. Whoever meets a log becomes a learner instead, durably, and forms nothing any more.
+Votes of a lost directory
+-------------------------
+A replacement directory does not know the votes of the lost one. Once promoted in term t, it may vote in a later term in
+which the lost directory had voted. The older vote cannot elect a leader. Its candidate campaigned before the promotion,
+so its log lacks that entry. A majority without the lost directory stored the entry in term t and rejects that log.
 
-What that allows: once every voter has met the log, any minority of the directories may be lost, since a
-fresh directory then reaches no majority without meeting one that has the log. What it does not: while a
-voter has never been there, it and directories that were lost can be a majority that has met no log,
-and would begin anew. What the old majority had acknowledged is lost with it then.
+Bootstrap
+---------
+A fresh directory bootstraps a cluster with the configured voters when it reaches all of them and none has seen a log.
+If it reaches only a majority, it bootstraps after a bounded wait, so that two of three can start. It persists its
+status before its first vote. In the same way it joins a cluster that others have bootstrapped but not used yet. A fresh
+directory that meets an existing log durably becomes a learner instead, and never bootstraps.
+
+Once every voter has seen the log, any minority of the directories may be lost: a fresh directory then cannot reach a
+majority without meeting the log. This does not hold while some voter has never started. That voter and wiped
+directories can form a majority that bootstraps again, which loses what the old majority had acknowledged.
+
+The first membership entry draws a random formation id, and peers with another one are ignored. This keeps two clusters
+with the same node names from exchanging logs.
 """
 
 from __future__ import annotations
@@ -57,11 +60,13 @@ logger = logging.getLogger(__name__)
 
 
 class ProgramTooOld(Exception):
-    """The voters have agreed on a version that this program does not know: it would apply entries in another way."""
+    """The cluster has agreed on a command version that this release does not know, so it would apply entries
+    differently.
+    """
 
 
 class Self:
-    """Who this node is, from its data directory's identity."""
+    """This node's identity, from its data directory."""
 
     def __init__(
         self, node_id: str, address: str, data_id: str, incarnation: int, command_version: int = COMMAND_VERSION
@@ -74,7 +79,7 @@ class Self:
 
 
 class Roll:
-    """Voters, learners and standings; everything but the durable write is memory."""
+    """The voters, the learners and this directory's own status. Only the own status is persisted here."""
 
     def __init__(
         self,
@@ -87,51 +92,54 @@ class Roll:
         clock: Clock,
         formation_wait_s: float,
     ) -> None:
-        """``configured`` maps the founding voters to addresses; it is empty at a node that joins, which has
-        ``contacts``: voters of the cluster, until its log names them.
+        """``configured`` maps the founding voters to their addresses.
 
-        ``keep`` makes a seat durable.
+        A joining node has none. It connects to ``contacts`` until its log has a voter table. ``persist`` makes the own
+        status durable.
         """
         self.own = own
         self.seat = seat
         self.table = VoterTable({}, "", 0)
         self.index = 0
-        """The newest entry applied when the table was last looked at."""
+        """The applied index as of which ``table`` is current."""
         self._configured = dict(configured)
         self._voters = sorted(self._configured)
         self._counted: dict[str, bool] = {}
-        """The answers of ``counts`` since the table, a seat or an introduction changed."""
+        """Caches ``counts`` until the table, the own status or an introduction changes."""
         self._contacts = dict(contacts)
         self._keep = keep
         self._clock = clock
         self._formation_wait_s = formation_wait_s
         self._introduced: dict[str, Introduce] = {}
         self._listed_index = 0
-        """The newest entry as of which this node's own table named it; 0 when it never named this life."""
+        """The latest index at which this node's own table listed this directory; 0 if it never did."""
         self._vouched_index = 0
-        """The newest as of which a peer's did."""
+        """The latest applied index at which a peer's table listed this node."""
         self._unknown_index = 0
-        """The newest as of which a peer knew none or another of its name: up to there that is an earlier life's."""
+        """The latest applied index at which a peer's table lacked this node or listed another directory for it.
+
+        Records of this node id up to that index belong to an earlier node of the same name.
+        """
         self._majority_since_s: float | None = None
         self._foreign: set[str] = set()
 
-    # Who votes
+    # Voters
 
     @property
     def is_formed(self) -> bool:
-        """The log says who votes; before, the configuration does."""
+        """Whether the log has a voter table. Until then the configured list applies."""
         return bool(self.table.voters)
 
     def voters(self) -> list[str]:
-        """Every voter, this node too if it is one, sorted: a majority of these decides."""
+        """All voters in sorted order, including this node if it is one."""
         return self._voters
 
     def learners(self) -> list[str]:
-        """Who is sent the log and is no voter yet, sorted."""
+        """The nodes that receive the log but do not vote yet, in sorted order."""
         return sorted(record.node_id for record in self.table.voters.values() if not record.is_voter)
 
     def addresses(self) -> dict[str, str]:
-        """Everybody else who keeps the log, with where to reach it."""
+        """The addresses of all other voters and learners."""
         if self.is_formed:
             known = {record.node_id: record.address for record in self.table.voters.values()}
         else:
@@ -140,7 +148,7 @@ class Roll:
         return known
 
     def counts(self, peer_id: str) -> bool:
-        """Whether a vote or an acknowledgement of this peer counts: it is a voter, and this is its directory."""
+        """Whether this peer's votes and acknowledgements count: it is a voter, with the data directory on record."""
         counted = self._counted.get(peer_id)
         if counted is None:
             counted = self._counted[peer_id] = self._is_counted(peer_id)
@@ -153,26 +161,26 @@ class Roll:
         if not self.is_formed:
             return peer_id in self._configured
         record = self.table.voters.get(peer_id)
-        # A founder whose directory the log does not name yet: its own seat says that it has lost nothing.
+        # A founder may have no data id on record yet. Its own status shows that it has not been wiped.
         return record is not None and record.is_voter and record.data_id in ("", said.data_id)
 
     def may_vote(self) -> bool:
-        """Whether this directory's own vote and copy count."""
+        """Whether this node's own vote and copy of the log count."""
         return self.seat.standing == Standing.MEMBER
 
     def may_stand(self) -> bool:
-        """Whether this node may stand for election."""
+        """Whether this node may become a candidate."""
         return self.may_vote() and self.own.node_id in self.voters()
 
     def names_this_start(self) -> bool:
-        """Whether an applied entry has announced or admitted this very start of this directory."""
+        """Whether an applied entry has announced or promoted the current incarnation of this directory."""
         record = self.table.voters.get(self.own.node_id)
         return record is not None and self._is_for_this_start(record)
 
     # Introductions
 
     def introduction(self, to: str, *, has_log: bool, asks: bool = False) -> Introduce:
-        """What this node says of itself to ``to``. ``has_log``: it holds entries, or has seen a term."""
+        """Build this node's introduction for ``to``. ``has_log`` means that it has entries or has seen a term."""
         own, record = self.own, self.table.voters.get(to)
         return Introduce(
             standing=int(self.seat.standing),
@@ -191,11 +199,11 @@ class Roll:
         )
 
     def said(self, peer_id: str) -> Introduce | None:
-        """How a peer introduced itself last."""
+        """The peer's latest introduction."""
         return self._introduced.get(peer_id)
 
     def heard(self, peer_id: str, said: Introduce) -> bool:
-        """Take an introduction. True when the peer is another than before: what was known of its copy is void."""
+        """Handle an introduction. Returns True if the peer's earlier acknowledgements are no longer valid."""
         before = self._introduced.get(peer_id)
         self._introduced[peer_id] = said
         self._counted.clear()
@@ -203,7 +211,7 @@ class Roll:
             if peer_id not in self._foreign:
                 self._foreign.add(peer_id)
                 logger.error(
-                    "another cluster has a voter of this name action=foreign_voter node=%s peer=%s formation=%s "
+                    "peer belongs to another cluster action=foreign_voter node=%s peer=%s formation=%s "
                     "theirs=%s: one of the two data directories is in the wrong place",
                     self.own.node_id, peer_id, self.seat.formation_id, said.formation_id,
                 )  # fmt: skip
@@ -216,12 +224,12 @@ class Roll:
         return before is None or (before.data_id, before.standing) != (said.data_id, said.standing)
 
     def is_foreign(self, peer_id: str) -> bool:
-        """The peer belongs to another cluster of the same names: nothing of it is heard."""
+        """Whether the peer belongs to another cluster with the same node names. Its messages are ignored."""
         said = self._introduced.get(peer_id)
         return said is not None and said.formation_id not in ("", self.seat.formation_id or said.formation_id)
 
     def _compare_with(self, peer_id: str, said: Introduce) -> None:
-        """A directory of an older life of this node takes no part, whatever its own seat says."""
+        """Demote or remove this node if the peer's table shows that its data directory is stale or was removed."""
         own = self.own
         is_anothers = said.you_vote and said.your_data_id != own.data_id and own.node_id not in self._configured
         if not self._listed_index and (is_anothers or not said.knows_you):
@@ -229,7 +237,7 @@ class Roll:
         if said.knows_you:
             self._vouched_index = max(self._vouched_index, said.applied_index)
         elif self.seat.standing == Standing.LEARNER and self._listed_index:
-            # It waits for an admission that will not come. Whoever was told of it later than this peer goes before.
+            # This learner was removed, unless this node or another peer has seen it listed at a later index.
             if said.applied_index > max(self._listed_index, self._vouched_index):
                 seat = self.seat._replace(standing=Standing.REMOVED, since_index=said.applied_index)
                 self._sit(seat, f"{peer_id} knows that this node was removed before it was admitted")
@@ -248,14 +256,14 @@ class Roll:
             self._learn(said.your_incarnation, f"the directory is an old copy: {known}")
 
     def _learn(self, known: int, reason: str) -> None:
-        """A member's copy counts no longer, until it is admitted in this start or in a later one than ``known``."""
+        """Demote this directory to a learner until an incarnation later than ``known`` is promoted."""
         self._sit(self.seat._replace(standing=Standing.LEARNER, since_start=known + 1), reason)
 
     def _take_up_admission(self, peer_id: str, said: Introduce) -> None:
-        """Take the seat that the cluster gave this directory before an earlier start of it could.
+        """Accept a promotion that was committed before an earlier incarnation of this directory could apply it.
 
-        The peer has applied the admission, so it is committed, and a majority without this directory holds it.
-        Waiting for the log to say so may be for ever: the first of two voters needs the other's vote to lead.
+        The peer has applied the promotion, so a majority without this directory has it. Waiting for the log could take
+        forever, because the first of two voters needs the other's vote to become the leader.
         """
         seat, own = self.seat, self.own
         if seat.standing != Standing.LEARNER or not said.you_vote or said.your_data_id != own.data_id:
@@ -263,15 +271,15 @@ class Roll:
         if seat.since_start <= said.your_incarnation <= own.incarnation:
             formation_id = seat.formation_id or said.formation_id
             seat = seat._replace(standing=Standing.MEMBER, since_index=said.applied_index, formation_id=formation_id)
-            self._sit(seat, f"{peer_id} knows that start {said.your_incarnation} of this directory was admitted")
+            self._sit(seat, f"{peer_id} knows that incarnation {said.your_incarnation} of this directory was admitted")
 
-    # The table
+    # The voter table
 
     def take_table(self, table: VoterTable, index: int) -> None:
-        """Entry ``index`` was applied, and this is the table now. Raises ProgramTooOld."""
+        """Adopt the voter table as of applied entry ``index``. Raises ProgramTooOld."""
         if table.version > self.own.command_version:
             raise ProgramTooOld(
-                f"the voters have agreed on version {table.version} of what the log says, and this program knows "
+                f"the voters have agreed on version {table.version} of the log format, and this program knows "
                 f"{self.own.command_version} at most: start a release as new as theirs on this data directory"
             )
         before, self.table, self.index = self.table.voters.get(self.own.node_id), table, index
@@ -289,7 +297,7 @@ class Roll:
                 seat, reason = seat._replace(standing=Standing.MEMBER, since_index=index), f"entry {index} admitted it"
         elif record is not None and not record.is_voter and seat.standing == Standing.MEMBER:
             if index > seat.since_index:
-                # The leader admits learners only, and this one need not have seen the entry that removed it.
+                # The node was removed and added again as a learner, and may have missed the entry that removed it.
                 told = f"entry {index} finds it removed and added again"
                 seat, reason = seat._replace(standing=Standing.LEARNER, since_start=self.own.incarnation + 1), told
         elif record is None and before is not None and before.data_id == self.own.data_id:
@@ -301,24 +309,24 @@ class Roll:
             self._sit(seat, reason)
 
     def _may_mean_this_life(self, record: VoterRecord) -> bool:
-        # Who joins is added as a learner first: a voter of its name and another directory is gone, and a leader that
-        # has not applied its removal again may send this node the log.
+        # A joining node is added as a learner first. A voter record with its name and another data id is from a removed
+        # node, and a leader that has not applied that removal again may send this node the log.
         own = self.own
         return not record.is_voter or record.data_id == own.data_id or own.node_id in self._configured
 
     def _is_for_this_start(self, record: VoterRecord) -> bool:
-        # The incarnation tells the admission of this very start from one that an old log replays.
+        # The incarnation distinguishes this start's promotion from an older one that the log replays.
         own = self.own
         return record.is_voter and (record.data_id, record.incarnation) == (own.data_id, own.incarnation)
 
     def note_applied(self, index: int) -> None:
-        """Entry ``index`` was applied, and the table is as before."""
+        """Record that entry ``index`` was applied without changing the table."""
         self.index = index
 
-    # Forming
+    # Bootstrap
 
     def form_if_due(self, linked: Callable[[str], bool]) -> bool:
-        """Form a cluster when it is time to; True when this directory has its seat from now on."""
+        """Bootstrap the cluster if the conditions are met. Returns True if this directory has just become a voter."""
         if self.seat.standing != Standing.FRESH or self.own.node_id not in self._configured or self.is_formed:
             return False
         fresh = [
@@ -339,13 +347,13 @@ class Roll:
         return True
 
     def forms_at_s(self) -> float | None:
-        """When a majority has waited long enough for the others."""
+        """The time at which a majority stops waiting for the other founders."""
         if self.seat.standing != Standing.FRESH or self._majority_since_s is None:
             return None
         return self._majority_since_s + self._formation_wait_s
 
     def founders(self, linked: Callable[[str], bool]) -> tuple[VoterRecord, ...]:
-        """The configured voters with what is known of each."""
+        """The records of the configured voters, with the identity of each one that is connected."""
         return tuple(self._founder(peer_id, address, linked) for peer_id, address in sorted(self._configured.items()))
 
     def _founder(self, peer_id: str, address: str, linked: Callable[[str], bool]) -> VoterRecord:
@@ -358,7 +366,7 @@ class Roll:
     def _sit(self, seat: Seat, reason: str) -> None:
         self._keep(seat)
         logger.info(
-            "the directory's standing action=seat node=%s standing=%s since=%d: %s",
+            "voter status changed action=seat node=%s standing=%s since=%d: %s",
             self.own.node_id, seat.standing.name.lower(), seat.since_index, reason,
         )  # fmt: skip
         self.seat = seat

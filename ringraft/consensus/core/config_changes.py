@@ -1,10 +1,12 @@
-"""The changes of the voters that a log holds, and when each may count as committed.
+"""Tracks the membership changes in the log, and decides when the leader may commit one.
 
-A node goes by the voters that it has applied, and after a restart it applies what its disk knows to be committed. Of
-other entries the next leader tells that again. Of a removal nobody may be left to: the voter that had a part in
-committing it is gone, and without it the voters of before may have no majority. So a leader lets nobody know that a
-change is committed, itself included, before its own disk says so. And it never commits its own removal, which it may
-have found in its log when it won: once the others hold that, one of them is asked to lead, and commits it.
+A node uses the voter table that it has applied. After a restart it applies only what its disk records as committed. For
+ordinary entries the next leader repeats the commit index. After a removal there may be no next leader: the removed
+voter helped to commit the change, and without that voter the old configuration may have no majority. So the leader
+makes the commit index of a change durable before any node, itself included, acts on it.
+
+A leader never commits its own removal, which it may have inherited from an earlier term. Once the other voters have the
+entry, the leader transfers leadership to one of them, which commits it.
 """
 
 from __future__ import annotations
@@ -19,25 +21,25 @@ from ringraft.consensus.core.safety import LogRecord, Progress
 
 @dataclass(slots=True)
 class Changes:
-    """Where the log holds changes of the voters: the two newest are all that matters."""
+    """The indexes of the last two membership changes in the log. Older ones are always committed."""
 
     newest: int = 0
     before: int = 0
 
     def add(self, index: int) -> int:
-        """Note a change; returns the one before it, which is committed, or 0."""
+        """Record a change. Returns the index of the previous change, which is committed, or 0."""
         if index > self.newest:
             self.before, self.newest = self.newest, index
         return self.before
 
     def cut(self, index: int) -> None:
-        """The log was cut from ``index`` on, or begins anew and ends before it."""
+        """Forget the changes from ``index`` on, after the log was truncated or reset."""
         while self.newest >= max(index, 1):
             self.newest, self.before = self.before, 0
 
 
 class Leader(Protocol):
-    """The log of the leader that commits."""
+    """The parts of the leader's log that ``CommitGate`` uses."""
 
     @property
     def progress(self) -> dict[str, Progress]: ...
@@ -51,7 +53,7 @@ class Leader(Protocol):
 
 
 class CommitGate:
-    """Holds a leader's commit before a change, until a voter that stays knows of it durably."""
+    """Holds the commit index before a membership change until a remaining voter has recorded the commit durably."""
 
     def __init__(
         self, log: Leader, changes: Changes, journal: LogStore, electorate: Electorate, host: LogHost, timing: Timing
@@ -66,11 +68,11 @@ class CommitGate:
         self._hands_over_at_s = 0.0
 
     def passable(self, held_index: int, now_s: float) -> int:
-        """How far the leader may commit now, when a majority holds its log up to ``held_index``."""
+        """The highest index that the leader may commit now, given that a majority has the log up to ``held_index``."""
         log, change = self._log, self._changes.newest
         if not log.commit_index() < change <= held_index:
             return held_index
-        # Copies of an entry of an older term commit nothing.
+        # Entries of an earlier term are never committed by counting replicas.
         if self._noted_index < change and self._record(held_index)[2] == log.term():
             if not log.is_alone() and self._host.is_own_removal(self._record(change)[0]):
                 self._hand_over(now_s)
@@ -85,7 +87,7 @@ class CommitGate:
         return record
 
     def _hand_over(self, now_s: float) -> None:
-        """To one voter in an election time-out: two would split the votes."""
+        """Transfer leadership to at most one voter per election timeout. Two targets would split the vote."""
         heard_s = {
             peer_id: progress.last_contact_s or 0.0
             for peer_id, progress in self._log.progress.items()

@@ -1,4 +1,4 @@
-"""What a follower does with the entries that a leader sends: what fits is kept, and answered for once it is durable."""
+"""The follower's side of replication: handles AppendEntries, and holds acknowledgements until data is synced."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 
 
 class Following(Protocol):
-    """The log of the node that follows."""
+    """The parts of the follower's log that ``AppendHandler`` uses."""
 
     node_id: str
 
@@ -25,36 +25,36 @@ class Following(Protocol):
     def durable_index(self) -> int: ...
 
     def cut_from(self, index: int) -> None:
-        """Drop the entries from ``index`` on."""
+        """Delete the entries from ``index`` on."""
         ...
 
     def commit_to(self, index: int) -> None:
-        """Everything up to ``index`` is committed."""
+        """Advance the commit index to ``index``."""
         ...
 
     def note_changes(self, records: Iterable[LogRecord]) -> None:
-        """These entries are in the log from now on: some may change the voters."""
+        """Record any membership changes among these newly appended entries."""
         ...
 
     def promise(self, peer_id: str, message: Message) -> None:
-        """Send it once everything that is in the log by now is durable."""
+        """Send the message once everything now in the log is durable."""
         ...
 
 
 class Intake:
-    """Takes the entries of whoever leads the present term."""
+    """Handles AppendEntries messages from the leader of the current term."""
 
     def __init__(self, *, log: Following, journal: LogStore, host: LogHost) -> None:
         self.leader_last_index = 0
-        """Where the leader's log ended when it was heard last."""
+        """The leader's last log index, as of its last message."""
         self._log = log
         self._journal = journal
         self._host = host
         self._answered_round = 0
-        """Of the leader's rounds, the one last answered."""
+        """The last read-index round that this node has answered."""
 
     def take(self, leader_id: str, message: Append) -> None:
-        """Keep the entries that continue the log, and answer. Raises SafetyViolation."""
+        """Append the entries that match the log, and respond. Raises SafetyViolation."""
         log = self._log
         self.leader_last_index = max(message.commit_index, message.prev_index + len(message.entries))
         placement = place(self._journal, log.commit_index(), message)
@@ -66,7 +66,7 @@ class Intake:
             return
         if placement.cut_from is not None:
             logger.info(
-                "dropped entries that were never committed action=log_cut node=%s from=%d to=%d term=%d",
+                "deleted conflicting uncommitted entries action=log_cut node=%s from=%d to=%d term=%d",
                 log.node_id, placement.cut_from, log.last_index(), message.term,
             )  # fmt: skip
             log.cut_from(placement.cut_from)
@@ -78,7 +78,7 @@ class Intake:
             answer = Appended(message.term, message.prev_index, True, placement.matched, 0, message.round)
             log.promise(leader_id, answer)
         if not message.entries or message.round > self._answered_round:
-            # Who leads is answered at once, however slow this disk is; what it holds durably is no promise.
+            # Answer heartbeats at once, however slow the disk is. The response covers only durable entries.
             durable = min(placement.matched, log.durable_index())
             answer = Appended(message.term, message.prev_index, True, durable, 0, message.round)
             self._host.send(leader_id, encode(answer))

@@ -23,21 +23,30 @@ from ringraft.consensus.core.pysyncobj_adapter import LogHost, LogStore
 
 
 class Promises:
-    """What waits for the journal's syncs, in order."""
+    """Holds votes and acknowledgements until the data that they cover is synced, then sends them in order.
+
+    No peer may learn of a vote, a candidacy, an appended entry or an installed snapshot before it is durable. If
+    nothing is unsynced, the message is sent at once.
+
+    Sending late is safe even if the term has changed, entries were truncated or the link was reopened meanwhile. Peers
+    cannot tell this from an instant disk and a slow network, which Raft allows. A message is sent only when all earlier
+    changes are durable, so a power failure leaves a state at least as new as any that a peer has seen. Receivers drop
+    messages of older terms.
+    """
 
     def __init__(self, store: LogStore, host: LogHost) -> None:
         self._store = store
         self._host = host
         self._held: deque[tuple[int, Callable[[], None]]] = deque()
-        """(how much must be synced first, what to do then)"""
+        """(value of ``written`` that must be synced first, callback)"""
 
     def make(self, peer_id: str, message: Message) -> None:
-        """Send ``message`` once all that was noted by now is durable."""
+        """Send ``message`` once all changes so far are durable."""
         frame = encode(message)
         self.when_kept(lambda: self._host.send(peer_id, frame))
 
     def when_kept(self, act: Callable[[], None]) -> None:
-        """Call ``act`` once all that was noted by now is durable; at once if it is."""
+        """Call ``act`` once all changes so far are durable, or at once if they already are."""
         written = self._store.written
         if not self._held and self._store.synced >= written:
             act()
@@ -45,7 +54,7 @@ class Promises:
             self._held.append((written, act))
 
     def release(self) -> None:
-        """Let go of what the journal has synced by now."""
+        """Run the callbacks whose changes are now synced."""
         synced = self._store.synced
         while self._held and self._held[0][0] <= synced:
             self._held.popleft()[1]()

@@ -1,8 +1,7 @@
-"""What a leader sends its followers, and what it believes of their logs.
+"""The leader's side of replication: sends entries and heartbeats, and tracks each follower's progress.
 
-A ``Progress`` per follower decides what it is sent next. An entry is encoded once for all of them,
-and what a follower lacks leaves in messages of a bounded size, a bounded number of bytes ahead of
-its answers.
+Each message is encoded once for all followers. Both the size of a message and the unacknowledged bytes per follower are
+limited.
 """
 
 from __future__ import annotations
@@ -16,17 +15,17 @@ from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost, LogSt
 from ringraft.consensus.core.safety import LogRecord, Mode, Progress, Value, agreed, quorum_size
 
 APPEND_BYTES_MAX = 1024 * 1024
-"""Entries are sent in messages of about this size, and one entry at least."""
+"""The target size of an AppendEntries message. A larger entry is sent alone."""
 APPEND_BYTES_ON_WAY_MAX = 8 * APPEND_BYTES_MAX
-"""A follower that is behind is sent about this much before it answers: more would overrun its link."""
+"""The limit on unacknowledged bytes per follower. More would overflow the link's send queue."""
 COMMIT_NOTICE_S = 0.005
-"""A commit without a following entry is told after this long: an entry that follows at once carries it."""
+"""The delay before a new commit index is sent by itself. An entry that follows sooner carries it instead."""
 ENTRY_OVERHEAD_BYTES = 16
-"""At most what an entry's term and lengths add to it in a message."""
+"""The most that an entry's term and length fields add to a message."""
 
 
 class Leader(Protocol):
-    """The log of the leader whose followers these are."""
+    """The parts of the leader's log that ``Followers`` uses."""
 
     def term(self) -> int: ...
 
@@ -40,14 +39,14 @@ class Leader(Protocol):
 
 
 class Followers:
-    """All followers of one leader; of no meaning while this node does not lead."""
+    """The replication state of all followers. Meaningful only while this node is the leader."""
 
     def __init__(self, *, leader: Leader, electorate: Electorate, journal: LogStore, host: LogHost) -> None:
         self.progress: dict[str, Progress] = {}
         self.round = 0
-        """How often this leader has asked in its term whether it still leads."""
+        """The number of read-index rounds that the leader has started in this term."""
         self.notice_s = math.inf
-        """When a commit is told that no entry has carried."""
+        """When to send a commit index that no entry has carried yet."""
         self._leader = leader
         self._electorate = electorate
         self._quorum = quorum_size(electorate.voters())
@@ -56,31 +55,31 @@ class Followers:
         self._frames: dict[tuple[int, int, int, int, int], bytes] = {}
 
     def begin(self, peer_ids: Iterable[str]) -> None:
-        """This node leads from now on: nothing is known of their logs yet."""
+        """Reset all progress, because this node has just become the leader."""
         next_index = self._leader.last_index() + 1
         self.round = 0
         self.notice_s = math.inf
         self.progress = {peer_id: Progress(next_index) for peer_id in peer_ids}
 
     def add(self, peer_id: str) -> None:
-        """Another follower, or one whose copy is void: nothing is known of its log."""
+        """Start tracking a new follower, or reset one whose data directory was replaced."""
         self.progress[peer_id] = Progress(self._leader.last_index() + 1)
 
     def follow(self, peer_ids: Iterable[str], *, leads: bool) -> None:
-        """The electorate has changed: these are sent the log, and other copies may make a majority."""
+        """Adopt a new configuration: replicate to ``peer_ids`` and recompute the quorum."""
         self._quorum = quorum_size(self._electorate.voters())
         for peer_id in sorted(self.progress.keys() - set(peer_ids)):
             if leads:
                 self.part_with(peer_id)
             else:
-                # Left from when this node led: nobody may hear from it as from the leader of this term.
+                # Left over from an earlier term as leader. This node must not send as the leader of this term.
                 del self.progress[peer_id]
         if leads:
             for peer_id in sorted(set(peer_ids) - self.progress.keys()):
                 self.add(peer_id)
 
     def reached(self, own: Value, of: Callable[[Progress], Value]) -> Value:
-        """The largest value that a majority of the voters has reached: this node's ``own``, and each follower's."""
+        """The highest value that a majority of voters has reached, given this node's ``own`` and each follower's."""
         counts = self._electorate.counts
         values = [of(progress) for peer_id, progress in self.progress.items() if counts(peer_id)]
         if self._electorate.may_stand():
@@ -88,10 +87,10 @@ class Followers:
         return agreed(values, self._quorum)
 
     def part_with(self, peer_id: str) -> None:
-        """A follower goes; it is told last what is committed, its own going included."""
+        """Stop replicating to a removed follower, after sending it the commit index that covers its removal."""
         progress = self.progress.pop(peer_id, None)
         if progress is None or progress.next_index <= self._leader.first_index():
-            return  # nothing that it can be told of follows what it holds
+            return  # the follower is behind the start of the log
         if progress.mode is Mode.STREAM and self._leader.is_linked(peer_id):
             self._send_entries(peer_id, progress, progress.next_index, limit=0)
             self._frames.clear()
@@ -104,7 +103,7 @@ class Followers:
         self.progress[peer_id].link_changed()
 
     def answered(self, peer_id: str, answer: Appended) -> None:
-        """Take an answer of the present term, and send what the follower lacks still."""
+        """Handle a response of the current term, and send the entries that the follower still lacks."""
         progress = self.progress[peer_id]
         progress.round = max(progress.round, answer.round)
         was_probe = progress.mode is Mode.PROBE
@@ -113,23 +112,23 @@ class Followers:
             self._send_to(peer_id, heartbeat=False)
 
     def installed(self, peer_id: str, index: int) -> None:
-        """A follower stands at the snapshot that ends at ``index``."""
+        """Record that a follower has installed the snapshot at ``index``."""
         progress = self.progress.get(peer_id)
         if progress is None:
-            return  # it was removed while the snapshot was on its way
+            return  # the follower was removed during the transfer
         progress.match_index = max(progress.match_index, index)
         progress.probe_from(progress.match_index + 1)
         self._send_to(peer_id, heartbeat=False)
 
     def note_commit(self, now_s: float) -> None:
-        """Something may have been committed that a follower in step is to be told."""
+        """Schedule a commit notice if a follower has not been sent the current commit index."""
         if self.notice_s > now_s + COMMIT_NOTICE_S:
             told = min((p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM), default=math.inf)
             if self._leader.commit_index() > told:
                 self.notice_s = now_s + COMMIT_NOTICE_S
 
     def send(self, *, heartbeat: bool) -> None:
-        """Send every follower what it lacks; on a heartbeat something in any case."""
+        """Send each follower the entries that it lacks. With ``heartbeat``, send a message even if there are none."""
         if heartbeat:
             self.notice_s = math.inf
         for peer_id in self.progress:
@@ -160,7 +159,7 @@ class Followers:
             self._send_entries(peer_id, progress, progress.next_index, limit=0)
 
     def _send_entries(self, peer_id: str, progress: Progress, next_index: int, *, limit: int) -> int:
-        """Send entries from ``next_index`` on, up to ``limit`` bytes; returns how many."""
+        """Send entries from ``next_index`` on, up to ``limit`` bytes. Returns the number sent."""
         term, commit_index = self._leader.term(), self._leader.commit_index()
         first = self._leader.first_index()
         count = 0
@@ -171,7 +170,7 @@ class Followers:
                 if count and size > limit:
                     break
                 count += 1
-        # In one term a leader only adds to its log, so these five tell what the message holds.
+        # A leader only appends during its term, so these five values determine the message.
         key = (term, next_index, count, commit_index, self.round)
         frame = self._frames.get(key)
         if frame is None:

@@ -1,24 +1,21 @@
-"""PySyncObj's ``SyncObj``, driven by events, with the parts of it replaced that lose or repeat entries.
+"""One node's Raft log: an event-driven subclass of PySyncObj's ``SyncObj``.
 
-What stays the library's: roles, terms, the election time-out, granting votes, committing only by an
-entry of the own term, falling back when no majority answers. What is replaced, whole, because filtering around
-it would need more rules than writing it:
+The library keeps roles, terms, the election timeout, granting and counting votes, the rule that only an entry of the
+current term advances the commit index, and stepping down without a quorum. These parts are replaced, because they can
+lose or repeat entries:
 
-- *Taking entries* (``intake.py``). The library cuts its log after ``prevLogIdx`` on every
-  append, also where the entries match, and answers without saying what it answers. Here only a
-  conflict cuts, never at or below the commit index, and an answer names its question. The library
-  still sees each append as a bare heartbeat, so terms, roles and time-outs stay its business.
-- *Sending entries* (``_SyncObj__sendAppendEntries``). The library resends from a guess, splits
-  entries near a multiple of its batch size wrongly, and sends a commit notice after every commit.
-  Here ``followers.py`` decides: an entry is encoded once for all followers, and a commit is told
-  by the next message or a short while later.
-- *Counting copies* (``_count``): only what survives a power cut, and this node's own like any other.
-- *Applying* (``_SyncObj__applyLogEntries``): in bounded slices, through one door that cannot be
-  skipped or repeated.
-- *Compaction, dump files, the command queue*: not the library's at all (``BareSyncObj``).
+- *Receiving entries* (``follower.py``). The library truncates its log after ``prevLogIdx`` on every append, even where
+  the entries match, and its responses do not identify their request. Here only a conflict truncates, and never at or
+  below the commit index. The library still sees each append as an empty heartbeat, so it keeps control of terms, roles
+  and timeouts.
+- *Sending entries* (``leader.py``). The library resends from a guess, splits entries near a multiple of its batch size
+  incorrectly, and sends a message after every commit.
+- *Counting replicas* (``_count``). Only durable copies count, the leader's included.
+- *Applying* (``_SyncObj__applyLogEntries``). Entries are applied exactly once, in time slices.
+- *Compaction, dump files and the command queue* are disabled in ``BareSyncObj``.
 
-Time enters through one clock: the library reads its module's ``monotonicTime``, which is pointed
-at the clock of whichever node is being driven. All of it runs in one thread.
+The library reads the time from a module attribute, which is pointed at the clock of the node being driven. All of this
+runs in one thread.
 """
 
 from __future__ import annotations
@@ -56,20 +53,20 @@ from ringraft.consensus.snapshot.store import Base
 logger = logging.getLogger(__name__)
 
 ENTRY = b"\x00"
-"""First byte of a command that is an Entry of ours; the library's own commands begin otherwise."""
+"""The first byte of a command that holds an ``Entry``. The library's own commands start with other bytes."""
 CHANGE = b"\x10"
-"""The same, of an Entry that may change the voters: found in the log without reading the entry."""
+"""The first byte of an ``Entry`` with a membership change, so that changes can be found without decoding."""
 
 APPLY_SLICE_MS = 10
-"""How long applying may hold the loop before others get their turn."""
+"""The longest that applying entries may block the event loop."""
 APPLY_CHUNK = 32
 
 TURN_SPREAD = 0.25
-"""The share of a voter's part of the election time-outs that it draws from: the rest keeps the next one waiting."""
+"""Each voter draws its election timeout from this first fraction of its slot. The rest separates it from the next."""
 
 
 class RaftLog(BareSyncObj):
-    """One node's replicated log. Not safe to call from more than one thread."""
+    """One node's replicated log. Not thread-safe."""
 
     def __init__(
         self,
@@ -84,7 +81,7 @@ class RaftLog(BareSyncObj):
     ) -> None:
         self.node_id = node_id
         self.led_term = 0
-        """The newest term that this process has led."""
+        """The latest term in which this process was the leader."""
         self._clock = clock
         self._rng = rng
         self._host = host
@@ -98,13 +95,13 @@ class RaftLog(BareSyncObj):
         self._nodes = {peer_id: Peer(peer_id) for peer_id in electorate.addresses()}
         self._promises = Promises(journal, host)
         self._agreed_index = 0
-        """A majority of the voters holds the log up to here durably."""
+        """A majority of voters has the log durably up to this index."""
         self._is_slice_over = False
-        """This step has applied for as long as it may."""
+        """The current step has used up its time for applying entries."""
         self._followers = Followers(leader=self, electorate=electorate, journal=journal, host=host)
         self._enter()
         super().__init__(self_node=Peer(node_id), others=self._others(), timing=timing, journal=journal)
-        # A journal may have lost an unsynced tail that its commit index still counts.
+        # A crash may have lost an unsynced tail that the stored commit index still covers.
         self._SyncObj__raftCommitIndex: int = min(journal.getRaftCommitIndex(), self.last_index())
         if self.is_alone():
             self._SyncObj__raftElectionDeadline = 0.0
@@ -115,31 +112,31 @@ class RaftLog(BareSyncObj):
     def _enter(self) -> None:
         Ambient.monotonic_s = self._clock.monotonic_s
 
-    # What is so at this instant
+    # State
 
     @property
     def progress(self) -> dict[str, Progress]:
-        """What this leader believes of each follower's log."""
+        """The leader's view of each follower's log."""
         return self._followers.progress
 
     @property
     def leader_last_index(self) -> int:
-        """Where the leader's log ended when it was heard last."""
+        """The leader's last log index, as of its last message."""
         return self._intake.leader_last_index
 
     @property
     def last_heard_leader_s(self) -> float | None:
-        """When a leader was last heard, on the monotonic clock."""
+        """The monotonic time of the last message from a leader."""
         return self._election.heard_s
 
     def hears_majority(self) -> bool:
-        """The leader got an answer from a majority within an election time-out."""
+        """Whether a majority has responded to this leader within an election timeout."""
         now_s = self._clock.monotonic_s()
         heard_s = self._followers.reached(now_s, lambda progress: progress.last_contact_s or 0.0)
         return heard_s > now_s - self._timing.election_max_s
 
     def next_deadline_s(self) -> float:
-        """When ``tick`` wants to be called again, on the monotonic clock."""
+        """The monotonic time at which ``tick`` must next be called."""
         if not self.is_leader():
             deadline: float = self._SyncObj__raftElectionDeadline
             return min(deadline, self._election.next_deadline_s())
@@ -147,28 +144,28 @@ class RaftLog(BareSyncObj):
         return min(heartbeat, self._followers.notice_s)
 
     def is_alone(self) -> bool:
-        """This node is the only voter."""
+        """Whether this node is the only voter."""
         return self._electorate.voters() == [self.node_id]
 
     def has_change_under_way(self) -> bool:
-        """The log holds a change of the voters that is not applied."""
+        """Whether the log holds a membership change that is not applied yet."""
         return self._changes.newest > self.applied_index()
 
     def unapplied_change(self) -> bytes | None:
-        """The command of that change, if there is one."""
+        """The command of the membership change that is not applied yet, if there is one."""
         return self.entries(self._changes.newest, 1)[0][0] if self.has_change_under_way() else None
 
     def keep_commit_index(self) -> None:
-        """Let the next sync keep how far the log is committed, so that a restart applies as much at once."""
+        """Persist the commit index with the next sync, so that a restart applies at least that much."""
         self._journal.keep_commit_index()
 
-    # Who votes
+    # Membership
 
     def follow(self) -> None:
-        """The electorate has changed: who is sent the log, and whose copies make a majority."""
+        """Adopt a changed voter configuration, for both replication and quorums."""
         self._enter()
         peer_ids = self._electorate.addresses().keys()
-        # Who goes is told so while it is linked.
+        # Removed followers are notified before their links close.
         self._followers.follow(peer_ids, leads=self.is_leader())
         for peer_id in sorted(self._nodes.keys() - peer_ids):
             if not self.is_linked(peer_id):
@@ -176,7 +173,7 @@ class RaftLog(BareSyncObj):
         for peer_id in peer_ids:
             self._nodes.setdefault(peer_id, Peer(peer_id))
         if self.vote_with(self._others()) and self.role() is Role.CANDIDATE:
-            # A snapshot came while this node stood: votes counted by one table make no majority of another.
+            # A snapshot arrived during the election. Votes counted under one configuration are void in another.
             self.resign()
         self._journal.keep_commit_index()
         if self.is_leader() and not self._electorate.may_stand():
@@ -186,41 +183,41 @@ class RaftLog(BareSyncObj):
         return [self._nodes[voter] for voter in self._electorate.voters() if voter != self.node_id]
 
     def begin_anew_with(self, peer_id: str) -> None:
-        """The peer's copy is another one than before: what it had acknowledged is void."""
+        """Forget what a peer has acknowledged, because its data directory or voter state has changed."""
         if self.is_leader() and peer_id in self.progress:
             self._SyncObj__raftMatchIndex[self._nodes[peer_id]] = 0
             self._followers.add(peer_id)
             self._followers.link_up(peer_id)
 
     def resign(self) -> None:
-        """Neither lead nor stand: this node is no voter any more, or the voters are others."""
+        """Become a follower without a leader, because this node was removed or the configuration has changed."""
         self.follow_nobody()
         self.wait_anew()
 
     def note_changes(self, records: Iterable[LogRecord]) -> None:
-        """A leader proposes a change of the voters after it has applied the one before: that one is committed."""
+        """Record membership changes. A leader proposes one only after the last is applied, so that one is committed."""
         for command, index, _ in records:
             if command[:1] == CHANGE:
                 self.commit_to(self._changes.add(index))
 
     def cut_from(self, index: int) -> None:
-        """Drop the entries from ``index`` on, of which none is committed."""
+        """Delete the entries from ``index`` on. None of them may be committed."""
         self._journal.deleteEntriesFrom(index - self.first_index())
         self._changes.cut(index)
 
-    # What drives it
+    # Inputs
 
     def tick(self) -> None:
-        """Let due time-outs fire, commit what a majority holds, apply some of what is committed."""
+        """Fire due timeouts, commit what a majority has, and apply one slice of committed entries."""
         now = self._clock.monotonic_s()
-        # The library gets the same instant: it would stand unasked at a deadline that passes between two looks.
+        # Freeze the library's clock. If the deadline passed between two reads, it would campaign without a pre-vote.
         Ambient.monotonic_s = lambda: now
         self._is_slice_over = False
         if not self.is_leader() and self._SyncObj__raftElectionDeadline <= now:
             if self.is_behind():
                 self._SyncObj__applyLogEntries()
             if self._election.time_out():
-                self._SyncObj__transferInProgress = False  # heartbeats put the next time-out off again
+                self._SyncObj__transferInProgress = False  # let heartbeats reset the election timer again
         self._election.answer_refused()
         if self._is_tick_due(now):
             if self.is_leader():
@@ -229,12 +226,11 @@ class RaftLog(BareSyncObj):
         elif self.is_behind():
             self._SyncObj__applyLogEntries()
         if self.is_leader() and self._followers.notice_s <= now:
-            # Told as a heartbeat, so that none has to follow it.
+            # Send the commit index as a heartbeat, which also postpones the next one.
             self._SyncObj__sendAppendEntries()
 
     def _is_tick_due(self, now: float) -> bool:
-        """Whether the library has more to do than to apply: it may commit or stand, has lost its majority, a
-        heartbeat or its second's round is due."""
+        """Whether the library must run: to commit, campaign, step down, send a heartbeat or run its 1 s timer."""
         if now - self._SyncObj__startTime > self._SyncObj__numOneSecondDumps:
             return True
         if self.is_leader():
@@ -242,13 +238,13 @@ class RaftLog(BareSyncObj):
         return bool(self._SyncObj__raftElectionDeadline <= now)
 
     def apply_some(self) -> None:
-        """Apply some of what is committed, as ``tick`` does; for the replay at start."""
+        """Apply one slice of committed entries. Used for the replay at startup."""
         self._enter()
         self._is_slice_over = False
         self._SyncObj__applyLogEntries()
 
     def receive(self, peer_id: str, message: Message) -> bool:
-        """Take a message of the present connection to ``peer_id``; False if ``tick`` need not be called for it."""
+        """Handle a message from ``peer_id``. Returns whether ``tick`` must be called as a result."""
         node = self._nodes.get(peer_id)
         if node is None:
             return False
@@ -266,7 +262,11 @@ class RaftLog(BareSyncObj):
         peer_id = node.id
         match message:
             case RequestVote() | Vote() | PreVote() | TimeoutNow() if not self._electorate.may_vote():
-                logger.info("has no vote action=no_vote node=%s asked_by=%s", self.node_id, peer_id)
+                logger.info(
+                    "ignoring an election message: this node is not a voter action=no_vote node=%s asked_by=%s",
+                    self.node_id,
+                    peer_id,
+                )
             case RequestVote(term, last_index, last_term, is_asked_to):
                 if is_asked_to or not self.has_live_leader():
                     self.hear_request(node, term, last_index, last_term)
@@ -284,19 +284,19 @@ class RaftLog(BareSyncObj):
                     last_term, last_index = self.last_entry()
                     self._takeover.begin(PreVote(term + 1, last_index, last_term))
             case _:
-                raise AssertionError(f"{type(message).__name__} is not the log's to take")
+                raise AssertionError(f"{type(message).__name__} is not a Raft log message")
 
     def _take_over(self, term: int) -> None:
-        """Stand in ``term`` at once, if the leader that asked for it still leads."""
+        """Campaign in ``term`` at once, if the leader that requested the transfer is still the leader."""
         leader_id = self.leader_id()
         if term == self.term() + 1 and leader_id is not None and self.vote_floor() is None:
             self._election.take_over(term)
             self.hear_timeout_now(Peer(leader_id), term - 1)
 
     def link_up(self, peer_id: str) -> None:
-        """Messages to ``peer_id`` may leave from now on; what was on the way before may be lost."""
+        """The link to ``peer_id`` is up. Messages sent before may have been lost."""
         self._enter()
-        # A guest, whom this node's table does not name, may lead or vote by a newer one.
+        # A peer that is missing from this node's voter table may be a leader or voter in a newer table.
         self.set_link(self._nodes.setdefault(peer_id, Peer(peer_id)), is_up=True)
         if self.is_leader() and peer_id in self.progress:
             self._followers.link_up(peer_id)
@@ -311,7 +311,7 @@ class RaftLog(BareSyncObj):
             self._followers.link_down(peer_id)
 
     def append(self, command: bytes) -> int:
-        """Add a command at the leader; returns its index. ``replicate`` sends it."""
+        """Append a command on the leader and return its index. ``replicate`` sends it."""
         assert self.is_leader(), "only a leader appends"
         index = self.last_index() + 1
         self._journal.add(command, index, self.term())
@@ -319,40 +319,40 @@ class RaftLog(BareSyncObj):
         return index
 
     def begin_round(self) -> int:
-        """Ask every follower whether this node still leads; ``confirmed_round`` tells when a majority says so."""
+        """Start a read-index round: a numbered heartbeat. ``confirmed_round`` reports when a majority has answered."""
         self._enter()
         self._followers.round += 1
         self._SyncObj__sendAppendEntries()
         return self._followers.round
 
     def confirmed_round(self) -> int:
-        """The newest round that a majority has answered."""
+        """The latest read-index round that a majority has answered."""
         return self._followers.reached(self._followers.round, lambda progress: progress.round)
 
     def replicate(self) -> None:
-        """Send every follower what it lacks."""
+        """Send each follower the entries that it lacks."""
         self._enter()
         self._followers.send(heartbeat=False)
 
     def campaign_within(self, delay_s: float) -> None:
-        """Stand for election after ``delay_s`` at the latest, unless a leader is heard before."""
+        """Start an election within ``delay_s``, unless a leader is heard first."""
         if not self.is_leader() and self._electorate.may_stand():
-            # The library compares strictly, so "at once" has to lie in the past.
+            # The library compares with <, so an immediate deadline must be in the past.
             due = self._clock.monotonic_s() + delay_s if delay_s > 0 else 0.0
             self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
 
     def wait_anew(self) -> None:
-        """Begin the election time-out again: what arrived while this process stood still is heard first."""
+        """Restart the election timer."""
         if not self.is_leader():
             self._SyncObj__raftElectionDeadline = self._clock.monotonic_s() + self._SyncObj__generateRaftTimeout()
 
     def hand_over(self, peer_id: str) -> None:
-        """Ask ``peer_id`` to stand for election as soon as it has reached a majority (``takeover.py``)."""
-        assert self.is_leader(), "only a leader hands over"
+        """Send TimeoutNow to ``peer_id``, which campaigns once it has reached a majority (``TransferCheck``)."""
+        assert self.is_leader(), "only a leader transfers leadership"
         self._host.send(peer_id, encode(TimeoutNow(self.term())))
 
     def stand_at(self, base: Base) -> None:
-        """The state becomes that of a durable snapshot: keep the entries after it, if they continue it."""
+        """Move the log to a durable snapshot. Later entries are kept if the log matches the snapshot."""
         self._journal.install(base)
         self._changes.cut(self.last_index() + 1)
         self._SyncObj__raftLastApplied = base.index
@@ -360,55 +360,55 @@ class RaftLog(BareSyncObj):
         self._journal.setRaftCommitIndex(self.commit_index())
 
     def forget_before(self, index: int) -> list[LogRecord]:
-        """Drop entries before ``index`` - 1, which a durable snapshot at or after ``index`` covers; returns them."""
+        """Compact the log for a durable snapshot at or after ``index``. Returns the entries before ``index`` - 1."""
         assert index <= self.applied_index(), f"entry {index} is not applied yet"
         return self._journal.compact_to(index)
 
-    # Who leads
+    # Leader tracking
 
     def leader_gone(self, peer_id: str) -> None:
-        """Nobody listens any more where ``peer_id`` did."""
+        """Record that ``peer_id`` refused a connection, which suggests that its process has exited."""
         if peer_id == self.leader_id():
             self._election.gone(peer_id)
 
     def has_live_leader(self) -> bool:
-        """Whether there is a leader that is not to be deserted; this node itself while a majority answers it."""
+        """Whether the leader was heard recently. On the leader: whether a majority is responding."""
         return self.hears_majority() if self.is_leader() else self._election.is_live(self.leader_id())
 
     def hear_leader(self, peer_id: str, term: int) -> bool:
-        """Take ``peer_id`` for the leader of ``term``; False if that term is over."""
+        """Accept ``peer_id`` as the leader of ``term``. Returns False if the term is stale."""
         self._enter()
-        # One that this node's table does not name is heard before the link to it is up.
+        # A leader that is missing from this node's voter table is heard before the link to it is up.
         node = self._nodes.get(peer_id) or Peer(peer_id)
         if term < self.term():
             return False
         if self.is_leader() and term == self.term():
             raise SafetyViolation(f"{peer_id} and {self.node_id} both lead term {term}")
-        # The library sees a bare heartbeat: it settles term, role, leader and election time-out.
+        # The library sees an empty heartbeat and updates the term, role, leader and election timer.
         self.hear_heartbeat(node, term)
         self._election.hear()
         return True
 
-    # What waits for the disk
+    # Durability
 
     def promise(self, peer_id: str, message: Message) -> None:
-        """Send what promises that something is kept, once it is: a vote, a request for one, an answer to entries."""
+        """Send a vote, vote request or acknowledgement once all changes so far are durable."""
         if isinstance(message, RequestVote):
             message = message._replace(is_asked_to=self._election.is_asked_to(message.term))
         self._promises.make(peer_id, message)
 
     def when_kept(self, act: Callable[[], None]) -> None:
-        """Call ``act`` once all that is in the log by now survives a power cut; at once if it does."""
+        """Call ``act`` once all changes so far are durable, or at once if they already are."""
         self._promises.when_kept(act)
 
     def synced(self) -> None:
-        """More of the log survives a power cut than before."""
+        """Release the messages that waited for the sync that has just finished."""
         self._promises.release()
 
-    # Entries and their answers
+    # AppendEntries and its responses
 
     def _take_entries(self, leader_id: str, message: Append) -> bool:
-        """As a follower; True if there is something to apply, or this leader was not followed before."""
+        """Handle AppendEntries. Returns True if there are entries to apply or the leader is new."""
         was_led = message.term == self.term() and leader_id == self.leader_id() and self.has_live_leader()
         if not self.hear_leader(leader_id, message.term):
             self.promise(leader_id, Appended(self.term(), message.prev_index, False, 0, 0))
@@ -417,7 +417,7 @@ class RaftLog(BareSyncObj):
         return self.is_behind() or not was_led
 
     def _take_answer(self, node: Node, answer: Appended) -> bool:
-        """As the leader; True if a majority has got further, this follower is back, or another leads."""
+        """Handle a response. Returns True if the quorum advanced, the follower is back, or a newer term exists."""
         if answer.term > self.term():
             self.step_down(answer.term)
             return True
@@ -432,11 +432,11 @@ class RaftLog(BareSyncObj):
         return is_back or self.may_commit() or (asked and self.confirmed_round() > confirmed)
 
     def installed(self, peer_id: str, index: int) -> None:
-        """A follower stands at the snapshot that ends at ``index``."""
+        """Record that a follower has installed the snapshot at ``index``."""
         self._followers.installed(peer_id, index)
 
     def contact(self, peer_id: str) -> None:
-        """A follower was heard in this term."""
+        """Record a response from a follower in the current term."""
         now = self._clock.monotonic_s()
         if peer_id in self.progress:
             self.progress[peer_id].last_contact_s = now
@@ -444,7 +444,7 @@ class RaftLog(BareSyncObj):
                 self._SyncObj__lastResponseTime[self._nodes[peer_id]] = now
 
     def may_commit(self) -> bool:
-        """As the leader: a majority of the voters holds more than is committed."""
+        """Whether this node is the leader and a majority has entries beyond the commit index."""
         committed = self.commit_index()
         return committed < self.last_index() and self.is_leader() and self._held_by_majority() > committed
 
@@ -452,21 +452,21 @@ class RaftLog(BareSyncObj):
         return self._followers.reached(self.durable_index(), lambda progress: progress.match_index)
 
     def _count(self) -> None:
-        """Let the library commit what a majority of the voters holds durably, whoever that is, and nothing else.
+        """Let the library commit exactly the entries that a majority of voters has synced.
 
-        The library counts this node's own copy without asking whether it is durable, and commits at
-        once when there is no other voter. So it is told that every follower holds what is agreed, and
-        is shown no entry beyond (``_SyncObj__getEntries``). A leader with a slow disk so commits what
-        its followers hold. That an entry of this term must be among them stays the library's rule.
+        The library counts the leader's copy whether or not it is durable, and commits at once if there is no other
+        voter. So it is told that every follower has the quorum index, and is shown no entry beyond that index
+        (``_SyncObj__getEntries``). A leader with a slow disk can thus commit with its followers alone. The library
+        still enforces that the entry is of the current term.
         """
         self._agreed_index = self._gate.passable(self._held_by_majority(), self._clock.monotonic_s())
         for node in self._SyncObj__otherNodes:
             self._SyncObj__raftMatchIndex[node] = self._agreed_index
 
-    # The library's private methods, replaced
+    # Overrides of the library's private methods
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        """The library's heartbeat."""
+        """Send a heartbeat."""
         self._SyncObj__newAppendEntriesTime = self._clock.monotonic_s() + self._timing.heartbeat_s
         self._followers.send(heartbeat=True)
 
@@ -477,17 +477,16 @@ class RaftLog(BareSyncObj):
         super()._SyncObj__onBecomeLeader()
 
     def _SyncObj__getEntries(self, fromIDx: int, count: int | None = None, maxSizeBytes: int | None = None) -> Any:
-        """The entry that the library is about to count as committed, if it is agreed."""
+        """Return the entry that the library is about to commit, if a majority has synced it."""
         if fromIDx > self._agreed_index:
             return []
         position = fromIDx - self.first_index()
         return self._journal[position : position + 1]
 
     def _SyncObj__applyLogEntries(self) -> bool:
-        """Apply what is committed, for a while; the caller comes back while ``is_behind``.
+        """Apply committed entries for one time slice. The caller repeats this while ``is_behind``.
 
-        Whoever stands for election has applied first, and then the library asks once more: one step applies for
-        one slice.
+        A step may call this twice, before an election and again from the library. Both calls share one slice.
         """
         if self.is_leader():
             self._followers.note_commit(self._clock.monotonic_s())
@@ -505,9 +504,10 @@ class RaftLog(BareSyncObj):
         return False
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        """Who has lost a leader stands in turn: each voter has a part of the range, and draws from its beginning.
+        """Draw an election timeout. Each voter has its own slot of the range, in order after the last leader.
 
-        So the first stands early, and the next only when that came to nothing. Who follows nobody has no turn.
+        The first voter campaigns early, and the next only if that election fails. A node without a leader draws from
+        the whole range.
         """
         low_s, high_s = self._timing.election_min_s, self._timing.election_max_s
         voters, leader_id = self._electorate.voters(), self.leader_id()

@@ -1,8 +1,7 @@
-"""What voters say to each other, as msgpack with explicit types; nothing here can run code.
+"""The messages of the peer protocol, encoded as msgpack with explicit types. Decoding never runs code.
 
-A WebSocket message carries one or more protocol messages, each a msgpack array whose first
-element names the kind. Whatever does not fit exactly (kind, number of fields, type, range) is a
-``WireError``: the connection it came from is closed.
+A WebSocket message carries one or more protocol messages. Each is a msgpack array whose first element is its kind. A
+wrong kind, field count, type or range raises ``WireError``, and the connection is closed.
 """
 
 from __future__ import annotations
@@ -13,17 +12,17 @@ from typing import Any, NamedTuple
 import msgpack
 
 FRAME_BYTES_MAX = 16 * 1024 * 1024
-"""The largest WebSocket message taken from a peer; twice the largest log entry."""
+"""The largest WebSocket message accepted from a peer: twice the largest log entry."""
 
 INTEGER_MAX = 2**63 - 1
 TEXT_MAX = 512
-"""Ids and addresses are far shorter."""
+"""The longest string in a message. Ids and addresses are far shorter."""
 NODE_IDS_MAX = 256
-"""A cluster has far fewer voters."""
+"""The most node ids in a message. A cluster has far fewer voters."""
 
 
 class WireError(Exception):
-    """A peer sent something that is not a message of this version."""
+    """A peer sent bytes that are not a valid message of this protocol version."""
 
 
 class RequestVote(NamedTuple):
@@ -33,7 +32,7 @@ class RequestVote(NamedTuple):
     last_index: int
     last_term: int
     is_asked_to: bool = False
-    """The leader itself has asked the candidate to take over."""
+    """The election is a leadership transfer, requested by the leader."""
 
 
 class Vote(NamedTuple):
@@ -43,42 +42,42 @@ class Vote(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """The leader of ``term`` asks the receiver to stand for election at once."""
+    """The leader of ``term`` asks the receiver to start an election at once."""
 
     term: int
 
 
 class Append(NamedTuple):
-    """Entries that follow ``prev_index``; also the heartbeat, without entries."""
+    """AppendEntries: the entries that follow ``prev_index``. Without entries it is a heartbeat."""
 
     term: int
     prev_index: int
     prev_term: int
     commit_index: int
     entries: tuple[tuple[int, bytes], ...]
-    """(term, command) of ``prev_index + 1`` and on."""
+    """(term, command) of each entry, starting at ``prev_index + 1``."""
     round: int = 0
-    """The newest round of the leader's, in which it asks whether it still leads; counted in each term."""
+    """The leader's latest read-index round. Rounds restart in each term."""
 
 
 class Appended(NamedTuple):
-    """Answers one Append. It names the ``prev_index`` it answers, so that an old one can be told."""
+    """The response to an Append. It repeats ``prev_index``, so that the leader can recognise stale responses."""
 
     term: int
     prev_index: int
     matched: bool
     log_index: int
-    """Matched: the log agrees with the leader's up to here. Otherwise: where to look next; 0: the term was over."""
+    """If matched, the logs agree up to this index. Otherwise the index to probe next, or 0 for a stale term."""
     log_term: int
-    """Not matched: the term of the entry at ``log_index``; else 0."""
+    """If not matched, the term of the entry at ``log_index``. Otherwise 0."""
     round: int = 0
-    """Of the Append that it answers."""
+    """The round of the Append that this answers."""
 
 
 class Chunk(NamedTuple):
-    """One piece of the snapshot that ends at ``end_index``, in order by ``number``.
+    """One chunk of the snapshot at ``end_index``. Chunks are sent in order of ``number``.
 
-    Number 0 carries the command of the entry at ``end_index``; the ``last`` one carries nothing.
+    Chunk 0 carries the command of the entry at ``end_index``. The ``last`` chunk is empty.
     """
 
     term: int
@@ -91,7 +90,7 @@ class Chunk(NamedTuple):
 
 
 class ChunkTaken(NamedTuple):
-    """The receiver has pieces up to ``number`` and, when ``installed``, stands at ``end_index``."""
+    """Acknowledges the chunks up to ``number``. With ``installed``, the receiver's state has reached ``end_index``."""
 
     term: int
     end_index: int
@@ -100,14 +99,14 @@ class ChunkTaken(NamedTuple):
 
 
 class AskIndex(NamedTuple):
-    """A follower asks the leader for an index that a linearizable read must have applied."""
+    """A follower asks the leader for a read index."""
 
     term: int
     request: int
 
 
 class ReadIndex(NamedTuple):
-    """Answers AskIndex; ``read_index`` 0 means that the sender could not confirm its leadership."""
+    """The response to AskIndex. A ``read_index`` of 0 means that the sender could not confirm its leadership."""
 
     term: int
     request: int
@@ -115,39 +114,39 @@ class ReadIndex(NamedTuple):
 
 
 class Introduce(NamedTuple):
-    """Who the sender is and what it may do: the first message on every link, and again when that changes."""
+    """The sender's identity and voter state. It is the first message on a link, and is resent after a change."""
 
     standing: int
-    """A ``seat.Standing``."""
+    """A ``VoterState`` value."""
     has_met_log: bool
-    """It holds entries, or knows of a log: the cluster exists."""
+    """The sender has entries or knows of a log, so the cluster already exists."""
     data_id: str
     incarnation: int
     command_version: int
     address: str
-    """``host:port`` where it wants to be reached."""
+    """The sender's advertised ``host:port``."""
     formation_id: str
     your_data_id: str
-    """The receiver's directory, as the sender's table has it; empty: it has none."""
+    """The receiver's data id in the sender's voter table; empty if there is none."""
     your_incarnation: int
     you_vote: bool
-    """The sender's table has the receiver as a voter."""
+    """The sender's voter table lists the receiver as a voter."""
     knows_you: bool
-    """False: the sender's log names who keeps it, and the receiver is not among them."""
+    """False if the sender has a voter table and the receiver is not in it."""
     applied_index: int
-    """The newest entry that the sender has applied."""
+    """The sender's applied index."""
     asks: bool
-    """The sender does not know the receiver, and wants to be answered."""
+    """The sender has no introduction from the receiver and requests one."""
 
 
 class Say(NamedTuple):
-    """What is not the log's: whoever decides beside it who leads reads ``body``."""
+    """A message between leadership policies. The log does not interpret ``body``."""
 
     body: bytes
 
 
 class PreVote(NamedTuple):
-    """The sender asks whether it would get a vote in ``term``, which is not begun."""
+    """The sender asks whether it would get a vote in ``term``, without starting that term."""
 
     term: int
     last_index: int
@@ -155,7 +154,7 @@ class PreVote(NamedTuple):
 
 
 class PreVoted(NamedTuple):
-    """Answers a PreVote for ``asked_term``; ``term`` is the sender's."""
+    """The response to a PreVote for ``asked_term``. ``term`` is the sender's current term."""
 
     term: int
     asked_term: int
@@ -163,23 +162,23 @@ class PreVoted(NamedTuple):
 
 
 class AskLogEnd(NamedTuple):
-    """A voter in ``term`` whose journal has lost its end asks where the receiver's log ends."""
+    """A voter whose write-ahead log lost its tail asks for the receiver's last log position."""
 
     term: int
 
 
 class LogEnd(NamedTuple):
-    """Answers AskLogEnd; ``term`` is the sender's."""
+    """The response to AskLogEnd. ``term`` is the sender's current term."""
 
     term: int
     last_index: int
     last_term: int
     led_term: int
-    """The newest term that the sender has led since its process started; 0: none."""
+    """The latest term in which the sender's process was the leader; 0 if none."""
     table_index: int
-    """The newest change of the voters that the sender has applied."""
+    """The index of the last membership change that the sender has applied."""
     voters: tuple[str, ...]
-    """The voters as of that change, and a learner whose admission is in the sender's log."""
+    """The voters as of that change, plus a learner whose promotion is in the sender's log."""
 
 
 Message = (
@@ -204,7 +203,7 @@ _KINDS: tuple[type[Message], ...] = (
     RequestVote, Vote, TimeoutNow, Append, Appended, Chunk, ChunkTaken, AskIndex, ReadIndex, Introduce,
     PreVote, PreVoted, Say, AskLogEnd, LogEnd,
 )  # fmt: skip
-"""A kind's number is its place; places never change."""
+"""A kind's position in this tuple is its number on the wire, so positions never change."""
 
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 _FIELD_TYPES: tuple[tuple[type, ...], ...] = (
@@ -228,17 +227,16 @@ _pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def encode(message: Message) -> bytes:
-    """One message, ready to travel."""
     return _pack((_NUMBERS[type(message)], *message))
 
 
 def may_wait(frame: bytes) -> bool:
-    """One encoded message that everything else on its link may overtake: a piece of a snapshot."""
+    """Whether other messages may overtake this encoded message on its link. True for snapshot chunks."""
     return frame[1] == _NUMBERS[Chunk]
 
 
 def decode_all(data: bytes) -> list[Message]:
-    """Every message in ``data``; raises WireError if any of it does not fit."""
+    """Decode every message in ``data``. Raises WireError if any is invalid."""
     unpacker = msgpack.Unpacker(
         None, raw=False, use_list=True, strict_map_key=True, max_buffer_size=FRAME_BYTES_MAX, max_ext_len=0
     )
@@ -295,15 +293,15 @@ def _node_ids(values: list[Any]) -> tuple[str, ...]:
 
 
 def join(frames: Iterable[bytes]) -> bytes:
-    """Several encoded messages as one WebSocket message."""
+    """Join encoded messages into one WebSocket message."""
     return b"".join(frames)
 
 
 class PlainValues:
-    """Stands where the library expects its pickle module: plain msgpack values, nothing else.
+    """Replaces the library's pickle module with plain msgpack values.
 
-    The library uses it for commands of its own that are never made here; should one arrive all
-    the same it can only be a value.
+    The library uses pickle for its own commands, which are never created here. If one arrives anyway, it can only
+    decode to data.
     """
 
     @staticmethod

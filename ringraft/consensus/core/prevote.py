@@ -1,16 +1,17 @@
-"""When a node may stand for election, and when it has a leader that it will not desert.
+"""Decides when a node may start an election, and when it stays with its current leader.
 
-- *Pre-vote* (Raft dissertation, 9.6). Before it raises its term, a node asks whether a majority would
-  vote for it. So a node that was cut off comes back in the term it left with, and deposes nobody.
-- *Stickiness* (4.2.3). Who has heard a live leader within the least election time-out grants no
-  pre-vote and drops requests for votes without taking up their term. A candidate that the leader
-  itself has asked to take over says so, and is let through.
-- *A hint.* Who saw the leader's own port refuse a connection counts it as gone. That only opens the way
-  to an election: votes still elect.
+- *Pre-vote* (Raft dissertation, 9.6). Before a node raises its term, it asks whether a majority would vote for it. A
+  node that was partitioned therefore returns in its old term and does not depose the leader.
+- *Leader stickiness* (4.2.3). A node that has heard the leader within the minimum election timeout grants no pre-vote,
+  and drops vote requests without adopting their term. Leadership transfers are exempt.
+- *Refused connections.* A node whose connection to the leader is refused treats the leader as dead. This only allows an
+  election sooner; votes still decide it.
+- *Slow disks.* A node neither campaigns nor grants a pre-vote while its current vote is unsynced. Disks that are slower
+  than the timeout thus delay an election but cannot prevent it.
 
-A pre-vote promises nothing and changes nothing, so it waits for no sync. One that a live leader stands
-against is kept, and answered when the leader is found gone or has not been heard for long enough: the
-two of a majority hardly ever notice at the same instant, and the candidate would wait a whole time-out.
+A pre-vote changes no state, so it waits for no sync. A pre-vote that was refused only because of a live leader is
+answered again when that leader times out. Two followers rarely notice a failure at the same instant, and the candidate
+would otherwise wait for another full timeout.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from ringraft.consensus.storage.vote_floor import Position
 
 
 class Candidate(Protocol):
-    """The log of the node whose elections these are."""
+    """The parts of the log that ``Election`` uses."""
 
     node_id: str
 
@@ -60,12 +61,12 @@ class Candidate(Protocol):
 
 
 class Election:
-    """One node's part in elections, but for the vote itself."""
+    """Pre-vote and leader stickiness for one node. The vote itself is PySyncObj's."""
 
     def __init__(self, *, log: Candidate, electorate: Electorate, host: LogHost, clock: Clock, live_s: float) -> None:
-        """``live_s``: a leader not heard for so long may be deserted."""
+        """The leader counts as alive for ``live_s`` seconds after its last message."""
         self.heard_s: float | None = None
-        """When a leader was last heard."""
+        """The time of the last message from a leader."""
         self._log = log
         self._electorate = electorate
         self._host = host
@@ -73,63 +74,63 @@ class Election:
         self._live_s = live_s
         self._gone: str | None = None
         self._refused: dict[str, PreVote] = {}
-        """The newest pre-vote of each peer that only a live leader stood against."""
+        """Each peer's latest pre-vote that was refused only because the leader was alive."""
         self._term = 0
-        """The term for which pre-votes are asked."""
+        """The term of the pre-vote in progress."""
         self._granted: set[str] = set()
         self._votes = Votes()
         self._may_stand_in = 0
         self._asked_to_stand_in = 0
-        """The term in which a leader asked this node to take over."""
+        """The term in which this node is the target of a leadership transfer."""
 
-    # The leader
+    # Leader liveness
 
     def hear(self) -> None:
-        """The leader was heard: nobody has reason to stand."""
+        """Record a message from the leader, and abandon any pre-vote in progress."""
         self.heard_s = self._clock.monotonic_s()
         self._gone = None
         self._term = 0
-        # Who was asked to take over goes on, whatever the old leader still says.
+        # The target of a leadership transfer continues, even while the old leader still sends heartbeats.
         self._may_stand_in = self._asked_to_stand_in
         self._refused.clear()
 
     def gone(self, leader_id: str) -> None:
-        """The leader's port refused a connection of this node: its process is gone."""
+        """Treat the leader as dead, because its port refused a connection."""
         self._gone = leader_id
 
     def is_live(self, leader_id: str | None) -> bool:
-        """Whether ``leader_id`` is a leader not to be deserted."""
+        """Whether ``leader_id`` was heard recently and has not refused a connection since."""
         return leader_id not in (None, self._gone) and self._clock.monotonic_s() < self._live_until_s()
 
     def next_deadline_s(self) -> float:
-        """When a pre-vote that was refused may be granted."""
+        """The time at which a refused pre-vote may be granted."""
         return self._live_until_s() if self._refused else math.inf
 
     def _live_until_s(self) -> float:
         return 0.0 if self.heard_s is None else self.heard_s + self._live_s
 
-    # Standing
+    # Campaigning
 
     def may_stand(self, term: int) -> bool:
-        """A majority would vote for this node in ``term``, or the leader asked it to take over."""
+        """Whether this node won the pre-vote for ``term``, or is the target of a transfer in it."""
         return term == self._may_stand_in
 
     def take_over(self, term: int) -> None:
-        """The leader asks this node to stand in ``term``."""
+        """Allow a campaign in ``term`` without a pre-vote, for a leadership transfer."""
         self._may_stand_in = self._asked_to_stand_in = term
 
     def is_asked_to(self, term: int) -> bool:
-        """Whether the leader asked this node to stand in ``term``."""
+        """Whether the election in ``term`` is a leadership transfer to this node."""
         return term == self._asked_to_stand_in
 
     def time_out(self) -> bool:
-        """The election time-out has passed. True when this node asks anew whether a majority would vote for it."""
+        """Handle an election timeout. Returns True if a new pre-vote was started."""
         log = self._log
         if log.is_behind() or not self._electorate.may_stand() or not log.is_vote_kept():
-            # Its table of voters may be old, it is no voter, or its disk still has the election before to keep.
+            # The voter table may be stale, this node is not a voter, or its last vote is not synced yet.
             log.wait_anew()
         elif log.vote_floor() is not None:
-            log.wait_anew()  # Its own log may lack what it has acknowledged.
+            log.wait_anew()  # The log may lack entries that this node has acknowledged.
         elif not self.may_stand(log.term() + 1) or not log.is_linked_at_all():
             log.wait_anew()
             self.ask()
@@ -137,9 +138,9 @@ class Election:
         return False
 
     def ask(self) -> None:
-        """Would a majority vote for this node?"""
+        """Start a pre-vote."""
         log = self._log
-        # What was granted or asked before is over: this node has waited since, or was linked to nobody.
+        # Earlier pre-votes and transfer requests have expired.
         self._may_stand_in = self._asked_to_stand_in = 0
         self._term, self._granted = log.term() + 1, set()
         last_term, last_index = log.last_entry()
@@ -150,10 +151,10 @@ class Election:
         self._count()
 
     def answered(self, peer_id: str, answer: PreVoted) -> None:
-        """A voter says whether it would vote for this node."""
+        """Handle the response to a pre-vote."""
         log = self._log
         if answer.term > log.term():
-            # It is behind the others, who may need its log: it stands in a newer term the next time.
+            # Adopt the newer term. The others may need this node's log, so it must be able to win next time.
             log.step_down(answer.term)
         elif answer.granted and answer.asked_term == self._term == log.term() + 1 and not log.is_leader():
             if self._electorate.counts(peer_id) and not log.has_live_leader():
@@ -166,16 +167,16 @@ class Election:
             self._log.stand_now()
 
     def is_new_vote(self, peer_id: str, term: int) -> bool:
-        """Note a vote for this node; True if it counts: it is of this term, of a voter, and not counted yet."""
+        """Record a vote. Returns True if it is of the current term, from a voter, and not a duplicate."""
         return term == self._log.term() and self._electorate.counts(peer_id) and self._votes.is_new(peer_id, term)
 
-    # Being asked
+    # Answering pre-votes
 
     def asked(self, peer_id: str, asked: PreVote) -> None:
-        """A peer asks whether it would get this node's vote."""
+        """Answer a peer's pre-vote."""
         log = self._log
         granted = asked.term > log.term() and log.is_up_to_date(asked.last_term, asked.last_index)
-        # A vote that waits for this node's disk may yet elect: nobody is told to go on to the next term.
+        # An unsynced vote may still decide the current election, so do not encourage another one.
         granted = granted and log.is_vote_kept()
         if granted and log.has_live_leader():
             granted = False
@@ -184,7 +185,7 @@ class Election:
         self._host.send(peer_id, encode(PreVoted(log.term(), asked.term, granted)))
 
     def answer_refused(self) -> None:
-        """Answer the refused anew once the leader that stood against them is not live any more."""
+        """Answer the refused pre-votes again once the leader is no longer alive."""
         if not self._refused or self._log.has_live_leader():
             return
         refused = sorted(self._refused.items())

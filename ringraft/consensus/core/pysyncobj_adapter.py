@@ -1,9 +1,8 @@
-"""PySyncObj with its seams filled: what it takes from its module is given by us.
+"""Adapts PySyncObj to our clock, codec, write-ahead log and transport.
 
-The library reads its clock, its codec and its journal's maker from module attributes, sends through
-a transport and polls sockets. Here they are the clock of the node being driven, msgpack, the
-journal that is handed in, an outbox of typed messages, and nothing to poll. Importing this module
-fills the seams for the whole process: no instance of the library in it can pickle.
+The library takes its clock, codec and journal factory from module attributes. Importing this module replaces them for
+the whole process, so no instance of the library can use pickle. The library's messages go to an outbox of typed
+messages, and it polls no sockets.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ from ringraft.consensus.storage.recovery import LogEntry
 from ringraft.consensus.storage.vote_floor import Position
 
 STUDIED_SOURCE = "3c86047abda78b85a81e976ce6f23fd233d89c24c5372b8c65077eb79b5fc04f"
-"""Of all modules of PySyncObj 0.3.17: the one whose private methods ``syncobj.py`` replaces, and those that it uses."""
+"""The hash of PySyncObj 0.3.17's source. ``log.py`` overrides private methods, so another version needs a review."""
 LEADS: int = library._RAFT_STATE.LEADER
 
 
 class LogStore(Protocol):
-    """The journal: consecutive entries, and the term with its vote."""
+    """The write-ahead log: consecutive entries, plus the term and vote. The camelCase methods are PySyncObj's."""
 
     @property
     def log_bytes(self) -> int: ...
@@ -67,52 +66,52 @@ class LogStore(Protocol):
 
 
 class LogHost(Protocol):
-    """What the log needs from whoever drives it."""
+    """The callbacks that the log needs from its node."""
 
     def send(self, peer_id: str, frame: bytes) -> None:
-        """Hand an encoded message to the link, if there is one."""
+        """Send an encoded message, or drop it if the link is down."""
         ...
 
     def apply(self, index: int, term: int, command: bytes) -> None:
-        """Apply a committed command; called once per index, in order."""
+        """Apply a committed command. Called once per index, in order."""
         ...
 
     def is_own_removal(self, command: bytes) -> bool:
-        """Whether this change of the voters asks that this very node be removed."""
+        """Whether this membership change removes the local node."""
         ...
 
     def send_snapshot(self, peer_id: str) -> bool:
-        """Begin to send a snapshot; False if there is none to send."""
+        """Start sending a snapshot. Returns False if there is none."""
         ...
 
 
 class Electorate(Protocol):
-    """Who votes, as the log asks (``roll.py``)."""
+    """The voter configuration as the log uses it. Implemented in ``consensus/voters.py``."""
 
     def voters(self) -> list[str]:
-        """Every voter, this node too if it is one: a majority of these decides."""
+        """All voters, including this node if it is one."""
         ...
 
     def addresses(self) -> Mapping[str, str]:
-        """Everybody else who keeps the log, learners too."""
+        """The addresses of all other voters and learners."""
         ...
 
     def counts(self, peer_id: str) -> bool:
-        """Whether a vote or an acknowledgement of this peer counts."""
+        """Whether this peer's votes and acknowledgements count toward a quorum."""
         ...
 
     def may_vote(self) -> bool:
-        """Whether this directory's own vote and copy count."""
+        """Whether this node's own vote and copy of the log count."""
         ...
 
     def may_stand(self) -> bool:
-        """Whether this node may stand for election."""
+        """Whether this node may become a candidate."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Seconds. The election time-out is drawn anew from its range each time."""
+    """Raft's timers in seconds. Each election timeout is drawn from its range."""
 
     heartbeat_s: float
     election_min_s: float
@@ -120,7 +119,7 @@ class Timing:
 
 
 class Ambient:
-    """The clock that the library reads: that of the node being driven."""
+    """Holds the clock that the library reads: the clock of the node being driven."""
 
     monotonic_s: Callable[[], float] = staticmethod(lambda: 0.0)
 
@@ -132,7 +131,7 @@ library.createJournal = lambda journal: journal
 
 
 class Peer(Node):  # type: ignore[misc]
-    """A node of the library, which keeps them in sets: in the same order in every process."""
+    """A library node with a deterministic hash, so that sets of nodes iterate in the same order in every process."""
 
     def __init__(self, id: str) -> None:
         super().__init__(id)
@@ -143,7 +142,7 @@ class Peer(Node):  # type: ignore[misc]
 
 
 class Outbox(Transport):  # type: ignore[misc]
-    """What the library sends, as messages of ours. It has no address, no socket, no utility commands."""
+    """The library's transport. Translates its vote messages into ours."""
 
     def __init__(self, send: Callable[[str, Message], None]) -> None:
         super().__init__(None, None, ())
@@ -161,24 +160,24 @@ class Outbox(Transport):  # type: ignore[misc]
 
 
 class NoPoller:
-    """The library polls sockets at the end of a tick; there are none."""
+    """Replaces the poller that the library calls after each tick. There are no sockets to poll."""
 
     def poll(self, _timeout: float) -> None:
         return None
 
 
 class BareSyncObj(library.SyncObj):  # type: ignore[misc]
-    """The library's roles, terms and elections, without its queue, its compaction and its dump file."""
+    """PySyncObj's roles, terms and elections, without its command queue, compaction and dump file."""
 
     def __init__(self, *, self_node: Node, others: Iterable[Node], timing: Timing, journal: LogStore) -> None:
         conf = SyncObjConf(
             autoTick=False,
-            # Only steers parts that are replaced; True keeps the library from opening a pipe.
+            # Affects only replaced code. True stops the library from opening a pipe.
             appendEntriesUseBatch=True,
             appendEntriesPeriod=timing.heartbeat_s,
             raftMinTimeout=timing.election_min_s,
             raftMaxTimeout=timing.election_max_s,
-            # A cut-off leader keeps saying "I lead" for this long.
+            # A leader without a quorum steps down after this long.
             leaderFallbackTimeout=timing.election_max_s,
             connectionTimeout=max(3.5, timing.election_max_s),
             commandsWaitLeader=False,
@@ -186,11 +185,11 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         )
         self._journal = journal
         self.linked: frozenset[str] = frozenset()
-        """The names of the nodes that the library is connected to."""
+        """The ids of the connected peers."""
         super().__init__(self_node, list(others), conf, nodeClass=Peer, transport=Outbox(self.promise))
         self._poller = NoPoller()
 
-    # The library's state under names of its own
+    # Accessors for the library's private state
 
     def role(self) -> Role:
         return (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)[self._SyncObj__raftState]
@@ -215,41 +214,41 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return index
 
     def is_behind(self) -> bool:
-        """Something committed is not applied yet."""
+        """Whether some committed entries are not applied yet."""
         return bool(self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied)
 
     def first_index(self) -> int:
-        """The oldest entry held; it is only ever compared with, never sent."""
+        """The index of the oldest entry in memory. That entry is used for log matching and is never sent."""
         index: int = self._journal[0][1]
         return index
 
     def entries(self, first: int, count: int) -> list[LogEntry]:
-        """Up to ``count`` entries as (command, index, term), from ``first`` on or the oldest held after it."""
+        """Up to ``count`` entries as (command, index, term), starting at ``first`` or at the oldest entry after it."""
         start = max(0, first - self.first_index())
         return list(self._journal[start : start + count])
 
     def log_bytes(self) -> int:
-        """Bytes of the log on disk."""
+        """The size of the write-ahead log on disk."""
         return self._journal.log_bytes
 
     def is_vote_kept(self) -> bool:
-        """This node's term, and its vote in it, survive a power cut."""
+        """Whether the current term and vote are durable."""
         return self._journal.is_vote_kept
 
     def vote_floor(self) -> Position | None:
-        """Up to where this node may have acknowledged entries that it has lost (``tail_recovery.py``)."""
+        """The position up to which acknowledged entries may have been lost (``tail_recovery.py``)."""
         return self._journal.vote_floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """No lost entry after ``bound`` is ever committed. The floor is removed once the log reaches it."""
+        """Record that no lost entry after ``bound`` can be committed. The floor is removed once the log reaches it."""
         self._journal.lower_vote_floor(bound)
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
-        """Whether a candidate whose log ends so holds all that this node may have acknowledged."""
+        """Whether a candidate with this last entry has everything that this node may have acknowledged."""
         return (last_term, last_index) >= max(self.last_entry(), self.vote_floor() or (0, 0))
 
     def durable_index(self) -> int:
-        """This node's own log survives a power cut up to here."""
+        """The index up to which this node's log is synced."""
         return self._journal.synced_index
 
     def last_index(self) -> int:
@@ -257,38 +256,37 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return index
 
     def close(self) -> None:
-        """Let go of the journal."""
         self._journal.close()
 
     def last_entry(self) -> tuple[int, int]:
-        """(term, index) of the newest entry held: whose log is newer is whose pair is larger."""
+        """(term, index) of the last entry. The log with the larger pair is more up to date."""
         _, index, term = self._journal[-1]
         return (term, index)
 
     def stand_now(self) -> None:
-        """Let the library's election begin with the next tick."""
-        # It compares strictly, so "at once" has to lie in the past.
+        """Make the library start an election on its next tick."""
+        # The library compares with <, so an immediate deadline must be in the past.
         self._SyncObj__raftElectionDeadline = 0.0
 
     def step_down(self, term: int) -> None:
-        """Follow nobody in ``term``, which is newer than the present one."""
+        """Adopt the newer ``term`` as a follower without a leader."""
         assert term > self.term(), f"term {term} is not newer than {self.term()}"
         self._SyncObj__setCurrentTerm(term, None)
         self.follow_nobody()
 
     def follow_nobody(self) -> None:
-        """Neither lead nor stand in this term, and know of nobody who leads."""
+        """Become a follower without a leader in the current term."""
         self._SyncObj__setState(library._RAFT_STATE.FOLLOWER)
         self._SyncObj__raftLeader = None
 
     def commit_to(self, index: int) -> None:
-        """Everything up to ``index`` is committed; an older index changes nothing."""
+        """Advance the commit index to ``index``. A lower index is ignored."""
         if index > self.commit_index():
             self._SyncObj__raftCommitIndex: int = index
             self._journal.setRaftCommitIndex(index)
 
     def vote_with(self, others: Iterable[Node]) -> bool:
-        """The other voters from now on; True if they are not those of before. Who is new counts as heard just now."""
+        """Set the other voters, and return whether they changed. A new voter counts as heard just now."""
         before: set[Node] = self._SyncObj__otherNodes
         self._SyncObj__otherNodes: set[Node] = set(others)
         for node in self._SyncObj__otherNodes - before:
@@ -300,7 +298,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return peer_id in self.linked
 
     def set_link(self, node: Node, *, is_up: bool) -> None:
-        """The link to ``node`` has come or gone."""
+        """Tell the library that the link to ``node`` went up or down."""
         if is_up:
             self._SyncObj__onNodeConnected(node)
         else:
@@ -308,30 +306,30 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         self.linked = frozenset(one.id for one in self._SyncObj__connectedNodes)
 
     def is_linked_at_all(self) -> bool:
-        """Whether the library's election can begin: it needs a link, unless there is nobody else."""
+        """Whether the library can start an election. It needs one link, unless this is the only voter."""
         return bool(self._SyncObj__connectedToAnyone())
 
     def term_begun(self) -> bool:
-        """This node leads and has applied everything that earlier leaders left."""
+        """Whether this node is the leader and has applied all entries of earlier terms."""
         return self.is_leader() and self.applied_index() >= self._SyncObj__noopIDx
 
     def is_level(self) -> bool:
-        """This node leads and has applied all of its log, but for the entry that its term begins with."""
+        """Whether this node is the leader and has applied its whole log, except possibly the term's no-op entry."""
         last_index = self.last_index()
         return self.is_leader() and self.applied_index() >= last_index - (last_index == self._SyncObj__noopIDx)
 
     def base_at_applied(self) -> Base:
-        """Where a snapshot of the present state belongs."""
+        """The log position for a snapshot of the current state."""
         position = self.applied_index() - self.first_index()
         command, index, term = self._journal[position]
         return Base(index, term, self._journal[position - 1][2], command)
 
-    # What the library is told
+    # Messages for the library
 
     def hear_request(self, node: Node, term: int, last_index: int, last_term: int) -> None:
-        """``node`` asks for a vote."""
+        """Pass a vote request to the library."""
         if not self.is_up_to_date(last_term, last_index):
-            # The library compares with the log only, and knows nothing of the vote floor.
+            # The library compares only the logs. It does not know about the vote floor.
             if term > self.term():
                 self.step_down(term)
             return
@@ -339,26 +337,26 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         self._SyncObj__onMessageReceived(node, said)
 
     def hear_vote(self, node: Node, term: int) -> None:
-        """``node`` votes for this node: the library counts it, whoever it is and how often it comes."""
+        """Pass a vote to the library, which checks neither the sender nor duplicates."""
         self._SyncObj__onMessageReceived(node, {"type": "response_vote", "term": term})
 
     def hear_heartbeat(self, node: Node, term: int) -> None:
-        """``node`` leads ``term``."""
+        """Tell the library that ``node`` is the leader of ``term``."""
         self._SyncObj__onMessageReceived(node, {"type": "append_entries", "term": term, "commit_index": 0})
 
     def hear_timeout_now(self, node: Node, term: int) -> None:
-        """``node``, the leader of ``term``, asks this node to stand at once."""
+        """Pass a TimeoutNow from the leader of ``term`` to the library."""
         self._SyncObj__onMessageReceived(node, {"type": "timeout_now", "term": term})
 
     def promise(self, peer_id: str, message: Message) -> None:
-        """Send what promises that something is kept, once it is: whoever has the journal knows when (``RaftLog``)."""
-        raise NotImplementedError("whoever has the journal says when")
+        """Send a message once all changes so far are durable. Implemented by ``RaftLog``."""
+        raise NotImplementedError("implemented by RaftLog")
 
     def _checkCommandsToApply(self) -> None:
-        """Commands come through ``append``; the library's queue stays empty."""
+        """Disabled: commands come through ``append``, so the library's queue is always empty."""
 
     def _SyncObj__tryLogCompaction(self) -> None:
-        """Snapshots are made and installed by ``install.py``."""
+        """Disabled: the ``snapshot`` package creates and installs snapshots."""
 
     def _SyncObj__loadDumpFile(self, clearJournal: bool) -> None:
         raise AssertionError("the library's dump file is not used")
@@ -368,7 +366,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
 
 def installed_source() -> str:
-    """SHA-256 over the names and SHA-256 of the installed library's modules, to be compared with ``STUDIED_SOURCE``."""
+    """The SHA-256 of the installed library's modules, for comparison with ``REVIEWED_SOURCE``."""
     modules = sorted(Path(library.__file__).parent.glob("*.py"))
     told = (f"{module.name} {hashlib.sha256(module.read_bytes()).hexdigest()}\n" for module in modules)
     return hashlib.sha256("".join(told).encode()).hexdigest()

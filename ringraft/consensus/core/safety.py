@@ -1,14 +1,13 @@
-"""The rules of the log that the library does not keep, as plain values without I/O.
+"""Log matching, follower progress and vote counting, as pure logic without I/O.
 
-``place`` decides what a follower does with entries (keep what matches, cut only at a conflict,
-never at or below the commit index), ``retreat`` how far leader and follower step back after a
-mismatch (a whole term at a time), ``Progress`` what a leader believes of one follower (moved only
-by answers that fit what was asked), ``Votes`` who voted (a set: a vote that comes twice counts
-once).
+- ``place`` decides how a follower handles entries. It keeps matching entries, truncates only at a conflict, and never
+  truncates a committed entry.
+- ``retreat`` backtracks after a mismatch, a whole term at a time.
+- ``Progress`` is the leader's view of one follower. Stale responses do not change it.
+- ``Votes`` counts each voter once per term.
 
-``Progress`` has three modes. PROBE: the place where the logs agree is not known yet, one question
-at a time. STREAM: it is known, entries follow each other without waiting. SNAPSHOT: the follower
-needs entries that are gone, so it is sent a snapshot.
+``Progress`` has three modes, like etcd's. In PROBE the matching index is unknown, and one request is sent at a time. In
+STREAM entries are pipelined. In SNAPSHOT the follower needs compacted entries and is sent a snapshot.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ from ringraft.consensus.core.messages import Append, Appended
 Value = TypeVar("Value", int, float)
 
 LogRecord = tuple[bytes, int, int]
-"""(command, index, term), as the library keeps its log."""
+"""(command, index, term), the library's form of a log entry."""
 
 
 class SafetyViolation(AssertionError):
-    """Something that a majority has agreed on would be undone. The node must stop."""
+    """A committed entry or an election result would be overturned. The node must stop."""
 
 
 class Log(Protocol):
-    """The part of a journal that is read here: consecutive entries, at least one."""
+    """A sequence of at least one consecutive log entry."""
 
     def __len__(self) -> int: ...
 
@@ -41,31 +40,31 @@ class Log(Protocol):
 
 
 class Placement(NamedTuple):
-    """What to do with the entries of an Append that was accepted."""
+    """The changes that an accepted Append makes to the follower's log."""
 
     cut_from: int | None
-    """Drop own entries from this index on first; None: nothing conflicts."""
+    """First delete the entries from this index on. None if there is no conflict."""
     entries: Sequence[LogRecord]
-    """Then add these."""
+    """Then append these entries."""
     matched: int
-    """Then both logs agree up to here."""
+    """The two logs then match up to this index."""
 
 
 class Mismatch(NamedTuple):
-    """The logs differ at or before the Append's ``prev_index``; look next at ``log_index``."""
+    """The logs differ at or before the Append's ``prev_index``. The leader should probe ``log_index`` next."""
 
     log_index: int
     log_term: int
 
 
 def place(log: Log, commit_index: int, message: Append) -> Placement | Mismatch:
-    """How the entries of ``message`` fit into ``log``; raises SafetyViolation instead of undoing a commit."""
+    """Match the entries of ``message`` against ``log``. Raises SafetyViolation if a committed entry conflicts."""
     first, last = log[0][1], log[-1][1]
     prev = message.prev_index
     entries = message.entries
     matched = prev + len(entries)
     if prev < first:
-        # What lies before the first entry is in a snapshot, so it is committed and the same here.
+        # Entries before the first are in a snapshot, so they are committed and match.
         entries = entries[first - prev :]
         prev = first
     elif prev > last:
@@ -101,10 +100,10 @@ def _mismatch(log: Log, index: int, term: int) -> Mismatch:
 
 
 def retreat(log: Log, index: int, term: int) -> int:
-    """The newest index not after ``index`` whose term is at most ``term``; the first one if none is.
+    """The highest index up to ``index`` whose term is at most ``term``, or the first index if there is none.
 
-    Terms never fall along a log, so everything between there and ``index`` cannot match an entry
-    of ``term`` or older: leader and follower skip a whole term in one exchange.
+    Terms never decrease along a log, so the skipped entries cannot match an entry of ``term`` or earlier. This lets
+    leader and follower skip a whole term per round trip.
     """
     first = log[0][1]
     end = min(index, log[-1][1]) - first + 1
@@ -112,7 +111,7 @@ def retreat(log: Log, index: int, term: int) -> int:
 
 
 def trailing(entries: Sequence[LogRecord], bytes_max: int) -> int:
-    """Where a log that ends with these may begin to hold about so many bytes of them."""
+    """The index from which the last of ``entries`` add up to about ``bytes_max`` bytes."""
     size = 0
     for command, index, _ in reversed(entries):
         size += len(command)
@@ -129,30 +128,30 @@ class Mode(StrEnum):
 
 @dataclass(slots=True)
 class Progress:
-    """What the leader believes of one follower's log."""
+    """The leader's view of one follower's log."""
 
     next_index: int
     match_index: int = 0
     mode: Mode = Mode.PROBE
     is_asked: bool = False
-    """PROBE: a question is out and its answer is awaited (or the next heartbeat)."""
+    """In PROBE mode: a probe was sent, and the next waits for its response or for the next heartbeat."""
     commit_sent: int = 0
-    """The commit index last told."""
+    """The last commit index sent."""
     last_contact_s: float | None = None
     round: int = 0
-    """The newest of the leader's rounds that it has answered."""
+    """The latest read-index round that the follower has answered."""
     bytes_on_way: int = 0
-    """Of the messages with entries that no answer covers yet."""
+    """The size of the unacknowledged messages with entries."""
     _on_way: deque[tuple[int, int]] = field(default_factory=deque)
-    """(last index, bytes) of each of them, oldest first."""
+    """(last index, bytes) of each unacknowledged message, oldest first."""
 
     def sent(self, last_index: int, size: int) -> None:
-        """A message of ``size`` bytes with entries up to ``last_index`` is on its way."""
+        """Record a sent message of ``size`` bytes with entries up to ``last_index``."""
         self._on_way.append((last_index, size))
         self.bytes_on_way += size
 
     def answered(self, answer: Appended, log: Log) -> None:
-        """Take an answer of the present term. What does not fit what was asked moves nothing."""
+        """Handle a response of the current term. Stale responses are ignored."""
         if answer.matched:
             if answer.log_index > self.match_index:
                 self.match_index = answer.log_index
@@ -167,14 +166,14 @@ class Progress:
         if self.mode is Mode.SNAPSHOT:
             return
         if answer.log_index == 0:
-            return  # refuses what this leader sent in an older term, without a look at the log
+            return  # rejects a message that this leader sent in an earlier term
         if self.mode is Mode.PROBE and answer.prev_index != self.next_index - 1:
-            return  # answers an earlier question
+            return  # answers an earlier probe
         if answer.prev_index <= self.match_index:
             if self.mode is not Mode.PROBE:
-                return  # from before the logs were known to agree there
-            # Asked on a new link whether it still holds what it acknowledged, it says no: its disk is another,
-            # or an older one. What is believed of it begins anew, so it does not count for what it lacks.
+                return  # sent before the logs were known to match there
+            # Probed on a new link, the follower lacks entries that it had acknowledged. Its disk was replaced or rolled
+            # back, so its earlier acknowledgements must not count.
             self.match_index = 0
         back = answer.log_index
         if back >= log[0][1]:
@@ -182,12 +181,12 @@ class Progress:
         self.probe_from(max(min(back, answer.prev_index - 1), self.match_index) + 1)
 
     def link_changed(self) -> None:
-        """What was on the way may be lost: ask again from what is known."""
+        """Probe again from the last known match, because messages in flight may have been lost."""
         is_known = self.mode is not Mode.PROBE and self.match_index > 0
         self.probe_from(self.match_index + 1 if is_known else self.next_index)
 
     def probe_from(self, next_index: int) -> None:
-        """Ask whether the logs agree before ``next_index``."""
+        """Switch to PROBE mode, starting before ``next_index``."""
         self.mode = Mode.PROBE
         self.is_asked = False
         self._go_on_from(next_index)
@@ -200,13 +199,13 @@ class Progress:
 
 @dataclass(slots=True)
 class Votes:
-    """Who voted for this node in ``term``."""
+    """The voters that voted for this node in ``term``."""
 
     term: int = 0
     voters: set[str] = field(default_factory=set)
 
     def is_new(self, voter: str, term: int) -> bool:
-        """Note a vote; False if this voter's vote in this term is already counted."""
+        """Record a vote. Returns False for a duplicate."""
         if term != self.term:
             self.term, self.voters = term, set()
         if voter in self.voters:
@@ -216,11 +215,11 @@ class Votes:
 
 
 def quorum_size(voters: Iterable[str]) -> int:
-    """A majority of the configured voters; nothing ever lowers it."""
+    """The size of a majority of the configured voters, reachable or not."""
     return len(set(voters)) // 2 + 1
 
 
 def agreed(values: Iterable[Value], quorum: int) -> Value:
-    """The largest value that ``quorum`` of those who count have reached; whoever is missing has reached nothing."""
+    """The highest value that at least ``quorum`` of ``values`` reach; 0 if there are too few values."""
     ranked = sorted(values, reverse=True)
     return ranked[quorum - 1] if len(ranked) >= quorum else 0

@@ -14,10 +14,15 @@ from ringraft.consensus.core.safety import quorum_size
 
 
 class Takeover:
-    """Counts the voters that answer after the leader has asked this node to take over."""
+    """Checks that the target of a leadership transfer can reach a majority before it campaigns.
+
+    The target raises its term without a pre-vote, which deposes the leader. If the target cannot reach a majority, the
+    cluster has no leader until the next election. So it first sends a pre-vote to every voter. They refuse it, because
+    they have a leader, but any response shows that the link works both ways. Voters of every version respond.
+    """
 
     def __init__(self, *, node_id: str, electorate: Electorate, host: LogHost, clock: Clock, patience_s: float) -> None:
-        """Answers later than ``patience_s`` do not count: the leader has gone on by then."""
+        """Responses later than ``patience_s`` are ignored, because the leader has abandoned the transfer by then."""
         self._node_id = node_id
         self._electorate = electorate
         self._host = host
@@ -35,7 +40,7 @@ class Takeover:
                 self._host.send(voter, encode(request))
 
     def completes_majority(self, peer_id: str, answer: PreVoted) -> bool:
-        """Take an answer. True once for each check: when a majority has answered in time."""
+        """Handle a response. Returns True once per check, when a majority has responded in time."""
         if answer.asked_term != self._term or self._clock.monotonic_s() >= self._until_s:
             return False
         if self._electorate.counts(peer_id):

@@ -1,9 +1,19 @@
-"""Mode ``bully``: the highest priority leads, with a lease from a majority of the voters, on the one log.
+"""The ``bully`` mode: the voter with the highest priority leads, under a lease from a majority of voters.
 
-The log elects a leader of its own; that is how a failure is noticed. Who holds the lease asks whoever leads
-the log to hand that over. It leads once it also leads the log and the entry that begins its epoch is applied
-at itself. Before, and as soon as either is over, it proposes nothing and answers no read: the lease alone
-justifies neither. DESIGN.md has the argument.
+Raft still elects its own leader, which is how failures are detected. The lease holder asks the Raft leader to transfer
+leadership to it. The holder accepts proposals and reads only while it is also the Raft leader and has applied the entry
+that begins its epoch.
+
+Safety comes from the log, not from the lease, which depends on clocks. Only the Raft leader can append, the state
+machine rejects entries of older epochs, and reads use Raft's read index. The lease only says which node *should* lead.
+A voter may therefore void a grant early in two cases:
+
+- The holder was the Raft leader, and the voter now follows another. A majority has moved to a newer term, so the old
+  holder can neither commit nor confirm a read.
+- The holder did not become the Raft leader within the time after which it releases the lease anyway.
+
+If the old holder becomes the Raft leader again, either a newer epoch has begun and it appends nothing, or its epoch is
+still the latest. So a failover takes as long as Raft's, not as long as a lease.
 """
 
 from __future__ import annotations
@@ -27,12 +37,12 @@ from ringraft.consensus.storage.lease_grant import read_grant, write_grant
 logger = logging.getLogger(__name__)
 
 ASKS_PER_START = 1 << 24
-"""Numbers of asks that one life of a node may use; they rise over its restarts."""
+"""The request numbers reserved for each incarnation of a node, so that they increase across restarts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """This voter's grant as somebody asked for it; ``is_granted`` is False when another has it."""
+    """The state of this voter's lease grant, as reported to a requester. ``is_granted`` is False after a refusal."""
 
     is_granted: bool
     holder: str
@@ -41,10 +51,10 @@ class Grant:
 
 
 class Bully:
-    """One node's mandate by lease. All methods are called on the event loop."""
+    """The leadership policy based on a leader lease. All methods are called on the event loop."""
 
     def __init__(self, footing: Footing, *, priority: int, times: Times) -> None:
-        """Raises JournalDamaged, DiskFailed: this voter cannot know what it granted."""
+        """Raises WalDamaged or DiskFailed if the stored grant cannot be read."""
         self._footing = footing
         self._times = times
         self._priority = priority
@@ -65,26 +75,26 @@ class Bully:
         self._is_leading = False
         self._stage = Stage.IDLE
         self._epoch = footing.replicated.epoch
-        """As of the last step."""
+        """The epoch as of the last step."""
         self._has_ended = False
         self._waiting: list[asyncio.Future[str]] = []
-        """Who waits for another leader."""
+        """Transfers that are waiting for another node to become the leader."""
 
-    # What is so
+    # State
 
     @property
     def lease(self) -> Lease | None:
-        """The lease, while this node holds it."""
+        """The lease, if this node holds it."""
         return self._core.lease(self._now_ms())
 
     @property
     def priorities(self) -> dict[str, int]:
-        """Of every voter that has been heard, and of this node."""
+        """The priorities of this node and of every voter that it has heard from."""
         return self._core.priorities
 
     @property
     def grant(self) -> Grant:
-        """To whom this voter has granted the lease; an empty holder: to nobody."""
+        """This voter's current grant. The holder is empty if there is none."""
         return self._grant_at(self._now_ms())
 
     def _grant_at(self, now_ms: int) -> Grant:
@@ -93,11 +103,11 @@ class Bully:
         return Grant(bool(left_ms), voter.kept.holder if left_ms else "", voter.kept.epoch, left_ms)
 
     def counts_on(self, voter: str) -> bool:
-        """Whether this node, as a holder, takes it that the voter's grant still runs."""
+        """Whether this node, as the holder, considers the grant of ``voter`` still valid."""
         return self._core.contender.counts_on(self._now_ms(), voter)
 
     def leads(self) -> bool:
-        """This node holds the lease, leads the log, and its epoch has begun here."""
+        """Whether this node holds the lease, is the Raft leader, and has begun its epoch."""
         log, entries = self._footing.log, self._footing.entries
         return log.is_leader() and self._held_epoch() is not None and entries.has_begun()
 
@@ -111,7 +121,7 @@ class Bully:
         return self.leads()
 
     def leader_id(self) -> str | None:
-        """Who leads: whose epoch began last, if it leads the log."""
+        """The Raft leader, if it began the latest epoch."""
         log_leader_id = self._footing.log.leader_id()
         if log_leader_id == self._footing.node_id:
             return log_leader_id if self.leads() else None
@@ -123,7 +133,7 @@ class Bully:
         leader_id = self.leader_id()
         if leader_id is not None:
             return NotLeader(leader_id)
-        return Unavailable("no_leader", "nobody holds the leader's lease and leads the log")
+        return Unavailable("no_leader", "no node is both the Raft leader and the holder of the leader lease")
 
     def leadership(self) -> Leadership:
         return Leadership(self.leader_id(), self._footing.replicated.epoch)
@@ -151,7 +161,7 @@ class Bully:
             begun=footing.replicated.epoch.number,
         )
 
-    # What arrives
+    # Inputs
 
     def take(self, peer_id: str, body: bytes) -> None:
         self._receive(peer_id, decode(body))
@@ -164,29 +174,31 @@ class Bully:
         self._core.rank_by(self._footing.priority(self._footing.node_id, self._priority))
         self._do(self._core.tick(self._now_ms(), self._view()))
         if self._epoch != self._footing.replicated.epoch:
-            # It is shown as the term, and a term does not fall when this node is started again.
+            # The epoch is reported as the term, so it must not decrease after a restart.
             self._epoch = self._footing.replicated.epoch
             self._footing.log.keep_commit_index()
         is_leading = self.leads()
         if self._is_leading and not is_leading:
-            self._footing.refuse_waiting(Unavailable("no_leader", "this node has lost the leader's lease or the log"))
+            self._footing.refuse_waiting(
+                Unavailable("no_leader", "this node has lost the leader lease or Raft leadership")
+            )
         if is_leading != self._is_leading:
             logger.info(
-                "%s action=bully_lead node=%s epoch=%d why=%s", "leads" if is_leading else "leads no more",
+                "%s action=bully_lead node=%s epoch=%d why=%s", "became the leader" if is_leading else "stepped down",
                 self._footing.node_id, self._footing.replicated.epoch.number, self._core.contender.why or "-",
             )  # fmt: skip
         self._is_leading = is_leading
         self._tell_waiting()
-        # A millisecond later, since the clock is read in whole ones.
+        # One millisecond later, because the clock is read in whole milliseconds.
         return (self._core.next_ms() + 1) / 1000
 
-    # What is to be done, in order
+    # Effects, carried out in order
 
     def _do(self, effects: Effects) -> None:
         if self._core.stage is not self._stage:
             self._stage = self._core.stage
             logger.info(
-                "is %s action=bully_stage node=%s epoch=%d why=%s", self._stage, self._footing.node_id,
+                "lease stage is now %s action=bully_stage node=%s epoch=%d why=%s", self._stage, self._footing.node_id,
                 self._core.voter.kept.epoch, self._core.contender.why or "-",
             )  # fmt: skip
         if effects.keep is not None or effects.send:
@@ -216,7 +228,7 @@ class Bully:
         self._footing.soon()
 
     def _keep(self, kept: Kept) -> None:
-        """Make it durable in a thread; what is to leave after it waits."""
+        """Persist the grant in a thread. Later messages wait until it is durable."""
         self._is_keeping = True
         footing = self._footing
         future = asyncio.get_running_loop().run_in_executor(
@@ -241,7 +253,7 @@ class Bully:
         self._footing.soon()
 
     def _hand_over(self, to: str) -> None:
-        """Let the holder have the log; one try at a time, the holder says again that it waits."""
+        """Transfer Raft leadership to the lease holder, one attempt at a time. The holder repeats its request."""
         if self._handing is None:
             self._handing = asyncio.ensure_future(self._footing.transfer(to, self._times.election_ms / 1000))
             self._handing.add_done_callback(self._handed)
@@ -252,15 +264,19 @@ class Bully:
         if error is not None and not isinstance(error, ProposalError):
             raise error
         if error is not None:
-            logger.info("the log stays action=bully_keeps_log node=%s: %s", self._footing.node_id, error)
+            logger.info(
+                "leadership transfer to the lease holder failed action=bully_keeps_log node=%s: %s",
+                self._footing.node_id,
+                error,
+            )
 
-    # What people ask
+    # Requests from the API
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Give the lease back, let ``to`` have the log, and wait until somebody else leads.
+        """Release the lease, transfer Raft leadership to ``to``, and wait until another node leads.
 
-        The highest that is able leads then, so ``to`` is refused unless it is that one; this node stands
-        again after a while. Raises NotLeader, Unavailable.
+        The eligible voter with the highest rank takes the lease, so any other ``to`` is refused. This node competes
+        again after ``settle_ms``. Raises NotLeader, Unavailable.
         """
         footing = self._footing
         if not self.leads():
@@ -269,14 +285,18 @@ class Bully:
             return to
         first = self._next_in_rank()
         if first is None or to not in (None, first):
-            # Refused before anything is given back: whoever asks expects that the old one stays.
-            why = f"{first} ranks higher and would lead" if first is not None else "nobody else has caught up"
-            who = f"{to} cannot take it: " if to is not None else ""
+            # Refuse before releasing anything. After a failed transfer the caller expects the same leader.
+            why = f"{first} ranks higher and would lead" if first is not None else "no other voter has caught up"
+            who = f"{to} cannot become the leader: " if to is not None else ""
             raise Unavailable("conflict", f"leadership stays at {footing.node_id}, {who}{why}")
         to = first
         now_ms = self._now_ms()
-        self._do(self._core.give_back(now_ms, self._view(), f"hands over to {to}", rest_ms=self._times.settle_ms))
-        footing.refuse_waiting(Unavailable("no_leader", f"leadership goes to {to}"))
+        self._do(
+            self._core.give_back(
+                now_ms, self._view(), f"transferring leadership to {to}", rest_ms=self._times.settle_ms
+            )
+        )
+        footing.refuse_waiting(Unavailable("no_leader", f"leadership is being transferred to {to}"))
         until_s = footing.clock.monotonic_s() + deadline_s
         try:
             await footing.transfer(to, deadline_s)
@@ -291,13 +311,13 @@ class Bully:
             async with asyncio.timeout(max(0.01, until_s - footing.clock.monotonic_s())):
                 leader_id = await waiting
         except TimeoutError:
-            raise Unavailable("conflict", "the log was handed over, and nobody holds the lease yet") from None
+            raise Unavailable("conflict", "Raft leadership was transferred, but no node holds the lease yet") from None
         if leader_id != to:
             raise Unavailable("conflict", f"{leader_id} ranks higher than {to} and leads now")
         return leader_id
 
     def _next_in_rank(self) -> str | None:
-        """The highest of the others that have caught up."""
+        """The highest-ranked other voter that has caught up."""
         ready = [voter for voter in self._footing.linked() if self._footing.follows_closely(voter)]
         told, priority = self.priorities, self._footing.priority
         return max(ready, key=lambda voter: Rank.of(priority(voter, told.get(voter, 0)), voter), default=None)
@@ -312,17 +332,17 @@ class Bully:
                 future.set_result(leader_id)
 
     async def ask(self, holder: str, *, priority: int | None, epoch: int, lease_ms: int) -> Grant:
-        """This voter's grant, asked for by another way than the log's links; durable when this returns.
+        """Handle a request for this voter's grant from the REST API. The result is durable when this returns.
 
-        Raises Unavailable: this mandate has ended meanwhile.
+        Raises Unavailable if the policy has ended meanwhile.
         """
         now_ms, core = self._now_ms(), self._core
         if priority is None:
             priority = core.priorities.get(holder, 0)
-        # As the holder's newest, or before any of its own: what it asks itself goes on as if nobody had asked for it.
+        # Reuse the holder's latest request number, or 0, so that its own numbered requests stay valid.
         number = core.voter.kept.number if core.voter.kept.holder == holder else 0
         answer = core.ask(now_ms, self._view(), holder, Ask(number, priority, epoch, lease_ms, 0)).message
-        # A grant that stands already runs anew for as long as it was given, however long was asked for.
+        # An existing grant is renewed for its original duration, whatever was requested.
         left_ms = core.voter.left_ms(now_ms)
         self._do(core.take_effects())
         await self._all_kept()
@@ -331,10 +351,7 @@ class Bully:
         return Grant(False, answer.holder, answer.epoch, answer.left_ms)
 
     async def renew(self, holder: str, *, epoch: int, lease_ms: int | None) -> Grant:
-        """This voter's grant for longer, asked for as in ``ask``; None: for as long as it was given.
-
-        Raises Unavailable.
-        """
+        """Renew this voter's grant for the REST API. A ``lease_ms`` of None keeps the duration. Raises Unavailable."""
         now_ms = self._now_ms()
         is_renewed = self._core.voter.renewed(now_ms, self._view(), holder, epoch, lease_ms)
         grant = replace(self._grant_at(now_ms), is_granted=is_renewed)
@@ -343,7 +360,7 @@ class Bully:
         return grant
 
     def announced(self, holder: str, *, epoch: int, priority: int) -> bool:
-        """Another says by another way that it holds the lease; False when a newer epoch is known here."""
+        """Handle a leader announcement from the REST API. Returns False if it is stale or not from another voter."""
         known = max(self._footing.replicated.epoch.number, self._core.voter.kept.epoch)
         if holder not in self._footing.voters() or holder == self._footing.node_id or epoch < known:
             return False
@@ -352,12 +369,12 @@ class Bully:
         return True
 
     def greeted(self, node_id: str, *, priority: int) -> None:
-        """Another says by another way that it is there."""
+        """Record a voter's priority from a heartbeat of the REST API."""
         if node_id in self._footing.voters() and node_id != self._footing.node_id:
             self._core.priorities[node_id] = priority
 
     async def release(self, holder: str) -> Grant:
-        """Give a holder's grant back. Raises Unavailable."""
+        """Release the grant of ``holder``. Raises Unavailable."""
         self._core.voter.released(holder, self._core.voter.kept.number)
         self._do(self._core.take_effects())
         await self._all_kept()
@@ -368,7 +385,9 @@ class Bully:
             self._kept.clear()
             await self._kept.wait()
         if self._has_ended:
-            raise Unavailable("no_leader", "this voter grants nothing: the mode was changed, or the node stops")
+            raise Unavailable(
+                "no_leader", "this voter cannot grant the lease: the mode changed or the node is stopping"
+            )
 
     def end(self) -> None:
         self._has_ended = True

@@ -1,19 +1,19 @@
-"""One node's way to the lease: ask the higher ones, ask the voters, hold, renew, give back.
+"""The candidate's side of the leader lease: inquire, request grants, hold, renew and release.
 
-- It stands when it is able to lead, the log has a leader, and nobody above it leads. Below it
-  somebody may lead: then it stands once it has been able for a while, so that a node that comes and
-  goes does not take the lease each time.
-- It asks every voter it reaches whether somebody higher is able, and waits a moment for those who do
-  not answer. A higher one that is able stands itself. Unless it leads the log it goes on only when a
-  majority has answered, and who has no grant to give does not: an ask that cannot win still takes grants
-  from the holder.
-- Then it asks all voters for their grant. It holds the lease once a majority of the configured
-  voters has agreed to one and the same epoch: the highest that a majority has granted. Those who
-  granted an older one are asked again with that epoch, so that none of them can give it to another.
-- The holder counts each grant from before it asked, shortened by how far clocks may drift apart.
-- When the voters change, a majority of those before renews it until a majority of the new ones has: a voter
-  that was just admitted grants nothing for a whole lease. No epoch is ever won so.
-- A holder that does not lead the log for as long as an election may take gives the lease back.
+- A node becomes a candidate when it is eligible, Raft has a leader, and no higher-ranked node leads. To replace a
+  lower-ranked leader it must have been eligible for ``settle_ms``, so that a flapping node does not keep taking the
+  lease.
+- The candidate first asks the reachable voters whether a higher-ranked node is eligible. Such a node becomes the
+  candidate instead. The inquiry is also a pre-vote, because a request that cannot win would still take grants from the
+  holder. Only voters that could grant respond, and only the Raft leader continues without a majority.
+- The candidate then requests a grant from every voter. It holds the lease once a majority has granted the *same* epoch.
+  Voters that granted a lower epoch are asked again with the highest. Otherwise two candidates could reach the same
+  epoch through different majorities.
+- The holder measures each grant from the time of its request, shortened by the maximum clock drift.
+- After a membership change, the old configuration renews the lease until a majority of the new one has. A new voter
+  grants nothing for a full lease, so a growing cluster would otherwise have no leader. This only extends an epoch that
+  is already won.
+- A holder that does not become the Raft leader within ``election_ms`` releases the lease.
 """
 
 from __future__ import annotations
@@ -42,32 +42,32 @@ FOREVER = 1 << 62
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """How long things take, in milliseconds; ``drift_max`` is the largest error of a clock's rate (0.01: 1 %)."""
+    """The lease timers in milliseconds. ``drift_max`` is the largest error in a clock's rate (0.01 is 1%)."""
 
     lease_ms: int = 10_000
     renew_ms: int = 2_000
     election_ms: int = 1_000
     settle_ms: int = 5_000
-    """A candidate that is above who leads has been able for so long."""
+    """How long a node must be eligible before it replaces a lower-ranked leader."""
     drift_max: float = 0.01
 
     def shortened(self, duration_ms: int) -> int:
-        """What one clock may count so that no other has counted ``duration_ms`` meanwhile."""
+        """A local duration that ends before ``duration_ms`` has passed on any other node's clock."""
         return int(duration_ms * (1 - self.drift_max) / (1 + self.drift_max))
 
     @property
     def answer_ms(self) -> int:
-        """How long a higher one may take to answer."""
+        """How long a candidate waits for a higher-ranked node to respond."""
         return self.election_ms // 5
 
     @property
     def heartbeat_ms(self) -> int:
-        """How often voters tell each other that they are there."""
+        """The interval between the policy's heartbeats."""
         return self.election_ms // 4
 
 
 class Stage(StrEnum):
-    """Where a contender stands."""
+    """The candidate's progress toward the lease."""
 
     IDLE = "idle"
     INQUIRING = "inquiring"
@@ -77,59 +77,59 @@ class Stage(StrEnum):
 
 @dataclass(slots=True)
 class Grants:
-    """What voters have granted this candidate since it began to ask."""
+    """The grants that a candidate has collected in its current attempt."""
 
     epoch: int = 0
-    """The one that a majority is to agree to."""
+    """The epoch that a majority must agree on."""
     first_number: int = 0
     asked_ms: dict[int, int] = field(default_factory=dict)
-    """When each ask was sent."""
+    """The send time of each request, by request number."""
     granted: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """Voter to (epoch, when the ask was sent that it granted last)."""
+    """For each voter: (epoch, send time of the last request that it granted)."""
     refused: set[str] = field(default_factory=set)
-    """Voters that refused the newest ask."""
+    """The voters that refused the latest request."""
     voters: tuple[str, ...] = ()
-    """Those of whom a majority has granted the lease as it runs now."""
+    """The configuration in which a majority granted the current lease."""
 
     def since_ms(self, voters: tuple[str, ...]) -> int | None:
-        """When the ask was sent since which a majority agrees to ``epoch``; None: none does."""
+        """The latest request time from which a majority has granted ``epoch``; None without a majority."""
         quorum = quorum_size(voters)
         agreeing = [ms + 1 for voter, (epoch, ms) in self.granted.items() if voter in voters and epoch == self.epoch]
         return agreed(agreeing, quorum) - 1 if self.epoch and len(agreeing) >= quorum else None
 
     def is_refused_by(self, voters: tuple[str, ...]) -> bool:
-        """So many of these have refused the newest ask that the rest is no majority."""
+        """Whether so many of ``voters`` refused the latest request that the rest are no majority."""
         return len(set(voters) - self.refused) < quorum_size(voters)
 
 
 class Contender:
-    """One node's part as a candidate and holder. Instants are of its own monotonic clock, in milliseconds."""
+    """One node's state as a lease candidate and holder. Times are local monotonic milliseconds."""
 
     def __init__(self, node_id: str, *, priority: int, times: Times, voter: Voter, first_number: int) -> None:
-        """``first_number`` is above every number that an earlier life of this node has used."""
+        """``first_number`` must exceed every request number of this node's earlier incarnations."""
         self.node_id = node_id
         self.rank = Rank.of(priority, node_id)
         self.stage = Stage.IDLE
         self.sent: list[tuple[str, Message]] = []
-        """What is to be sent, in order; the caller takes it."""
+        """Outgoing messages in order. The caller drains the list."""
         self.rival: tuple[str, Victory] | None = None
-        """Who said last that it holds the lease."""
+        """The last other node that announced that it holds the lease."""
         self.spoken: set[str] = set()
-        """Who has said whether it holds the lease since this node is able."""
+        """The voters that have reported whether they hold the lease since this node became eligible."""
         self.why = ""
-        """Why the stage was left last; for the log."""
+        """The reason for the last change of stage, for logging."""
         self._times = times
         self._voter = voter
         self._number = first_number
         self._grants = Grants()
         self._end_ms = 0
-        """While holding: when the lease ends here."""
+        """While holding: the local time at which the lease expires."""
         self._until_ms = FOREVER
-        """When the present stage has taken too long."""
+        """The timeout of the current stage."""
         self._rests_until_ms = 0
-        """It gave a lease back, or found somebody higher: until then it does not stand."""
+        """The end of the backoff after releasing the lease or yielding to a higher-ranked node."""
         self._is_given_back = False
-        """It rests because it could not lead: others need not wait for it."""
+        """The backoff follows a release, so other candidates need not wait for this node."""
         self._able_since_ms: int | None = None
         self._leads_log = False
         self._not_leading_since_ms: int | None = None
@@ -140,23 +140,23 @@ class Contender:
         self._answered: set[str] = set()
         self._inquired_ms = 0
 
-    # What is so
+    # State
 
     def epoch(self, now_ms: int) -> int | None:
-        """The epoch under which this node holds the lease now."""
+        """The epoch of the lease, if this node holds it."""
         return self._grants.epoch if self.stage is Stage.HOLDING and now_ms < self._end_ms else None
 
     def left_ms(self, now_ms: int) -> int:
-        """How long this node still holds the lease without another renewal."""
+        """The time until the lease expires without a renewal."""
         return max(0, self._end_ms - now_ms) if self.stage is Stage.HOLDING else 0
 
     def counts_on(self, now_ms: int, voter: str) -> bool:
-        """Whether this voter has granted the epoch and, as far as this node knows, not to another since."""
+        """Whether ``voter`` has granted the current epoch and that grant has not expired."""
         epoch, asked_ms = self._grants.granted.get(voter, (0, 0))
         return epoch == self._grants.epoch > 0 and now_ms < asked_ms + self._times.shortened(self._times.lease_ms)
 
     def next_ms(self) -> int:
-        """When ``tick`` has something to do though nothing arrives."""
+        """The time at which ``tick`` must next be called."""
         if self.stage is Stage.IDLE:
             return self._announce_at_ms
         ends = [self._announce_at_ms]
@@ -179,11 +179,14 @@ class Contender:
         return view.is_able and is_rested and self._may_win(now_ms, view, view.linked)
 
     def _may_win(self, now_ms: int, view: LogView, others: Set[str]) -> bool:
-        """With the grants of these and its own. Who leads the log may always try: nobody else leads meanwhile."""
+        """Whether ``others`` and this node are a majority.
+
+        The Raft leader may always try, as it displaces no leader.
+        """
         count = len(others & set(view.voters)) + self._voter.may_grant(now_ms, view, self.node_id)
         return view.leader_id == self.node_id or count >= quorum_size(view.voters)
 
-    # What time and the log bring
+    # Timers
 
     def tick(self, now_ms: int, view: LogView) -> None:
         if not view.is_able:
@@ -197,15 +200,15 @@ class Contender:
             case Stage.INQUIRING:
                 self._go_on_inquiring(now_ms, view)
             case Stage.ASKING if now_ms >= self._until_ms:
-                self._give_back(now_ms, view, "no majority has granted it in time")
+                self._give_back(now_ms, view, "no majority granted the lease in time")
             case Stage.ASKING if now_ms >= self._ask_again_at_ms:
-                # Whoever refused may have learned of the log's new leader meanwhile.
+                # Voters that refused may have learned of the new Raft leader since.
                 self._send_ask(now_ms, tuple(v for v in view.voters if v not in self._grants.granted), 0)
             case Stage.HOLDING:
                 self._hold(now_ms, view)
         leads_log, self._leads_log = self._leads_log, view.leader_id == self.node_id
         if now_ms >= self._announce_at_ms or (self._leads_log and not leads_log):
-            # Others wait for the word of whoever has come to lead the log.
+            # The other voters wait to hear whether a new Raft leader holds the lease.
             self._announce(now_ms, view)
 
     def _should_stand(self, now_ms: int, view: LogView) -> bool:
@@ -214,7 +217,7 @@ class Contender:
         assert self._able_since_ms is not None
         able_ms = now_ms - self._able_since_ms
         if view.leader_id not in (self.node_id, *self.spoken) and able_ms < 2 * self._times.heartbeat_ms:
-            return False  # It may hold the lease and not have said so yet.
+            return False  # The Raft leader may hold the lease and not have announced it yet.
         others = [Rank.of(message.priority, name) for name, message in self._leading_rival(view)]
         if self._voter.kept.holder != self.node_id and self._voter.standing(now_ms, view) is None:
             others.append(self._voter.rank)
@@ -223,13 +226,13 @@ class Contender:
         return self.rank > max(others) and able_ms >= self._times.settle_ms
 
     def _leading_rival(self, view: LogView) -> list[tuple[str, Victory]]:
-        """Who says that it holds the lease, if it also leads the log."""
+        """The announced lease holder, if it is another node and also the Raft leader."""
         rival = self.rival
         return [rival] if rival is not None and rival[0] == view.leader_id and rival[0] != self.node_id else []
 
     def _hold(self, now_ms: int, view: LogView) -> None:
         if now_ms >= self._end_ms:
-            self._leave("the lease ran out")
+            self._leave("the lease expired")
             return
         if view.begun > self._grants.epoch:
             self._leave("a newer epoch has begun")
@@ -239,14 +242,14 @@ class Contender:
         elif self._not_leading_since_ms is None:
             self._not_leading_since_ms = now_ms
         elif now_ms - self._not_leading_since_ms >= self._patience_ms:
-            self._give_back(now_ms, view, "did not come to lead the log")
+            self._give_back(now_ms, view, "did not become the Raft leader in time")
             return
         if now_ms >= self._renew_at_ms:
             self._send_ask(now_ms, view.voters, self._grants.epoch)
             self._grants.refused.clear()
             self._renew_at_ms = now_ms + self._times.renew_ms
 
-    # Standing
+    # Campaigning
 
     def _inquire(self, now_ms: int, view: LogView) -> None:
         self._number += 1
@@ -258,16 +261,16 @@ class Contender:
         self._go_on_inquiring(now_ms, view)
 
     def _go_on_inquiring(self, now_ms: int, view: LogView) -> None:
-        """All get a moment to answer, a majority as long as an election may take."""
+        """Wait ``answer_ms`` for all voters to respond, and up to ``election_ms`` for a majority."""
         may_win = self._may_win(now_ms, view, self._answered)
         self._until_ms = self._inquired_ms + (self._times.answer_ms if may_win else self._times.election_ms)
         if may_win and (not self._unanswered or now_ms >= self._until_ms):
             self._ask(now_ms, view)
         elif now_ms >= self._until_ms:
-            self._give_back(now_ms, view, "no majority that could grant it has answered")
+            self._give_back(now_ms, view, "no majority answered the inquiry")
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
-        """A candidate asks whether somebody higher is able."""
+        """Answer another candidate's inquiry."""
         stands = self.rank > Rank.of(inquiry.priority, peer_id) and self._is_ready(now_ms, view)
         if stands or peer_id == view.leader_id or self._voter.may_grant(now_ms, view, peer_id):
             self._send(peer_id, Response(inquiry.number, stands))
@@ -275,20 +278,20 @@ class Contender:
             self._inquire(now_ms, view)
 
     def responded(self, now_ms: int, view: LogView, peer_id: str, response: Response) -> None:
-        """One that was asked answers."""
+        """Handle the response to an inquiry."""
         if self.stage is not Stage.INQUIRING or response.number != self._number:
             return
         self._unanswered.discard(peer_id)
         self._answered.add(peer_id)
         if response.stands:
-            self._leave(f"{peer_id} is higher and stands itself")
+            self._leave(f"{peer_id} ranks higher and is a candidate")
             self._rests_until_ms, self._is_given_back = now_ms + self._times.election_ms, False
         else:
             self._go_on_inquiring(now_ms, view)
 
     def _ask(self, now_ms: int, view: LogView) -> None:
         if not view.is_able:
-            self._leave("is not able any more")
+            self._leave("no longer eligible")
             return
         self.stage = Stage.ASKING
         self._until_ms = now_ms + self._times.election_ms
@@ -298,7 +301,7 @@ class Contender:
     def _send_ask(self, now_ms: int, voters: tuple[str, ...], epoch: int) -> None:
         self._number += 1
         self._ask_again_at_ms = now_ms + self._times.answer_ms
-        # Asks older than a lease prove nothing any more.
+        # Grants of requests older than a lease have already expired.
         asked = self._grants.asked_ms
         self._grants.asked_ms = {n: ms for n, ms in asked.items() if now_ms - ms < self._times.lease_ms}
         self._grants.asked_ms[self._number] = now_ms
@@ -307,7 +310,7 @@ class Contender:
             self._send(voter, ask)
 
     def granted(self, now_ms: int, view: LogView, peer_id: str, answer: Granted) -> None:
-        """A voter grants what was asked."""
+        """Handle a voter's grant."""
         grants = self._grants
         asked_ms = grants.asked_ms.get(answer.number)
         if self.stage not in (Stage.ASKING, Stage.HOLDING) or asked_ms is None:
@@ -322,7 +325,7 @@ class Contender:
             self._agree(now_ms, view)
 
     def _agree(self, now_ms: int, view: LogView) -> None:
-        """A majority has granted: let it agree to the highest of its epochs."""
+        """After a majority has granted, make it agree on the highest of its epochs."""
         grants = self._grants
         highest = max(epoch for voter, (epoch, _) in grants.granted.items() if voter in view.voters)
         if highest > grants.epoch:
@@ -349,31 +352,31 @@ class Contender:
         return 0 if since_ms is None else since_ms + self._times.shortened(self._times.lease_ms)
 
     def refused(self, now_ms: int, view: LogView, peer_id: str, answer: Refused) -> None:
-        """A voter refuses what was asked."""
+        """Handle a voter's refusal."""
         grants = self._grants
-        # A candidate asks again until its time is over; a holder that a majority refuses is one no more.
+        # A candidate retries until its timeout. A holder that a majority refuses loses the lease.
         if self.stage is not Stage.HOLDING or answer.number != self._number:
             return
         grants.refused.add(peer_id)
         if grants.is_refused_by(view.voters) and grants.is_refused_by(grants.voters):
-            self._give_back(now_ms, view, f"{', '.join(sorted(grants.refused))} refused it")
+            self._give_back(now_ms, view, f"{', '.join(sorted(grants.refused))} refused to renew the lease")
 
-    # Ends
+    # Releasing
 
     def give_back(self, now_ms: int, view: LogView, reason: str, rest_ms: int) -> None:
-        """Hold and ask for nothing any more, and do not stand for so long."""
+        """Release the lease and back off for ``rest_ms``."""
         self._give_back(now_ms, view, reason)
         self._rests_until_ms = now_ms + rest_ms
 
     def stand_again(self) -> None:
-        """Rest no longer."""
+        """End the backoff."""
         self._rests_until_ms = 0
 
     def _give_back(self, now_ms: int, view: LogView, reason: str) -> None:
         for voter in view.voters:
             self._send(voter, Release(self._number))
         self._leave(reason)
-        # Each voter another time, so that two do not go on splitting the voters between them.
+        # Each voter backs off for a different time, so that two candidates do not keep splitting the grants.
         place = view.voters.index(self.node_id) if self.node_id in view.voters else 0
         rest_ms = self._times.election_ms * (len(view.voters) + place) // max(1, len(view.voters))
         self._rests_until_ms, self._is_given_back = now_ms + rest_ms, True
@@ -384,21 +387,21 @@ class Contender:
         self._grants = Grants()
         self._end_ms, self._until_ms, self._not_leading_since_ms = 0, FOREVER, None
 
-    # Who is there
+    # Announcements
 
     def lost_to(self, now_ms: int, view: LogView, peer_id: str, message: Victory) -> bool:
-        """Another holds the lease. True: it may be handed the log, if this node leads that."""
+        """Handle another node's announcement that it holds the lease. Returns False if its epoch is stale."""
         own = self._grants.epoch if self.stage is Stage.HOLDING else 0
         if message.epoch < max(own, view.begun):
             return False
         self.spoken.add(peer_id)
         self.rival = (peer_id, message)
         if own:
-            self._leave(f"{peer_id} holds a newer one")
+            self._leave(f"{peer_id} holds a newer lease")
         return True
 
     def heard_without(self, peer_id: str) -> None:
-        """Another says that it holds no lease."""
+        """Record that ``peer_id`` does not hold the lease."""
         self.spoken.add(peer_id)
         if self.rival is not None and self.rival[0] == peer_id:
             self.rival = None

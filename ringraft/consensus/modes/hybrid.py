@@ -1,9 +1,9 @@
-"""Mode ``hybrid``: the log elects its leader, and the leader hands it to the highest priority that is fit for it.
+"""The ``hybrid`` mode: Raft elects a leader, which transfers leadership to the eligible voter of highest priority.
 
-Fit: it says that it is there, its copy counts, and it has caught up. It must have been so for a while, and that
-while doubles each time it led and did not for long, so that a voter that comes and goes does not take
-leadership along. A voter that hears no majority says nothing to the leader: it could not be elected, and its
-try would end the leader's term.
+A voter is eligible if it sends heartbeats, counts toward the quorum and has caught up. It must stay eligible for
+``settle_ms`` first. That delay doubles each time the voter loses leadership quickly, so that a flapping voter does not
+keep taking it. A voter that cannot reach a majority sends the leader no heartbeats, because its election would end the
+leader's term and then fail.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from ringraft.consensus.modes.wire import decode, encode
 logger = logging.getLogger(__name__)
 
 SILENT_HEARTBEATS = 3
-"""A voter that says nothing for so many heartbeats is not fit."""
+"""A voter that misses this many heartbeats is not eligible."""
 DOUBLINGS_MAX = 6
-"""Of the while that a voter must have been fit: from five seconds to five minutes."""
+"""The limit on doublings of the settle time: from five seconds to about five minutes."""
 
 
 @dataclass(slots=True)
 class Peer:
-    """What the leader knows of one voter's fitness."""
+    """One voter's eligibility for leadership."""
 
     priority: int = 0
     heard_ms: int = 0
     fit_since_ms: int | None = None
     failures: int = 0
-    """How often in a row it led and did not for long, or did not take what it was handed."""
+    """The number of consecutive short leaderships and failed transfers."""
 
 
 class Hybrid:
-    """One node's mandate by term, steered to the highest priority. All methods are called on the event loop."""
+    """The leadership policy that moves Raft leadership to the highest priority. Called on the event loop."""
 
     def __init__(self, footing: Footing, *, priority: int, times: Times) -> None:
         self._footing = footing
@@ -49,9 +49,9 @@ class Hybrid:
         self._said_ms = -times.heartbeat_ms
         self._handing: asyncio.Future[str] | None = None
         self._led_by: tuple[str, int] | None = None
-        """Who has led the log since when, as this node hears it; a time without a leader changes nothing."""
+        """The last known Raft leader and the time at which it was first seen."""
         self.handovers = 0
-        """How often this node has handed leadership to a higher one."""
+        """The number of successful transfers to a higher priority."""
 
     def number(self, term: int) -> int | None:
         return term
@@ -85,7 +85,7 @@ class Hybrid:
         return (self._said_ms + self._times.heartbeat_ms + 1) / 1000
 
     def _beat(self, now_ms: int) -> None:
-        """Say that this node is there: to the leader only if it could be elected, to the others so that they know."""
+        """Send heartbeats. The leader gets one only if this node could win an election."""
         footing, body = self._footing, encode(Heartbeat(self._priority))
         linked = sorted(footing.linked())
         votes = 1 + sum(footing.roll.counts(voter) and self._hears(voter, now_ms) for voter in linked)
@@ -99,7 +99,7 @@ class Hybrid:
         return peer is not None and now_ms - peer.heard_ms <= SILENT_HEARTBEATS * self._times.heartbeat_ms
 
     def _watch_leader(self, now_ms: int) -> None:
-        """Every node sees how long each leader keeps leadership, so all who may hand it on know."""
+        """Track how long each leader lasts. Every node does this, since any of them may become the leader."""
         leader_id = self._footing.live_leader_id()
         if leader_id is None or (self._led_by is not None and self._led_by[0] == leader_id):
             return
@@ -113,7 +113,7 @@ class Hybrid:
             peer.fit_since_ms = None
 
     def _patience_ms(self, peer: Peer) -> int:
-        """How long this voter must have been fit."""
+        """How long this voter must be eligible before it is given leadership."""
         return self._times.settle_ms << peer.failures
 
     def _steer(self, now_ms: int) -> None:
@@ -130,7 +130,7 @@ class Hybrid:
             if rank > own:
                 due_ms[rank, voter] = peer.fit_since_ms + self._patience_ms(peer)
         if due_ms and self._handing is None:
-            # One that is higher still and nearly due is waited for: each step of a ladder costs an election.
+            # Wait for a higher-ranked voter that is almost due, because each transfer costs an election.
             last_ms = max(now_ms, min(due_ms.values()) + self._times.settle_ms)
             rank, to = max(one for one, at_ms in due_ms.items() if at_ms <= last_ms)
             if due_ms[rank, to] <= now_ms:
@@ -139,7 +139,9 @@ class Hybrid:
     def _hand_over(self, to: str) -> None:
         peer = self._peers[to]
         peer.fit_since_ms = None
-        logger.info("hands over to a higher priority action=hybrid_steer node=%s to=%s", self._footing.node_id, to)
+        logger.info(
+            "transferring leadership to a higher priority action=hybrid_steer node=%s to=%s", self._footing.node_id, to
+        )
         self._handing = asyncio.ensure_future(self._footing.transfer(to, self._times.election_ms / 1000))
         self._handing.add_done_callback(lambda future: self._handed(peer, future))
 
@@ -152,11 +154,11 @@ class Hybrid:
             self.handovers += 1
             return
         peer.failures = min(peer.failures + 1, DOUBLINGS_MAX)
-        logger.info("leadership stays action=hybrid_stays node=%s: %s", self._footing.node_id, error)
+        logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._footing.node_id, error)
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Hand leadership over; a higher priority that is fit takes it again after a while."""
+        """Transfer leadership. An eligible voter of higher priority takes it back after the settle time."""
         return await self._footing.transfer(to, deadline_s)
 
     def end(self) -> None:
-        """It holds nothing."""
+        """This policy holds no resources."""

@@ -1,4 +1,4 @@
-"""One node's voter and candidate together: what arrives and when goes in, what to keep and to send comes out."""
+"""One node's lease voter and lease candidate as a pure state machine: messages and time in, effects out."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ from ringraft.state.model import record
 
 @record
 class Effects:
-    """What an input comes to. ``keep`` is durable BEFORE anything of ``send`` leaves, or of later effects."""
+    """The result of one input. ``keep`` must be durable before ``send`` or any later effect is carried out."""
 
     keep: Kept | None
     send: tuple[tuple[str, Message], ...]
-    """(to, message) in order; what is for this node itself comes back to it as from any other."""
+    """(recipient, message) in order. Messages to this node are delivered like any other."""
     hand_over_to: str | None = None
-    """This node leads the log, and another holds the lease: let it have the log."""
+    """This node is the Raft leader and must transfer leadership to this lease holder."""
 
 
 class Lease(NamedTuple):
-    """The lease as this node holds it."""
+    """A lease that this node holds."""
 
     epoch: int
     left_ms: int
 
 
 class ElectionCore:
-    """A node's part in the election. Every instant is of its own monotonic clock, in milliseconds."""
+    """One node's state in the lease election. Times are local monotonic milliseconds."""
 
     def __init__(
         self, node_id: str, *, priority: int, times: Times, kept: Kept, now_ms: int, first_number: int
@@ -52,15 +52,15 @@ class ElectionCore:
             node_id, priority=priority, times=times, voter=self.voter, first_number=max(first_number, kept.number)
         )
         self.priorities: dict[str, int] = {node_id: priority}
-        """Of each voter, as it said last."""
+        """Each voter's last reported priority."""
         self.heard_ms: dict[str, int] = {}
-        """When each other voter was heard last."""
+        """The time of the last message from each other voter."""
         self.ground: Ground | None = None
-        """Why this voter granted last."""
+        """The reason for this voter's last grant."""
         self._durable = kept
 
     def lease(self, now_ms: int) -> Lease | None:
-        """The lease, while this node holds it."""
+        """The lease, if this node holds it."""
         epoch = self.contender.epoch(now_ms)
         return None if epoch is None else Lease(epoch, self.contender.left_ms(now_ms))
 
@@ -69,23 +69,23 @@ class ElectionCore:
         return self.contender.stage
 
     def rank_by(self, priority: int) -> None:
-        """Stand with another priority from now on."""
+        """Set this node's priority."""
         if priority != self.contender.rank.priority:
             self.contender.rank = Rank.of(priority, self.node_id)
         self.priorities[self.node_id] = priority
 
     def next_ms(self) -> int:
-        """When ``tick`` is due at the latest."""
+        """The time at which ``tick`` must next be called."""
         return self.contender.next_ms()
 
     def tick(self, now_ms: int, view: LogView) -> Effects:
-        """Time has passed, or the log has changed."""
+        """Advance the timers and observe the log."""
         self.voter.see(now_ms, view)
         self.contender.tick(now_ms, view)
         return self._effects()
 
     def receive(self, now_ms: int, view: LogView, peer_id: str, message: Message) -> Effects:
-        """A message of ``peer_id``, which may be this node."""
+        """Handle a message from ``peer_id``, which may be this node."""
         self.voter.see(now_ms, view)
         contender, hand_over_to = self.contender, None
         if peer_id != self.node_id:
@@ -116,23 +116,23 @@ class ElectionCore:
         return self._effects(hand_over_to)
 
     def ask(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
-        """This voter's answer; ``Effects.keep`` of ``take_effects`` must be durable before it is told."""
+        """Answer a lease request. ``take_effects().keep`` must be durable before the answer is sent."""
         answer = self.voter.asked(now_ms, view, candidate, ask)
         if answer.ground is not None:
             self.ground = answer.ground
         return answer
 
     def give_back(self, now_ms: int, view: LogView, reason: str, *, rest_ms: int) -> Effects:
-        """Let go of the lease, and do not stand for so long."""
+        """Release the lease and back off for ``rest_ms``."""
         self.contender.give_back(now_ms, view, reason, rest_ms)
         return self._effects()
 
     def stand_again(self) -> None:
-        """Rest no longer."""
+        """End the backoff."""
         self.contender.stand_again()
 
     def take_effects(self) -> Effects:
-        """What earlier inputs left to do."""
+        """Return the pending effects of earlier inputs."""
         return self._effects()
 
     def _effects(self, hand_over_to: str | None = None) -> Effects:

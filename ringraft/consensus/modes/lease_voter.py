@@ -1,11 +1,10 @@
-"""A voter's grant: to whom, under which epoch, and until when.
+"""The voter's side of the leader lease: grants it to one holder per epoch, for a limited time.
 
-A voter grants when it has granted nobody, when the grant ran out, or to a higher priority. A grant
-is also none when it is of no use to its holder any more: the holder led the log, and this voter now
-hears another lead it in a newer term; or the holder never came to lead it in the time within which
-it gives such a lease back by itself. DESIGN.md says why neither endangers anything.
+A voter grants the lease if it has no grant, if its grant has expired, or to a higher priority. A grant is also void
+once its holder cannot use it: another node has replaced the holder as the Raft leader, or the holder never became the
+Raft leader in time. ``bully.py`` explains why that is safe.
 
-``kept`` is what must be durable before an answer leaves; the caller sees to that.
+The caller must make ``stored`` durable before it sends a response.
 """
 
 from __future__ import annotations
@@ -18,37 +17,37 @@ from ringraft.state.model import record
 
 
 class Kept(NamedTuple):
-    """What a voter must not forget. ``holder`` is empty when nobody has its grant."""
+    """A voter's persistent lease grant. ``holder`` is empty if there is no grant."""
 
     epoch: int = 0
-    """The newest it has granted or agreed to."""
+    """The highest epoch that the voter has granted."""
     holder: str = ""
     priority: int = 0
     lease_ms: int = 0
     number: int = 0
-    """The holder's ask that was granted last. A renewal's need not be durable."""
+    """The number of the last granted request. A renewal changes only this field and need not be durable."""
 
     def is_renewal_of(self, other: Kept) -> bool:
-        """Nothing but ``number`` may differ."""
+        """Whether the two grants differ at most in ``number``."""
         return self[:-1] == other[:-1]
 
 
 class Ground(StrEnum):
-    """Why a voter grants."""
+    """The reason for which a voter grants the lease."""
 
     NONE = "none"
-    """Nobody has its grant."""
+    """The voter has no grant."""
     EXPIRED = "expired"
     HIGHER = "higher"
     """The candidate ranks higher than the holder."""
     HOLDER = "holder"
-    """It is the holder itself: a renewal, or its next life."""
+    """The candidate is the current holder, renewing or restarted."""
     DEPOSED = "deposed"
-    """The log is led by another than the holder."""
+    """A node other than the holder is the Raft leader."""
 
 
 class Answer(NamedTuple):
-    """What a voter says to an Ask; ``ground`` is None when it refuses."""
+    """A voter's response to an Ask. ``ground`` is None for a refusal."""
 
     message: Granted | Refused
     ground: Ground | None
@@ -56,30 +55,30 @@ class Answer(NamedTuple):
 
 @record
 class LogView:
-    """What one node sees of the log at one instant."""
+    """The state of the Raft log that the lease election depends on."""
 
     voters: tuple[str, ...]
-    """The configured voters: a majority of these decides."""
+    """The configured voters."""
     linked: frozenset[str]
-    """Other voters to which messages can leave now."""
+    """The other voters that are connected."""
     leader_id: str | None
-    """Who leads the log, as far as this node hears it now."""
+    """The Raft leader, if it is alive."""
     may_vote: bool
-    """This directory counts as the voter it belongs to."""
+    """This node is a voting member."""
     is_able: bool
-    """It has caught up with a log that somebody leads, and may stand for election."""
+    """This node is eligible: Raft has a leader, and this node has caught up and may campaign."""
     begun: int
-    """The newest epoch begun in its log."""
+    """The latest epoch that has begun in this node's log."""
 
 
 class Voter:
-    """One voter's part. All instants are of its own monotonic clock, in milliseconds."""
+    """One voter's lease state. Times are local monotonic milliseconds."""
 
     def __init__(self, kept: Kept, *, now_ms: int, patience_ms: int, lease_ms: int) -> None:
-        """``kept`` as it was found at this start: a grant is honoured for its full length from now on.
+        """``stored`` is the grant found at startup. It is honoured for its full duration from now.
 
-        ``patience_ms``: within this time a holder that does not come to lead the log gives its lease
-        back. ``lease_ms``: how long a voter that may have forgotten a grant grants nothing.
+        A holder that does not become the Raft leader releases its lease within ``patience_ms``. A voter that may have
+        lost its grant refuses all requests for ``lease_ms``.
         """
         self.kept = kept
         self._patience_ms = patience_ms
@@ -87,17 +86,16 @@ class Voter:
         self._granted_ms = now_ms
         self._until_ms = now_ms + kept.lease_ms
         self._has_led = False
-        """The holder has led the log since it was granted, or since this start."""
+        """The holder has been the Raft leader since the grant, or since this process started."""
         self._may_vote = False
         self._had_no_vote = False
-        """It was no member in this life."""
+        """This node was not a voting member at some time since it started."""
         self._quiet_until_ms = 0
 
     def see(self, now_ms: int, view: LogView) -> None:
-        """The log as it is now."""
+        """Observe the current state of the log."""
         if view.may_vote and not self._may_vote and view.begun and (self._had_no_vote or not self.kept.epoch):
-            # Epochs have begun, and this directory may not know of the newest that its voter has granted: it is
-            # an old copy, or one before it was lost.
+            # The data directory is new or an old copy, so this voter may have granted an epoch that it does not know.
             self._quiet_until_ms = now_ms + self._lease_ms
         self._may_vote = view.may_vote
         self._had_no_vote = self._had_no_vote or not view.may_vote
@@ -105,7 +103,7 @@ class Voter:
             self._has_led = True
 
     def standing(self, now_ms: int, view: LogView) -> Ground | None:
-        """Why anybody might be granted now; None while the grant stands."""
+        """The reason for which any candidate could get the grant now; None while the current grant is valid."""
         if not self.kept.holder:
             return Ground.NONE
         if now_ms >= self._until_ms:
@@ -116,26 +114,26 @@ class Voter:
         return None
 
     def left_ms(self, now_ms: int) -> int:
-        """How long the present grant still stands by time."""
+        """The time until the current grant expires."""
         return max(0, self._until_ms - now_ms) if self.kept.holder else 0
 
     @property
     def rank(self) -> Rank:
-        """Of the present holder."""
+        """The rank of the current holder."""
         return Rank.of(self.kept.priority, self.kept.holder)
 
     def asked(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
-        """Decide, and change ``kept`` accordingly."""
+        """Grant or refuse a request, and update ``stored``."""
         self.see(now_ms, view)
         ground = self._ground(now_ms, view, candidate, ask)
         last = self.kept.epoch
         if ground is Ground.HOLDER and ask.number == self.kept.number:
-            # It came twice: the same answer again, or the candidate would believe an epoch that is over.
-            # Or its holder counts anew and has come to this number again: then it counts on a whole lease from now.
+            # A duplicate must get the same answer, or the candidate would rely on a stale epoch. It may also be a new
+            # request from a holder whose numbers restarted, so the grant is extended too.
             self._until_ms = max(self._until_ms, now_ms + self.kept.lease_ms)
             return Answer(Granted(ask.number, last), ground)
         epoch = ask.epoch or max(last, view.begun, ask.above) + 1
-        # An epoch is agreed to for one holder only: a newer one than the last, or the last one again.
+        # Each epoch is granted to one holder only: either it is new, or the same holder asks again.
         if ground is None or epoch < last or (epoch == last and ground is not Ground.HOLDER):
             left_ms = max(self.left_ms(now_ms), self._quiet_until_ms - now_ms, 0)
             return Answer(Refused(ask.number, self.kept.holder, last, left_ms), None)
@@ -146,7 +144,7 @@ class Voter:
         return Answer(Granted(ask.number, epoch), ground)
 
     def may_grant(self, now_ms: int, view: LogView, candidate: str) -> bool:
-        """Whether it has a grant to give to this candidate at all, whoever has it now."""
+        """Whether this voter may grant to ``candidate`` at all, regardless of the current holder."""
         return view.may_vote and candidate in view.voters and now_ms >= self._quiet_until_ms
 
     def _ground(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Ground | None:
@@ -155,19 +153,18 @@ class Voter:
         is_holder = self.kept.holder == candidate
         if is_holder and ask.number >= self.kept.number:
             return Ground.HOLDER
-        # An older number is an old message, or the holder counts anew: that directory was emptied. Then it waits
-        # for the end of its grant as anybody does.
+        # A lower number is a stale message, or the holder's data directory was wiped. In both cases it must wait for
+        # the grant to end like any other candidate.
         ground = self.standing(now_ms, view)
         if ground is None and not is_holder and Rank.of(ask.priority, candidate) > self.rank:
             ground = Ground.HIGHER
         return ground
 
     def renewed(self, now_ms: int, view: LogView, holder: str, epoch: int, lease_ms: int | None) -> bool:
-        """Let a grant that stands do so for ``lease_ms`` from now, or for as long as it was given; False: it is over,
-        or another's.
+        """Extend a valid grant by ``lease_ms``, or by its original duration. False if it is expired or another's.
 
-        For those who ask by another way than the holder's own numbered asks, which go on as if nobody had: so it
-        ends no sooner than the holder counts on, and the number stays.
+        This serves the REST API. The grant is never shortened and its request number is unchanged, so the holder's own
+        requests are not affected.
         """
         self.see(now_ms, view)
         is_own = (holder, epoch) == (self.kept.holder, self.kept.epoch)
@@ -179,6 +176,6 @@ class Voter:
         return True
 
     def released(self, candidate: str, number: int) -> None:
-        """The holder gives its grant back; one that it was granted since stays."""
+        """Clear the grant, unless it belongs to a request later than ``number``."""
         if candidate == self.kept.holder and number >= self.kept.number:
             self.kept = Kept(self.kept.epoch)

@@ -17,15 +17,15 @@ from ringraft.consensus.voters import Roll
 from ringraft.state.model import Epoch
 
 NEAR_ENTRIES = 64
-"""Who is this close behind the leader's end has caught up: what is missing arrives with the next message."""
+"""A node within this many entries of the leader has caught up, since the next message brings the rest."""
 
 PRIORITY_DRAINED = -1
-"""Below every priority that can be set."""
+"""Lower than any configurable priority."""
 
 
 @dataclass(frozen=True, slots=True)
 class Footing:
-    """The open log of one node."""
+    """The part of the Raft log that a leadership policy may read and call."""
 
     roll: Roll
     log: RaftLog
@@ -35,39 +35,38 @@ class Footing:
     clock: Clock
     disk: Disk
     directory: Path
-    """Where the log keeps its files."""
+    """The directory of the write-ahead log."""
     live_s: float
-    """A leader not heard for so long leads no more, as far as this node can tell."""
+    """The leader counts as alive for this long after its last message."""
     send: Callable[[str, bytes], None]
     fail: Callable[[BaseException], None]
-    """This node can no longer take part."""
+    """Stop this node because of a fatal error."""
     soon: Callable[[], None]
-    """Let the log take a step."""
+    """Schedule a step of the node."""
     transfer: Callable[[str | None, float], Awaitable[str]]
-    """Hand the log's leadership to a voter, within so many seconds. Raises NotLeader, Unavailable."""
+    """Transfer Raft leadership to a voter within a deadline in seconds. Raises NotLeader, Unavailable."""
 
     @property
     def node_id(self) -> str:
         return self.roll.own.node_id
 
     def voters(self) -> tuple[str, ...]:
-        """The configured voters, as the log has them."""
         return tuple(self.roll.voters())
 
     def linked(self) -> frozenset[str]:
-        """Other voters to which messages can leave now."""
+        """The other voters that are connected."""
         return self.log.linked.intersection(self.roll.voters()) - {self.node_id}
 
     def leads_log(self) -> bool:
-        """This node leads the log, and a majority answers it."""
+        """Whether this node is the Raft leader and has a quorum."""
         return self.log.is_leader() and self.log.hears_majority()
 
     def log_leadership(self) -> Leadership:
-        """Who leads the log, and in which term."""
+        """The Raft leader, with the term as its epoch."""
         return Leadership(self.log.leader_id(), Epoch(self.replicated.generation, self.log.term()))
 
     def live_leader_id(self) -> str | None:
-        """Who leads the log, as far as this node hears it now."""
+        """The Raft leader, if it is alive."""
         log = self.log
         if log.is_leader():
             return self.node_id if log.hears_majority() else None
@@ -76,24 +75,24 @@ class Footing:
         return log.leader_id() if is_live else None
 
     def has_caught_up(self) -> bool:
-        """This node's log reaches about as far as the leader's did when it was heard last, and is applied."""
+        """Whether this node has applied nearly all of the leader's log."""
         return self.log.applied_index() + NEAR_ENTRIES >= max(self.log.leader_last_index, self.log.last_index())
 
     def follows_closely(self, peer_id: str) -> bool:
-        """As the log's leader: the copy of this voter counts, and reaches about as far as this node's."""
+        """On the Raft leader: whether this voter counts toward the quorum and has nearly all of the log."""
         progress = self.log.progress.get(peer_id)
         if progress is None or not self.roll.counts(peer_id) or not self.log.is_linked(peer_id):
             return False
         return progress.match_index + NEAR_ENTRIES >= self.log.last_index()
 
     def priority(self, node_id: str, told: int) -> int:
-        """That of a voter which says ``told``: a drained one comes after all others."""
+        """The effective priority of a voter that reports ``reported``. A drained voter ranks below all others."""
         return PRIORITY_DRAINED if self.replicated.is_drained(node_id) else told
 
     def say(self, peer_id: str, body: bytes) -> None:
-        """Send to a peer's mandate."""
+        """Send a message to a peer's leadership policy."""
         self.send(peer_id, encode(Say(body)))
 
     def refuse_waiting(self, error: Unavailable) -> None:
-        """What waits to be proposed will not be proposed here."""
+        """Fail the proposals that are not in an entry yet."""
         self.proposals.refuse_waiting(error)

@@ -1,4 +1,7 @@
-"""What voters say to each other about the lease. The link tells the sender; durations travel, never instants."""
+"""The messages of the leadership policies and their msgpack encoding.
+
+They travel on the Raft links, which identify the sender. They carry durations and never timestamps.
+"""
 
 from __future__ import annotations
 
@@ -6,78 +9,78 @@ from typing import NamedTuple
 
 
 class Rank(NamedTuple):
-    """Who is to lead: the highest priority, of equals the higher node id."""
+    """The order of preference for leadership: by priority, then by node id."""
 
     priority: int
     name: str
 
     @classmethod
     def of(cls, priority: int, node_id: str) -> Rank:
-        """Node ids are unique ignoring case."""
+        """Node ids are case-insensitive."""
         return cls(priority, node_id.lower())
 
 
 class Inquiry(NamedTuple):
-    """Before it asks for a lease, a candidate asks whether anybody higher is able to lead."""
+    """A candidate asks whether a higher-ranked node is eligible, before it requests the lease."""
 
     number: int
     priority: int
 
 
 class Response(NamedTuple):
-    """Answers an Inquiry."""
+    """The response to an Inquiry."""
 
     number: int
     stands: bool
-    """The sender ranks higher and is able: it stands instead."""
+    """The sender ranks higher and is eligible, so it becomes the candidate instead."""
 
 
 class Ask(NamedTuple):
-    """A candidate asks a voter for its grant, or the holder for longer."""
+    """A candidate requests a voter's grant, or the holder renews it."""
 
     number: int
-    """Rises with each ask of one node, over its restarts too."""
+    """Increases with each request of a node, also across restarts."""
     priority: int
     epoch: int
-    """0: a new lease; else the one that the candidate has, or is about to have."""
+    """0 for a new lease. Otherwise the epoch that the candidate holds or wants a majority to agree on."""
     lease_ms: int
     above: int
-    """A new lease's epoch is to be above this one: the newest that the candidate knows of."""
+    """The highest epoch that the candidate knows. A new lease must have a higher one."""
 
 
 class Granted(NamedTuple):
-    """The voter grants the lease under ``epoch``, and has made that durable."""
+    """The voter has durably granted the lease under ``epoch``."""
 
     number: int
     epoch: int
 
 
 class Refused(NamedTuple):
-    """Another holds the voter's grant, or has had a newer one."""
+    """Another node holds the voter's grant, or the voter has granted a newer epoch."""
 
     number: int
     holder: str
-    """Empty: the voter grants nobody anything now."""
+    """Empty if the voter has no grant but may not give one now."""
     epoch: int
-    """The voter's newest."""
+    """The highest epoch that the voter has granted."""
     left_ms: int
 
 
 class Release(NamedTuple):
-    """The sender gives back what its asks up to ``number`` were granted."""
+    """The sender releases the grants of its requests up to ``number``."""
 
     number: int
 
 
 class Victory(NamedTuple):
-    """The sender holds the lease; whoever leads the log hands that over to it."""
+    """The sender holds the lease. The Raft leader responds by transferring leadership to the sender."""
 
     epoch: int
     priority: int
 
 
 class Heartbeat(NamedTuple):
-    """The sender is there and holds no lease."""
+    """The sender is alive and does not hold the lease."""
 
     priority: int
 

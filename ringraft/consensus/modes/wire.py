@@ -22,7 +22,7 @@ from ringraft.consensus.modes.messages import (
 )
 
 _KINDS: tuple[type[Message], ...] = (Inquiry, Response, Ask, Granted, Refused, Release, Victory, Heartbeat)
-"""A kind's number is its place; places never change."""
+"""A kind's position in this tuple is its number on the wire, so positions never change."""
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 _TYPES = [tuple(typing.get_type_hints(kind).values()) for kind in _KINDS]
 INTEGER_MAX = 1 << 53
@@ -34,11 +34,11 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Raises WireError for anything that ``encode`` does not make."""
+    """Raises WireError if ``data`` is not a valid message."""
     try:
         fields: Any = msgpack.unpackb(data, strict_map_key=True, max_ext_len=0)
     except (ValueError, msgpack.UnpackException, RecursionError) as error:
-        raise WireError(f"{len(data)} bytes that are no election message: {error}") from error
+        raise WireError(f"{len(data)} bytes that are not an election message: {error}") from error
     if type(fields) is not list or not fields or type(fields[0]) is not int or not 0 <= fields[0] < len(_KINDS):
         raise WireError("an election message is an array that begins with its kind")
     kind, types = _KINDS[fields[0]], _TYPES[fields[0]]

@@ -1,7 +1,7 @@
-"""Snapshots on their way: made beside running traffic, sent in chunks, taken and installed.
+"""Creates snapshots while the node keeps serving, compacts the log, and coordinates snapshot transfers.
 
-Making is cooperative: the image is fixed when it begins, encoded in slices between which the loop
-runs, and written and synced in a thread. ``sending.py`` and ``taking.py`` are the two ends of a transfer.
+A snapshot's content is fixed when it starts. It is encoded in time slices on the event loop, and written and synced in
+a thread. ``send.py`` and ``receive.py`` are the two ends of a transfer.
 """
 
 from __future__ import annotations
@@ -25,23 +25,28 @@ from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore
 logger = logging.getLogger(__name__)
 
 SLICE_MS = 4
-"""After making chunks for so long (one of 64 KiB takes one) …"""
+"""How long encoding may block the event loop. A chunk of 64 KiB takes about a millisecond."""
 PAUSE_MS = 4
-"""… the loop is left alone for so long."""
+"""The pause between two slices of encoding."""
 LOG_BYTES_MAX = 64 * 1024 * 1024
-"""A log this long is worth a snapshot, however few entries it has: it is held in memory, and replayed at start."""
+"""This much log triggers a snapshot regardless of the entry count.
+
+The log is held in memory and replayed at startup.
+"""
 IMAGE_SHARE = 8
-"""A snapshot is made when the log has grown by an eighth of the image at least: an image of a million items takes
-5 s of CPU. Two snapshots and the logs behind both so stay below 2.5 images on disk."""
+"""A snapshot also requires that the log has grown by an eighth of the last snapshot's size.
+
+A snapshot of a million items costs 5 s of CPU. Two snapshots and their logs stay below 2.5 snapshots' size on disk.
+"""
 RELEASE_BYTES = 4 * 1024 * 1024
 TRAILING_SHARE = 4
-"""A quarter of the entries between snapshots stays in the log for followers that are a little behind …"""
+"""Compaction keeps a quarter of the entries between two snapshots, for followers that are slightly behind."""
 TRAILING_BYTES_MAX = 16 * 1024 * 1024
-"""… or what makes so many bytes."""
+"""The limit on the size of the entries that compaction keeps."""
 
 
 class Images:
-    """The snapshots of one node. ``index`` is that of the newest."""
+    """One node's snapshots. ``index`` is the index of the latest."""
 
     def __init__(
         self,
@@ -58,7 +63,7 @@ class Images:
         on_installed: Callable[[int], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
-        """``thread`` does all that touches the disk, one thing after the other."""
+        """``thread`` runs all disk operations, one at a time."""
         self._store = store
         self._newest = newest
         self._log = log
@@ -66,7 +71,7 @@ class Images:
         self._entries_between = entries_between
         self._clock = clock
         self._log_bytes_before = log.log_bytes()
-        """The log's size on disk after the newest snapshot, or when it was opened."""
+        """The log's size on disk after the last snapshot, or at startup."""
         self._thread = thread
         self._senders = Senders(
             log=log, clock=clock, thread=thread, heartbeat_s=heartbeat_s, send=send, on_failure=on_failure
@@ -88,21 +93,21 @@ class Images:
         return self._newest.index if self._newest is not None else 0
 
     def halt(self) -> None:
-        """Send and take nothing more; whoever makes a snapshot is to be cancelled by its owner."""
+        """Stop all transfers. A snapshot that is being created is cancelled by ``SnapshotScheduler``."""
         self._senders.stop()
         self._taking.stop()
 
-    # Making
+    # Creating
 
     @property
     def newest_bytes(self) -> int:
-        """How large the newest snapshot's image is."""
+        """The size of the latest snapshot's data."""
         return self._newest.chunks_bytes if self._newest is not None else 0
 
     def is_due(self) -> bool:
-        """The log behind the newest snapshot is long, in entries or in bytes, and worth an image of this size."""
+        """Whether the log has grown enough since the last snapshot, both absolutely and relative to its size."""
         size = self._log.log_bytes()
-        # Old segments are removed a while after the log was told to forget them.
+        # Old segments are deleted some time after compaction.
         self._log_bytes_before = min(self._log_bytes_before, size)
         grown = size - self._log_bytes_before
         if grown * IMAGE_SHARE < self.newest_bytes:
@@ -110,16 +115,16 @@ class Images:
         return grown >= LOG_BYTES_MAX or self._log.applied_index() - self.index >= self._entries_between
 
     async def make(self) -> None:
-        """Write a snapshot of the present state, then let the log forget what it covers."""
+        """Write a snapshot of the current state, then compact the log."""
         started_s = self._clock.monotonic_s()
         await in_slices(self._replicated.prepare(), self._clock, SLICE_MS)
         base = self._log.base_at_applied()
-        # The first chunk is asked for before anything else can be applied: the image is as of now.
+        # Take the first chunk before another entry can be applied. That fixes the snapshot's content.
         chunks = self._replicated.snapshot()
         chunk = next(chunks, None)
         in_thread = partial(asyncio.get_running_loop().run_in_executor, self._thread)
         begin = partial(self._store.begin, base.index, base.term, base.prev_term, b"", command=base.command)
-        # When this task is cancelled the process ends: an unfinished file is removed at the next start.
+        # This task is cancelled only at shutdown. The next start deletes the unfinished file.
         writer = await in_thread(begin)
         slice_end_s = started_s + SLICE_MS / 1000
         while chunk is not None:
@@ -128,7 +133,7 @@ class Images:
                 await asyncio.sleep(PAUSE_MS / 1000)
                 slice_end_s = self._clock.monotonic_s() + SLICE_MS / 1000
             if self.index >= base.index:
-                # A leader's snapshot was installed meanwhile, and the state that this one is of is gone.
+                # A snapshot from the leader has replaced the state meanwhile.
                 await in_thread(writer.abort)
                 return
             chunk = next(chunks, None)
@@ -137,16 +142,16 @@ class Images:
         self._kept(snapshot)
         await self._forget()
         logger.info(
-            "made a snapshot action=snapshot_made node=%s index=%d chunks=%d took_ms=%d",
+            "created a snapshot action=snapshot_made node=%s index=%d chunks=%d took_ms=%d",
             self._log.node_id, base.index, snapshot.chunks_count,
             round((self._clock.monotonic_s() - started_s) * 1000),
         )  # fmt: skip
 
     async def _log_kept(self) -> None:
-        """Wait until this node's own log is durable as far as it is now.
+        """Wait until the local log is durable up to its current end.
 
-        The state may have applied entries that a majority holds and this disk does not yet. A snapshot
-        of them before the log would be found, after a power cut, beside entries that it contradicts.
+        The state may include entries that a majority has synced and this node has not. If the snapshot became durable
+        first, a power failure could leave it next to log entries that contradict it.
         """
         kept = asyncio.get_running_loop().create_future()
         self._log.when_kept(lambda: None if kept.done() else kept.set_result(None))
@@ -155,54 +160,54 @@ class Images:
     async def _forget(self) -> None:
         oldest = max(self._log.first_index(), self.index - self._entries_between // TRAILING_SHARE)
         keep_from = trailing(self._log.entries(oldest, self.index - oldest + 1), TRAILING_BYTES_MAX)
-        # A follower that is being sent a snapshot goes on from there in the log.
+        # A follower that is receiving a snapshot needs the entries after it.
         if self._senders.oldest_index is not None:
             keep_from = min(keep_from, self._senders.oldest_index)
         if keep_from > self._log.first_index():
             dropped = self._log.forget_before(keep_from)
             self._log_bytes_before = self._log.log_bytes()
-            # Their memory goes back in steps: 300 MiB at once take 200 ms.
+            # Free the memory in steps. Freeing 300 MiB at once takes 200 ms.
             while dropped:
                 size = 0
                 while dropped and size < RELEASE_BYTES:
                     size += len(dropped.pop()[0])
                 await asyncio.sleep(0)
 
-    # Sending, as the leader
+    # Sending, on the leader
 
     def send_to(self, peer_id: str) -> bool:
-        """Begin to send the newest snapshot; False if there is none."""
+        """Start sending the latest snapshot. Returns False if there is none."""
         if self._newest is None:
             return False
         self._senders.begin(peer_id, self._newest)
         return True
 
     def begin_stalled_again(self) -> None:
-        """Begin transfers again that do not move."""
+        """Restart the transfers that have stalled."""
         for peer_id in self._senders.stalled():
             self.send_to(peer_id)
 
     def stop_sending(self, peer_id: str | None = None) -> None:
-        """Forget a transfer, or all: the link broke, or this node no longer leads."""
+        """Cancel the transfer to ``peer_id``, or all transfers."""
         self._senders.stop(peer_id)
 
     def send_only_to(self, peer_ids: Collection[str]) -> None:
-        """These keep the log: a link to somebody else may be up still, but nothing answers on it."""
+        """Cancel the transfers to all other peers. A removed peer may still be connected but no longer responds."""
         self._senders.keep_to(peer_ids)
 
     def taken(self, peer_id: str, answer: ChunkTaken) -> None:
-        """A follower has taken chunks, or stands at the snapshot."""
+        """Handle a follower's acknowledgement of chunks or of the installed snapshot."""
         if self._senders.taken(peer_id, answer):
             self._log.installed(peer_id, answer.end_index)
 
-    # Taking, as a follower
+    # Receiving, on a follower
 
     def take(self, peer_id: str, chunk: Chunk) -> None:
-        """Take a chunk from the leader."""
+        """Handle a chunk from the leader."""
         self._taking.take(peer_id, chunk)
 
     def link_up(self, peer_id: str) -> None:
-        """Answers reach ``peer_id`` from now on; earlier ones may be lost."""
+        """Resend the last acknowledgement to ``peer_id``, since it may have been lost."""
         self._taking.link_up(peer_id)
 
     def _kept(self, snapshot: Snapshot) -> None:

@@ -1,18 +1,15 @@
-"""A leader's snapshot, taken in and installed beside everything else that a follower does.
+"""Receives and installs a snapshot from the leader while the follower keeps running.
 
-Chunks are written in a thread, in order, and answered once they are with the operating system. The
-last one makes the snapshot durable, which changes nothing yet: the log goes on as it was, takes
-entries, answers, even applies, and the state serves stale reads. Beside it the state of the snapshot
-is built in slices. When it is whole, log and state change over to it in one step of the event loop:
+Chunks are written in order in a thread, and acknowledged once they are in the page cache. The last chunk makes the
+snapshot durable. The new state is then built in time slices, while the log keeps appending and applying and the old
+state serves stale reads. Finally log and state switch over in one step of the event loop.
 
-- until then a death leaves a durable snapshot that the journal does not know. That is a state which
-  ``recovery.align`` decides, whatever the journal took meanwhile: its three cases are about any log and
-  any snapshot of committed entries, not about the log as it was when the snapshot came;
-- a log that has meanwhile applied as far as the snapshot (a new leader still had the entries) has
-  nothing to change over to: the snapshot is one of the two newest then, and that is all;
-- no other snapshot is taken until this one is done. The first chunk of the newest waits, and so does its sender.
-  The sender of this one is told that it is still being worked on, so that it waits;
-- the leader's messages are heard all the while, so this node stands for no election.
+- A crash before the switch leaves a durable snapshot that the log does not know. ``recovery.align`` handles this for
+  any log, whatever was appended meanwhile.
+- If the log reaches the snapshot's index by itself, because a new leader still had the entries, there is no switch.
+- Only one snapshot is installed at a time. The first chunk of a newer one waits, and the current sender gets periodic
+  acknowledgements so that it does not restart.
+- Heartbeats are handled throughout, so the follower does not start an election.
 """
 
 from __future__ import annotations
@@ -36,19 +33,22 @@ from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore, SnapshotW
 logger = logging.getLogger(__name__)
 
 SLICE_MS = 8
-"""How long building the state holds the loop at a time."""
+"""How long building the state may block the event loop at a time."""
 CHUNKS_READ = 16
-"""From the disk at once: each turn of the thread costs the loop as much as ten items."""
+"""The chunks read per call to the thread. Each call costs the event loop as much as restoring ten items."""
 TELL_S = 1.0
-"""How often the sender is told that its snapshot is being worked on; well below its patience."""
+"""The interval between acknowledgements during an install. It must be well below the sender's stall timeout."""
 WAITING_MAX = 2 * CHUNKS_IN_FLIGHT_MAX
-"""Chunks that wait to be written. A sender that is further ahead does not keep to its bound: they are dropped."""
+"""The limit on chunks waiting to be written.
+
+A sender that exceeds it ignores its window, so further chunks are dropped.
+"""
 
 
 class Taking:
-    """What arrives at this node. ``on_installed`` is called in the step in which the state changes.
+    """Receives snapshots. ``on_installed`` is called in the same step in which the state is replaced.
 
-    ``log_kept`` waits until the log, term and vote are durable as far as they are now.
+    ``wait_log_durable`` waits until the current log, term and vote are durable.
     """
 
     def __init__(
@@ -75,23 +75,23 @@ class Taking:
         self._fail = on_failure
         self._waiting: deque[tuple[str, Chunk]] = deque()
         self._expected: tuple[str, int, int] | None = None
-        """(sender, index, number) of the chunk that may come next, a first one aside."""
+        """(sender, snapshot index, chunk number) of the next expected chunk. Chunk 0 is always accepted."""
         self._is_whole = False
-        """The last chunk came: nothing else is taken until it is installed."""
+        """The last chunk has arrived. No chunks are accepted until the snapshot is installed."""
         self._put_off: tuple[str, Chunk] | None = None
-        """The beginning of another snapshot that came meanwhile."""
+        """The first chunk of another snapshot that arrived during the install."""
         self._answers: dict[str, ChunkTaken] = {}
-        """The newest to each sender."""
+        """The last acknowledgement sent to each peer."""
         self._writer: SnapshotWriter | None = None
         self._task: asyncio.Task[None] | None = None
 
     @property
     def is_busy(self) -> bool:
-        """Something was taken that is not dealt with yet."""
+        """Whether received chunks are still being written or installed."""
         return self._task is not None and not self._task.done()
 
     def take(self, peer_id: str, chunk: Chunk) -> None:
-        """Take a chunk from the leader; it is written, or installed, soon after."""
+        """Queue a chunk from the leader for writing."""
         if not self._log.hear_leader(peer_id, chunk.term):
             return
         if not self._is_whole:
@@ -115,13 +115,16 @@ class Taking:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     def link_up(self, peer_id: str) -> None:
-        """Answer again. The sender does not see this direction break, and would wait until its patience ends."""
+        """Resend the last acknowledgement.
+
+        The sender cannot see this direction break and would wait for its timeout.
+        """
         answer = self._answers.get(peer_id)
         if answer is not None and answer.term == self._log.term():
             self._log.promise(peer_id, answer)
 
     def stop(self) -> None:
-        """Take nothing more. An unfinished file is removed at the next start."""
+        """Cancel the transfer. The next start deletes the unfinished file."""
         if self._task is not None:
             self._task.cancel()
 
@@ -129,7 +132,7 @@ class Taking:
         try:
             while self._waiting:
                 await self._deal_with(*self._waiting.popleft())
-        except Exception as error:  # noqa: BLE001 - a task's top: told, and the node stops
+        except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)
 
     async def _in_thread(self, work: Callable[..., Any], *arguments: Any) -> Any:
@@ -146,8 +149,8 @@ class Taking:
         else:
             assert self._writer is not None, "a first chunk came before"
             writer, self._writer = self._writer, None
-            # The snapshot may be of a term that this node has only just heard of. A power cut must not
-            # leave it beside an older vote: nobody could tell that from two directories mixed.
+            # The snapshot's term may be new to this node. After a power failure, a snapshot next to an older vote would
+            # look like files from two different directories.
             await self._log_kept()
             snapshot = await self._in_thread(writer.commit)
             await self._install(peer_id, chunk, snapshot)
@@ -160,7 +163,7 @@ class Taking:
     async def _install(self, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> None:
         building = self._replicated.rebuild()
         is_whole = await self._build(building, peer_id, chunk, snapshot)
-        # Nothing is waited for from this look at the log until log and state have both changed over.
+        # There must be no await between this check and the switch of both log and state.
         if not is_whole or snapshot.index <= self._log.applied_index():
             rubble = building.give_up()
         else:
@@ -180,7 +183,7 @@ class Taking:
         await in_slices(rubble, self._clock, SLICE_MS)
 
     async def _build(self, building: Rebuilding, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> bool:
-        """Build the snapshot's state; False when the log came as far by itself meanwhile."""
+        """Build the snapshot's state. Returns False if the log has reached the snapshot's index meanwhile."""
         chunks, told_s = snapshot.chunks(), self._clock.monotonic_s()
         while some := await self._in_thread(list, islice(chunks, CHUNKS_READ)):
             await in_slices(chain.from_iterable(map(building.take, some)), self._clock, SLICE_MS)

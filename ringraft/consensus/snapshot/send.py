@@ -1,9 +1,9 @@
-"""Snapshots on their way to followers: read in a thread, sent in chunks, a few ahead of the answers.
+"""Sends snapshots to followers in chunks, with a window of unacknowledged chunks.
 
-A slow follower so holds memory for a few chunks only, and a slow disk holds up nobody but the follower
-that waits for it. On a link, chunks wait behind everything else (``transport.py``); in the network nobody
-can overtake them. So what is on the way is as much as is answered within a heartbeat: one chunk at first,
-one more with each answer that comes in that time, half as many after one that does not.
+Chunks are read in a thread, so a slow follower or disk holds little memory and delays nothing else. Other messages
+overtake chunks in the send queue (``transport/outgoing.py``) but cannot do so in the network. The window therefore
+adapts to what is acknowledged within one heartbeat interval. It starts at one chunk, grows by one after a timely
+acknowledgement, and halves after a late one.
 """
 
 from __future__ import annotations
@@ -23,35 +23,35 @@ from ringraft.consensus.snapshot.store import Snapshot
 logger = logging.getLogger(__name__)
 
 CHUNKS_IN_FLIGHT_MAX = 16
-"""With 64 KiB each, 1 MiB: at 100 ms there and back, 10 MB/s."""
+"""With chunks of 64 KiB this is 1 MiB, or 10 MB/s at a round trip of 100 ms."""
 PATIENCE_S = 5.0
-"""A transfer that does not move for so long is begun again; a follower that has it by then says so."""
+"""A transfer that makes no progress for this long is restarted. A follower that already has the snapshot says so."""
 
 
 @dataclass(slots=True, eq=False)
 class Sending:
-    """One follower's transfer."""
+    """The transfer to one follower."""
 
     peer_id: str
     snapshot: Snapshot
     term: int
     moved_s: float
-    """When it began, or either side last got on."""
+    """The time of the last progress on either side."""
     taken: int = -1
-    """Number of the last chunk that the follower has taken."""
+    """The number of the last acknowledged chunk."""
     window: int = 1
-    """So many chunks may be on the way."""
+    """The limit on unacknowledged chunks."""
     sent_s: deque[tuple[int, float]] = field(default_factory=deque)
-    """(number, when it left) of those that are, oldest first."""
+    """(number, send time) of each unacknowledged chunk, oldest first."""
     is_reading: bool = False
-    """This node's own disk is waited for."""
+    """The transfer is waiting for the local disk."""
     room: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
 
     def answered(self, number: int, now_s: float, prompt_s: float) -> None:
-        """The follower has taken chunks up to ``number``; answers within ``prompt_s`` let more be on the way."""
+        """Handle an acknowledgement up to chunk ``number``. The window grows if it came within ``prompt_s``."""
         self.moved_s = now_s
-        # Only what has left counts: an answer may be of an earlier try that got further.
+        # Count only chunks that were sent. The acknowledgement may belong to an earlier attempt that got further.
         while self.sent_s and self.sent_s[0][0] <= number:
             self.taken, sent_s = self.sent_s.popleft()
             if now_s - sent_s <= prompt_s:
@@ -62,7 +62,7 @@ class Sending:
 
 
 class Senders:
-    """The transfers that a leader has under way, one a follower at most."""
+    """The leader's snapshot transfers, at most one per follower."""
 
     def __init__(
         self,
@@ -84,11 +84,11 @@ class Senders:
 
     @property
     def oldest_index(self) -> int | None:
-        """A follower goes on in the log from the snapshot it is sent."""
+        """The lowest index of a snapshot being sent. The log must keep the entries after it."""
         return min((sending.snapshot.index for sending in self._sending.values()), default=None)
 
     def begin(self, peer_id: str, snapshot: Snapshot) -> None:
-        """Send it from its beginning, instead of what is under way to this follower."""
+        """Start sending ``snapshot``, replacing any transfer to this follower."""
         self.stop(peer_id)
         sending = Sending(peer_id, snapshot, self._log.term(), self._clock.monotonic_s())
         self._sending[peer_id] = sending
@@ -98,7 +98,7 @@ class Senders:
         )
 
     def stalled(self) -> list[str]:
-        """To whom nothing moves."""
+        """The followers whose transfers have stalled."""
         now_s = self._clock.monotonic_s()
         return [
             peer_id
@@ -107,19 +107,19 @@ class Senders:
         ]
 
     def stop(self, peer_id: str | None = None) -> None:
-        """Forget a transfer, or all: the link broke, or this node no longer leads."""
+        """Cancel the transfer to ``peer_id``, or all transfers."""
         for sending in [s for s in self._sending.values() if peer_id is None or s.peer_id == peer_id]:
             del self._sending[sending.peer_id]
             if sending.task is not None:
                 sending.task.cancel()
 
     def keep_to(self, peer_ids: Collection[str]) -> None:
-        """Forget what is under way to others: they keep the log no longer."""
+        """Cancel the transfers to all peers other than ``peer_ids``."""
         for peer_id in self._sending.keys() - peer_ids:
             self.stop(peer_id)
 
     def taken(self, peer_id: str, answer: ChunkTaken) -> bool:
-        """A follower has taken chunks; True when it stands at the snapshot it was being sent."""
+        """Handle an acknowledgement. Returns True once the follower has installed the snapshot."""
         sending = self._sending.get(peer_id)
         if sending is None or sending.snapshot.index != answer.end_index:
             return False
@@ -132,7 +132,7 @@ class Senders:
     async def _run(self, sending: Sending) -> None:
         try:
             await self._send_all(sending)
-        except Exception as error:  # noqa: BLE001 - a task's top: told, and the node stops
+        except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)
 
     async def _send_all(self, sending: Sending) -> None:

@@ -1,9 +1,9 @@
-"""Images of the state, each at one log index: written beside the good ones, checked before they count.
+"""Snapshot files: written under a temporary name and verified before use.
 
-File: a sequence of frames (kind, length, checksum, bytes). Each checksum starts from the one before
-it, so a frame that is changed, lost, repeated or moved does not pass; the last frame carries counts
-and a SHA-256 of all chunks. A snapshot gets its name only when it is whole and synced, and the one
-before the newest is kept: while the journal still reaches back to it, it can stand in.
+A file is a sequence of frames (kind, length, checksum, payload). Each checksum is chained to the previous one, so a
+changed, missing, repeated or reordered frame is detected. The last frame holds counts and a SHA-256 of all chunks. A
+snapshot gets its final name only when it is complete and synced. The previous snapshot is kept as a fallback, which
+works as long as the write-ahead log reaches back to it.
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ SNAPSHOTS_KEPT = 2
 
 MAGIC = b"ringsnap"
 FRAME = struct.Struct("<BII")
-"""kind, payload bytes, checksum of (kind, payload bytes, payload) that starts from the frame before's."""
+"""Kind, payload length, and a checksum of (kind, length, payload) chained to the previous frame's."""
 FRAME_HEAD = struct.Struct("<BI")
 HEAD = struct.Struct("<8sHHQQQII")
-"""magic, version, flags, index, term, term of the entry before, bytes of meta, bytes of the command."""
+"""Magic, version, flags, index, term, term of the previous entry, length of the metadata, length of the command."""
 END = struct.Struct("<QQ32s")
-"""chunks, their bytes, SHA-256 of them all."""
+"""Number of chunks, their total length, and their SHA-256."""
 KIND_HEAD, KIND_CHUNK, KIND_END = 1, 2, 3
 FLAG_RECEIVED = 1
 
 
 class SnapshotDamaged(Exception):
-    """A snapshot that does not read back as it was written; the state must not be built from it."""
+    """A snapshot file is corrupt. The state must not be restored from it."""
 
     def __init__(self, path: Path, offset: int, detail: str) -> None:
         super().__init__(
             f"{path}: damaged at offset {offset}: {detail}. Nothing was changed. Restore this node's data directory "
-            "whole from a backup, or have the others send it anew (ringraft node empty-log); never remove single files"
+            "whole from a backup, or resync it from its peers (ringraft node empty-log); never remove single files"
         )
         self.path = path
         self.offset = offset
@@ -56,21 +56,21 @@ class SnapshotDamaged(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """Where a log begins after a snapshot: the last entry that the snapshot covers."""
+    """The last entry that a snapshot covers. The log continues from there."""
 
     index: int
     term: int
     prev_term: int
-    """The term of the entry before."""
+    """The term of the previous entry."""
     command: bytes
-    """The entry's command: a follower that lacks exactly this entry is sent it from the log."""
+    """The entry's command. A follower that lacks only this entry is sent it from the log."""
     received: bool = False
-    """Made by another node's state machine and installed here."""
+    """The snapshot was received from another node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A snapshot on disk that was whole when last read."""
+    """A snapshot file that was intact when it was last read."""
 
     path: Path
     base: Base
@@ -96,21 +96,20 @@ class Snapshot:
         return self.base.command
 
     def chunks(self) -> Iterator[bytes]:
-        """What was written, checked again on the way.
+        """Yield the chunks, verifying them again.
 
-        Raises SnapshotDamaged, DiskFailed: what was yielded before is then not to be used.
+        Raises SnapshotDamaged or DiskFailed, after which the chunks already yielded must be discarded.
         """
         frames = _frames(self._disk, self.path)
-        # The head is read now: an open file stays readable when newer snapshots have this one removed.
+        # Open the file now. An open file stays readable even if a newer snapshot causes it to be deleted.
         next(frames)
         return (payload for kind, payload, _offset in frames if kind == KIND_CHUNK)
 
 
 class SnapshotWriter:
-    """A snapshot being written; it does not exist for anyone before ``commit`` returns.
+    """Writes one snapshot, which becomes visible when ``commit`` returns.
 
-    Used by one thread at a time; ``commit`` syncs, so it may be worth a thread of its own.
-    Every method raises DiskFailed; after that only ``abort`` may be called.
+    Use it from one thread at a time. Every method may raise DiskFailed, after which only ``abort`` may be called.
     """
 
     def __init__(self, store: SnapshotStore, base: Base, meta: bytes) -> None:
@@ -133,7 +132,7 @@ class SnapshotWriter:
         self._frame(KIND_HEAD, HEAD.pack(*head) + meta + base.command)
 
     def write(self, chunk: bytes) -> None:
-        """Add a chunk of 1 to ``CHUNK_BYTES_MAX`` bytes; the reader gets the same chunks."""
+        """Append a chunk of 1 to ``CHUNK_BYTES_MAX`` bytes. Chunk boundaries are preserved."""
         assert 0 < len(chunk) <= CHUNK_BYTES_MAX, f"a chunk of {len(chunk)} bytes; 1 to {CHUNK_BYTES_MAX} are allowed"
         self._chunks += 1
         self._bytes += len(chunk)
@@ -141,7 +140,7 @@ class SnapshotWriter:
         self._frame(KIND_CHUNK, chunk)
 
     def commit(self) -> Snapshot:
-        """Make it durable and the newest; removes those that are too old to keep."""
+        """Sync and rename the snapshot, then delete the ones that are too old to keep."""
         self._frame(KIND_END, END.pack(self._chunks, self._bytes, self._hash.digest()))
         assert self._file is not None
         disk = self._store.disk
@@ -162,7 +161,7 @@ class SnapshotWriter:
         return Snapshot(self._target, self._base, self._meta, self._chunks, self._bytes, disk)
 
     def abort(self) -> None:
-        """Forget it."""
+        """Delete the unfinished file."""
         if self._file is not None:
             self._close()
             with disk_failure(self._unfinished, "remove"):
@@ -183,7 +182,7 @@ class SnapshotWriter:
 
 
 class SnapshotStore:
-    """The snapshots of one log, in a directory of their own."""
+    """The directory that holds one node's snapshots."""
 
     def __init__(self, directory: Path, *, disk: Disk = LOCAL_DISK) -> None:
         self.directory = directory
@@ -191,8 +190,8 @@ class SnapshotStore:
         self._damaged: set[str] = set()
         with disk_failure(directory, "open"):
             disk.make_directory(directory)
-            # The process that renamed a snapshot may have died before it synced the directory, and the log is
-            # about to forget what the snapshot covers.
+            # The last process may have crashed between renaming a snapshot and syncing the directory. The log is about
+            # to be compacted on the strength of that snapshot.
             disk.sync_directory(directory)
             for name in disk.names(directory):
                 if name.endswith(TEMPORARY_SUFFIX):
@@ -202,22 +201,25 @@ class SnapshotStore:
         return self.directory / f"snapshot-{index:020d}.snap"
 
     def begin(self, index: int, term: int, prev_term: int, meta: bytes, *, command: bytes) -> SnapshotWriter:
-        """Write this node's own state as of ``index``, which it has applied.
+        """Start a snapshot of this node's own state at ``index``.
 
-        ``term`` and ``command`` are those of the entry at ``index``, ``prev_term`` that of the one before.
+        ``term`` and ``command`` belong to the entry at ``index``, and ``prev_term`` to the entry before it.
         """
         return SnapshotWriter(self, Base(index, term, prev_term, command), meta)
 
     def receive(self, index: int, term: int, prev_term: int, meta: bytes, *, command: bytes) -> SnapshotWriter:
-        """Write a state that the leader sends; ``Journal.install`` it after the commit, before acknowledging it."""
+        """Start a snapshot received from the leader.
+
+        After the commit, install it in the log before acknowledging it.
+        """
         return SnapshotWriter(self, Base(index, term, prev_term, command, received=True), meta)
 
     def latest(self, *, reach: int | None = None) -> Snapshot | None:
-        """The newest snapshot, read through and found whole; None when there is none.
+        """Verify and return the latest usable snapshot, or None if there is none.
 
-        ``reach`` is the oldest index that the journal still has (``recovery.oldest_index``). When the
-        newest snapshot is damaged, the one before it counts if the journal goes on from there, and
-        none at all if the journal goes back to the first entry. Otherwise raises SnapshotDamaged.
+        ``reach`` is the oldest index in the write-ahead log (``recovery.oldest_index``). If the latest snapshot is
+        corrupt, the previous one is used if the log reaches back to it, and none is used if the log starts at index 1.
+        Otherwise raises SnapshotDamaged.
         """
         fault: SnapshotDamaged | None = None
         with disk_failure(self.directory, "list"):
@@ -238,7 +240,7 @@ class SnapshotStore:
         return None
 
     def read(self, path: Path) -> Snapshot:
-        """The snapshot in this file, read through. Raises SnapshotDamaged, DiskFailed."""
+        """Read and verify a whole snapshot file. Raises SnapshotDamaged, DiskFailed."""
         base, meta, counts = None, b"", (0, 0)
         for kind, payload, offset in _frames(self.disk, path):
             if kind == KIND_HEAD:
@@ -252,7 +254,7 @@ class SnapshotStore:
         return Snapshot(path, base, meta, *counts, self.disk)
 
     def remove_old(self, newest: int) -> None:
-        """Remove what is older than the newest whole ones to keep."""
+        """Delete all snapshots older than the latest ``SNAPSHOTS_KEPT`` intact ones."""
         with disk_failure(self.directory, "remove old snapshots"):
             indexes = [index for index in self._indexes() if index <= newest]
             whole = [index for index in indexes if self.path(index).name not in self._damaged]
@@ -264,17 +266,17 @@ class SnapshotStore:
             self.disk.sync_directory(self.directory)
 
     def _indexes(self) -> list[int]:
-        """Newest first."""
+        """The indexes of the snapshot files, newest first."""
         digits = [name.removeprefix("snapshot-").removesuffix(".snap") for name in self.disk.names(self.directory)]
         return sorted((int(d) for d in digits if d.isdecimal() and len(d) == 20), reverse=True)
 
 
 def _decode_head(path: Path, offset: int, payload: bytes) -> tuple[Base, bytes]:
     if len(payload) < HEAD.size:
-        raise SnapshotDamaged(path, offset, "the head is cut short")
+        raise SnapshotDamaged(path, offset, "the header is truncated")
     magic, version, flags, index, term, prev_term, meta_bytes, command_bytes = HEAD.unpack_from(payload)
     if magic != MAGIC or len(payload) != HEAD.size + meta_bytes + command_bytes:
-        raise SnapshotDamaged(path, offset, "this is not the head of a snapshot")
+        raise SnapshotDamaged(path, offset, "this is not a snapshot header")
     if version != FORMAT_VERSION:
         raise SnapshotDamaged(path, offset, f"the snapshot has format {version}; this version reads {FORMAT_VERSION}")
     meta, command = payload[HEAD.size : HEAD.size + meta_bytes], payload[HEAD.size + meta_bytes :]
@@ -282,7 +284,7 @@ def _decode_head(path: Path, offset: int, payload: bytes) -> tuple[Base, bytes]:
 
 
 def _frames(disk: Disk, path: Path) -> Iterator[tuple[int, bytes, int]]:
-    """(kind, payload, offset) of each frame up to the end frame, which must match and be the last."""
+    """Yield (kind, payload, offset) of each frame. The end frame must match the chunks and be the last."""
     with disk_failure(path, "read"):
         file = disk.open(path)
     try:
@@ -294,10 +296,10 @@ def _frames(disk: Disk, path: Path) -> Iterator[tuple[int, bytes, int]]:
             with disk_failure(path, "read"):
                 head = file.pread(FRAME.size, offset)
             if len(head) < FRAME.size:
-                raise SnapshotDamaged(path, offset, "the file is cut short")
+                raise SnapshotDamaged(path, offset, "the file is truncated")
             kind, length, expected = FRAME.unpack(head)
             if offset + FRAME.size + length > size:
-                raise SnapshotDamaged(path, offset, "a frame is cut short, or its length is wrong")
+                raise SnapshotDamaged(path, offset, "a frame is truncated, or its length is wrong")
             with disk_failure(path, "read"):
                 payload = file.pread(length, offset + FRAME.size)
             crc = crc32(payload, crc32(FRAME_HEAD.pack(kind, length), crc))
@@ -310,7 +312,7 @@ def _frames(disk: Disk, path: Path) -> Iterator[tuple[int, bytes, int]]:
                 chunks += 1
                 chunk_bytes += length
             elif kind == KIND_END and payload != END.pack(chunks, chunk_bytes, digest.digest()):
-                raise SnapshotDamaged(path, offset, "the chunks are not those that were written")
+                raise SnapshotDamaged(path, offset, "the chunks do not match the recorded counts and hash")
             yield kind, payload, offset
             offset += FRAME.size + length
         if offset != size:

@@ -8,22 +8,24 @@ A crash loses whole sectors; a checksum that is one bit away from fitting shows 
 from __future__ import annotations
 
 SECTOR_BYTES = 512
-"""The least that a disk writes or loses at once."""
+"""The smallest unit that a disk writes or loses."""
 POLYNOMIAL = 0xEDB88320
-"""Of CRC-32, lowest power first."""
+"""The CRC-32 polynomial, lowest power first."""
 
 
 def has_one_bit_turned(data: bytes, offset: int, syndrome: int) -> bool:
-    """Of ``data`` at ``offset`` of its file; ``syndrome`` is its CRC-32 exclusive-or the one that it should have.
+    """Whether a single flipped bit explains a checksum mismatch of ``data``, which lies at ``offset`` of its file.
 
-    Arbitrary bytes pass with a chance of their number of bits in 2**32.
+    ``syndrome`` is the XOR of the actual and the expected CRC-32. A crash loses whole sectors, so a mismatch of one bit
+    shows that the record was written completely and may have been acknowledged. Random bytes pass with a probability of
+    their length in bits divided by 2**32.
     """
     sectors = range(-offset % SECTOR_BYTES, len(data), SECTOR_BYTES)
     if any(not any(data[start : start + SECTOR_BYTES]) for start in sectors):
-        return False  # It reads as never written.
+        return False  # An all-zero sector looks like one that was never written.
     if syndrome.bit_count() == 1:
-        return True  # In the checksum itself.
-    # A CRC is linear: what one bit does to it depends only on how far that is from the end.
+        return True  # The flipped bit is in the checksum itself.
+    # A CRC is linear, so the effect of one bit depends only on its distance from the end.
     of_bit = 1
     for _ in range(8 * len(data)):
         of_bit = (of_bit >> 1) ^ (POLYNOMIAL if of_bit & 1 else 0)

@@ -1,11 +1,11 @@
-"""The disk as the log sees it: a few calls, one error, and how a whole file is replaced.
+"""The file system interface of the log, and atomic file replacement.
 
-Everything the log writes goes through ``Disk``, so that a simulator can stand in for the machine
-and lose, tear or refuse what a real disk may lose, tear or refuse. What may be assumed of it:
+All writes go through ``Disk``, so that the simulator can lose, tear or fail them as a real disk may. The log relies
+only on these guarantees:
 
-- a ``pwrite`` that returned survives the death of this process (it is in the page cache), but not a
-  power cut before the next ``sync`` of that file; one that was interrupted may have written a prefix;
-- ``replace`` is atomic; it, a new name and a removal survive a power cut after ``sync_directory``.
+- A completed ``pwrite`` survives a crash of the process, but survives a power failure only after ``sync``. An
+  interrupted one may have written a prefix.
+- ``replace`` is atomic. Renames, new files and removals survive a power failure after ``sync_directory``.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Protocol
 
 TEMPORARY_SUFFIX = ".tmp"
-"""Names that end so are unfinished files; whoever owns the directory removes them at start."""
+"""Marks unfinished files. The owner of the directory deletes them at startup."""
 
 
 FALLOC_FL_KEEP_SIZE = 1
-"""Of Linux' fallocate(2): room without size, so that the end of the file stays the end of what was written."""
+"""A flag of Linux's fallocate(2): reserve space without changing the file's size."""
 
 _fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
 if _fallocate is not None:
@@ -32,57 +32,59 @@ if _fallocate is not None:
 
 
 class DiskFailed(Exception):
-    """The disk refused an operation; nothing more is taken, since what it did is unknown.
+    """A disk operation failed, and the state of the file is unknown.
 
-    A failed sync may have dropped the data it was asked to keep, so nothing is tried again on the
-    same files: the process has to end, and what is on disk counts when it starts again.
+    A failed sync may have dropped the dirty data, so it is never retried. The process must exit, and the next start
+    uses whatever is on disk.
     """
 
     def __init__(self, path: Path, operation: str, reason: str) -> None:
-        super().__init__(f"{path}: {operation} failed: {reason}; this node stops taking part: free or repair the disk")
+        super().__init__(
+            f"{path}: {operation} failed: {reason}; this node is stopping: free up space or repair the disk"
+        )
         self.path = path
         self.operation = operation
 
 
 class DiskFile(Protocol):
-    """An open file, read and written at given offsets."""
+    """An open file with positioned reads and writes."""
 
     def size(self) -> int: ...
 
     def pread(self, size: int, offset: int) -> bytes:
-        """The bytes there; fewer only where the file ends."""
+        """Read ``size`` bytes, or fewer at the end of the file."""
         ...
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        """All of ``data``, or OSError."""
+        """Write all of ``data``, or raise OSError."""
         ...
 
     def truncate(self, size: int) -> None: ...
 
     def reserve(self, size: int) -> None:
-        """Have room on the medium for a file of ``size`` bytes, or OSError; the file itself does not grow."""
+        """Reserve space for ``size`` bytes without growing the file, or raise OSError."""
         ...
 
     def sync(self) -> None:
-        """Returns once data and size are on the medium. May be called in another thread than the writer's."""
+        """Make the data and size durable. May be called from a thread other than the writer's."""
         ...
 
     def close(self) -> None: ...
 
 
 class Disk(Protocol):
-    """What the log needs of a file system. Every call may raise OSError."""
+    """The file system operations that the log needs. Every call may raise OSError."""
 
     def open(self, path: Path, *, create: bool = False) -> DiskFile:
-        """Open for reading and writing; ``create`` makes the file, or empties it."""
+        """Open a file for reading and writing. ``create`` creates or truncates it."""
         ...
 
     def names(self, directory: Path) -> list[str]:
-        """The names in it, sorted; none when it does not exist."""
+        """The sorted file names in ``directory``; empty if it does not exist."""
         ...
 
     def make_directory(self, directory: Path) -> None:
-        """Make it and its parents, durably; nothing to do when it exists."""
+        """Durably create the directory and its parents, unless it exists."""
         ...
 
     def replace(self, source: Path, target: Path) -> None: ...
@@ -92,12 +94,12 @@ class Disk(Protocol):
     def sync_directory(self, directory: Path) -> None: ...
 
     def salt(self) -> int:
-        """32 bits that nobody who writes through the log can guess."""
+        """32 random bits that clients cannot guess."""
         ...
 
 
 class LocalFile:
-    """A file of this machine."""
+    """A ``DiskFile`` on the local file system."""
 
     __slots__ = ("_descriptor",)
 
@@ -132,7 +134,7 @@ class LocalFile:
         while _fallocate(self._descriptor, FALLOC_FL_KEEP_SIZE, 0, size) != 0:
             code = ctypes.get_errno()
             if code in (errno.EOPNOTSUPP, errno.ENOSYS):
-                # This file system gives room only when written to; a record torn by a full disk is cut at the start.
+                # This file system cannot reserve space. A record torn by a full disk is truncated at startup.
                 return
             if code != errno.EINTR:
                 raise OSError(code, os.strerror(code))
@@ -145,7 +147,7 @@ class LocalFile:
 
 
 class LocalDisk:
-    """The file system of this machine."""
+    """The local file system."""
 
     def open(self, path: Path, *, create: bool = False) -> LocalFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_TRUNC if create else 0)
@@ -187,7 +189,7 @@ LOCAL_DISK = LocalDisk()
 
 @contextmanager
 def disk_failure(path: Path, operation: str) -> Iterator[None]:
-    """Say which file and what was tried when the disk refuses."""
+    """Convert an OSError into DiskFailed with the file and the operation."""
     try:
         yield
     except OSError as error:
@@ -195,12 +197,12 @@ def disk_failure(path: Path, operation: str) -> Iterator[None]:
 
 
 def temporary(path: Path) -> Path:
-    """Where the next content of ``path`` is written before it takes the name."""
+    """The temporary name under which the next content of ``path`` is written."""
     return path.with_name(path.name + TEMPORARY_SUFFIX)
 
 
 def read_whole(disk: Disk, path: Path) -> bytes:
-    """All bytes of a file; DiskFailed when it cannot be read."""
+    """Read a whole file. Raises DiskFailed."""
     with disk_failure(path, "read"):
         file = disk.open(path)
         try:
@@ -210,10 +212,7 @@ def read_whole(disk: Disk, path: Path) -> bytes:
 
 
 def create_durably(disk: Disk, path: Path, content: bytes) -> DiskFile:
-    """Make ``path`` hold ``content``, at every instant and after any crash either whole or as before.
-
-    Returns the file, open. Raises OSError.
-    """
+    """Atomically and durably replace ``path`` with ``content``. Returns the open file. Raises OSError."""
     unfinished = temporary(path)
     file = disk.open(unfinished, create=True)
     try:

@@ -1,16 +1,13 @@
-"""The small files beside the segments: the vote, and how far things had come.
+"""The small files next to the segments that hold the term, the vote and the commit index.
 
-``vote`` holds the term and whom this node voted for in it. It is replaced durably before anybody
-may hear of it, and a journal with entries but no readable vote is refused: a node that forgot its
-vote could vote twice in a term, and two leaders would follow.
+``vote`` holds the current term and this node's vote. It is replaced durably before any peer learns of a change. A log
+with entries but no readable vote is refused, because the node could vote twice in one term.
 
-``mark`` is advice, rewritten in place now and then without a sync: a commit index, and a place in the
-segments up to which all bytes are known to be on the medium. It says nothing that was not so before it
-was written, so it may reach the medium late or never. Unreadable, it is left out of account; readable,
-it tells a tail that a crash tore (after the mark) from one that was lost later.
+``mark`` holds a commit index and a position up to which the segments are synced. It is a hint, overwritten in place
+from time to time without a sync. It states only what was already true, so it may reach the disk late or never. A
+readable mark distinguishes a torn tail, which lies after the mark, from data that was lost later.
 
-``committed`` is a mark that is replaced durably, by a leader that commits a change of the voters
-(``changes.py``).
+``committed`` is a mark that a leader replaces durably when it commits a membership change (``core/config_changes.py``).
 """
 
 from __future__ import annotations
@@ -29,23 +26,23 @@ COMMITTED_NAME = "committed"
 FORMAT_VERSION = 1
 
 VOTE = struct.Struct("<8sHHQ")
-"""magic, format version, bytes of the id + 1 (0: no vote), term; then the id and a checksum."""
+"""Magic, format version, length of the node id + 1 (0 for no vote), term. The id and a checksum follow."""
 VOTE_MAGIC = b"ringvote"
 MARK = struct.Struct("<8sQQQ")
-"""magic, commit index, sequence of a segment, offset in it; then a checksum."""
+"""Magic, commit index, segment sequence number, offset in that segment. A checksum follows."""
 MARK_MAGIC = b"ringmark"
 MARK_BYTES = MARK.size + CRC.size
 
 
 class Vote(NamedTuple):
-    """The newest term this node knows, and its vote in it."""
+    """The current term and this node's vote in it."""
 
     term: int
     voted_for: str | None
 
 
 class Mark(NamedTuple):
-    """How far things had come when it was written, at least."""
+    """Lower bounds on the commit index and on the synced position."""
 
     commit_index: int
     sequence: int
@@ -78,7 +75,7 @@ def write_vote(disk: Disk, directory: Path, vote: Vote) -> None:
 
 
 def decode_mark(data: bytes) -> Mark | None:
-    """None when it says nothing."""
+    """Returns None if the mark is unreadable."""
     body = data[: MARK.size]
     if len(data) != MARK_BYTES or data[MARK.size :] != CRC.pack(crc32(body)):
         return None

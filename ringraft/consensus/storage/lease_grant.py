@@ -1,7 +1,7 @@
-"""A voter's grant of the leader's lease: the small file ``grant`` beside the vote.
+"""The file ``grant``, which holds this voter's grant of the leader lease in ``bully`` mode.
 
-Replaced durably before anybody hears of it. A directory without the file has granted nothing; one whose file
-cannot be read must not start, since a voter that forgot could let two hold one epoch.
+The file is replaced durably before any peer learns of a grant. A missing file means no grant. An unreadable file stops
+the node from starting, because the voter could grant one epoch to two holders.
 """
 
 from __future__ import annotations
@@ -18,12 +18,15 @@ from ringraft.consensus.storage.segment import CRC
 GRANT_NAME = "grant"
 FORMAT_VERSION = 1
 GRANT = struct.Struct("<8sHHQqQQ")
-"""magic, format version, bytes of the holder's id, epoch, priority, lease in ms, ask; then the id and a checksum."""
+"""Magic, format version, length of the holder's id, epoch, priority, lease in ms, request number.
+
+The id and a checksum follow.
+"""
 GRANT_MAGIC = b"ringgrnt"
 
 
 def read_grant(disk: Disk, directory: Path) -> Kept:
-    """What the directory's voter has granted. Raises JournalDamaged, DiskFailed."""
+    """Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         if GRANT_NAME not in disk.names(directory):
             return Kept()
@@ -31,7 +34,7 @@ def read_grant(disk: Disk, directory: Path) -> Kept:
     data = read_whole(disk, path)
     body, crc = data[: -CRC.size], data[-CRC.size :]
     if len(body) < GRANT.size or crc != CRC.pack(crc32(body)):
-        raise JournalDamaged(path, 0, "the grant's checksum is wrong, and this voter must not forget what it granted")
+        raise JournalDamaged(path, 0, "the lease grant's checksum is wrong")
     magic, version, name_bytes, epoch, priority, lease_ms, number = GRANT.unpack_from(body)
     name = body[GRANT.size :]
     if magic != GRANT_MAGIC or version != FORMAT_VERSION or len(name) != name_bytes:

@@ -1,20 +1,18 @@
-"""What a journal's directory holds, found out without changing it.
+"""Reads and checks a write-ahead log directory at startup, without changing it.
 
-Opening has two halves. This one reads everything, checks it, and either refuses (``JournalDamaged``)
-or says what there is and what has to be put right; ``Journal.open`` then puts it right. So a
-directory that is refused is as it was found.
+``recover`` either raises ``WalDamaged`` or returns the contents and the repairs needed, which ``WriteAheadLog.open``
+then makes. A refused directory is therefore left untouched.
 
-What a crash can leave, and nothing else may be put right:
+Only what a crash can leave behind is repaired:
 
-- the newest segment holds a record that does not read, and nothing proves that it had been synced:
-  neither the mark nor a record behind it states a synced place beyond it. It is cut there, with
-  whatever follows. Each sync ends a batch, and the next batch states it. So only the newest batch can
-  have been synced and acknowledged without such proof, until the mark is written within a second.
-  Damage to it looks like a torn end, so every cut sets a vote floor (``floor.py``). A single bit that
-  has turned in it is refused all the same (``rot.py``);
-- unfinished ``.tmp`` files: removed;
-- segments older than one that begins with ``reset``: void, removed;
-- a snapshot that the journal does not know of yet: see ``align``.
+- A torn tail: an unreadable record in the newest segment that neither the mark nor a later record shows to have been
+  synced. The segment is truncated there. Each batch records the sync of the one before, and the mark follows within a
+  second, so only the last batch can have been acknowledged without such proof. Corruption of that batch looks like a
+  torn tail, so every truncation sets a vote floor (``vote_floor.py``). A single flipped bit is refused instead
+  (``segment.has_bit_flip``). Refusing every tail that is not zeros would stop whole clusters after a power failure, on
+  file systems that expose stale blocks.
+- Unfinished ``.tmp`` files, and segments older than a ``reset`` segment, are deleted.
+- A snapshot that the log does not know yet is handled by ``align``.
 """
 
 from __future__ import annotations
@@ -48,33 +46,33 @@ from ringraft.consensus.storage.segment import (
 )
 
 LogEntry = tuple[bytes, int, int]
-"""(command, index, term), as PySyncObj has it."""
+"""(command, index, term), PySyncObj's form of a log entry."""
 
 
 class JournalDamaged(Exception):
-    """The journal does not read back as it was written; a node must not vote or serve on it."""
+    """The write-ahead log or a file next to it is corrupt. The node must not vote or serve with it."""
 
     def __init__(self, path: Path, offset: int, detail: str) -> None:
         super().__init__(
             f"{path}: damaged at offset {offset}: {detail}. Nothing was changed. Restore this node's data directory "
-            "whole from a backup, or have the others send it anew (ringraft node empty-log); never remove single files"
+            "whole from a backup, or resync it from its peers (ringraft node empty-log); never remove single files"
         )
         self.path = path
         self.offset = offset
 
 
 class Alignment(Enum):
-    """What a snapshot means to a log."""
+    """How a log must change to match a snapshot."""
 
     KEEP = auto()
-    """The log holds the snapshot's last entry: what follows it stays."""
+    """The log contains the snapshot's last entry, so the entries after it are kept."""
     RESET = auto()
-    """The log ends before the snapshot, or disagrees with it: it begins anew at the snapshot."""
+    """The log ends before the snapshot or conflicts with it, so it restarts at the snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """The newest segment's end that does not read."""
+    """The unreadable tail of the newest segment."""
 
     path: Path
     offset: int
@@ -84,21 +82,21 @@ class Cut:
 
 @dataclass(slots=True)
 class Recovered:
-    """A journal as found. ``segments`` is empty for a directory that never held one."""
+    """The contents of a log directory. ``segments`` is empty if it never held a log."""
 
     segments: list[Segment]
     first_index: int
-    """Of ``entries``, or the next one's when there are none."""
+    """The index of ``entries[0]``, or of the next entry if there are none."""
     entries: list[LogEntry]
     vote: Vote | None
     mark: Mark | None
     cut: Cut | None
     tail: bytes
-    """The last bytes that read, of which nothing says that they were ever synced."""
+    """The last readable bytes, which are not known to have been synced."""
     rubbish: list[Path]
-    """Files that nothing depends on any more."""
+    """Files that can be deleted."""
     commit_index: int = 0
-    """The highest that a mark tells, of entries that are there."""
+    """The highest stored commit index, limited to the entries that are present."""
     names: tuple[str, ...] = ()
     """The files in the directory."""
 
@@ -108,7 +106,7 @@ class Recovered:
 
 
 def recover(directory: Path, disk: Disk) -> Recovered:
-    """Read the journal in this directory. Raises JournalDamaged, DiskFailed; changes nothing."""
+    """Read the log in ``directory`` without changing it. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         names = disk.names(directory)
     rubbish = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
@@ -129,10 +127,7 @@ def recover(directory: Path, disk: Disk) -> Recovered:
 
 
 def oldest_index(directory: Path, *, disk: Disk) -> int | None:
-    """The oldest index that the journal here may still have, None without a journal.
-
-    Raises JournalDamaged, DiskFailed.
-    """
+    """The oldest index that the log may contain, or None if there is no log. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         names = disk.names(directory)
     headers, _void = _headers(directory, names, disk)
@@ -140,28 +135,25 @@ def oldest_index(directory: Path, *, disk: Disk) -> int | None:
 
 
 def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: int, base: Base) -> Alignment:
-    """What a durable snapshot at ``base`` means to this log. Raises JournalDamaged when they contradict.
+    """Decide how the log must change for a durable snapshot at ``base``. Raises WalDamaged if they contradict.
 
-    A snapshot holds committed entries only, its own last one included.
+    A snapshot contains only committed entries. There are three cases:
 
-    1. The log holds that entry (same index, same term). Then, by Raft's log matching, it agrees up to
-       there, and what follows stays: some of it may be acknowledged. This is every snapshot that this
-       node made itself: it had applied the entry from this very log, and nothing at or below the
-       commit index is ever truncated.
-    2. The log ends before it. Then all the log holds is covered by the snapshot or was never
-       committed with this node's help beyond it. The log begins anew at the snapshot. Only a snapshot
-       from a leader gets here by the death of a process (between its rename and the journal's).
-    3. The log holds another term at that index. Two entries at one index cannot both be committed, so
-       this log's is not, and what follows it neither: the log begins anew. By 1 only a snapshot from
-       a leader can be such; for one of this node's own, or when this log knows its entry as
-       committed, files of different histories were mixed: refused.
+    1. The log contains the snapshot's last entry, with the same term. By the Log Matching Property it agrees up to
+    there. Later entries are kept, since they may be acknowledged. This holds for every snapshot that this node created,
+    because committed entries are never truncated.
+    2. The log ends before that entry, so the snapshot supersedes all of it. The log restarts at the snapshot. This
+    happens after a crash while a leader's snapshot was being installed.
+    3. The log has another term at that index. Only one entry per index can be committed, so that entry and all later
+    ones are not, and the log restarts. By case 1 the snapshot must come from a leader. If it does not, or if the log
+    has its own entry as committed, files of different histories were mixed and are refused.
     """
     last_index = first_index + len(entries) - 1
     if base.index > last_index:
         return Alignment.RESET
     if first_index > base.index - 1:
         raise JournalDamaged(
-            path, 0, f"the journal begins at entry {first_index}, after the newest readable snapshot, at {base.index}"
+            path, 0, f"the log begins at entry {first_index}, after the newest readable snapshot, at {base.index}"
         )
     term, prev_term = entries[base.index - first_index][2], entries[base.index - 1 - first_index][2]
     if term == base.term:
@@ -184,7 +176,7 @@ def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: i
 
 
 def _headers(directory: Path, names: list[str], disk: Disk) -> tuple[list[tuple[Path, SegmentHeader]], list[Path]]:
-    """The segments that count, oldest first, and those that a reset made void."""
+    """The valid segments, oldest first, and the paths of those that a reset made obsolete."""
     sequences = sorted(sequence for name in names if (sequence := segment_sequence(name)) is not None)
     paths = {segment_sequence(name): directory / name for name in names}
     headers: list[tuple[Path, SegmentHeader]] = []
@@ -216,17 +208,19 @@ def _read_header(path: Path, disk: Disk) -> SegmentHeader:
 
 
 def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *, is_newest: bool) -> None:
-    """Apply one segment's records to what was found in those before."""
+    """Add one segment's records to those recovered from earlier segments."""
     if found.segments:
         before = found.segments[-1]
         if (header.previous_size, header.previous_salt) != (before.size, before.header.salt):
             raise JournalDamaged(
                 before.path,
                 before.size,
-                f"it holds {before.size} bytes and the segment after it was begun at {header.previous_size}",
+                f"the segment has {before.size} bytes, but the next segment records its size as {header.previous_size}",
             )
         if header.base != found.last_index + 1:
-            raise JournalDamaged(path, 0, f"it begins at entry {header.base} and not at {found.last_index + 1}")
+            raise JournalDamaged(
+                path, 0, f"the segment begins at entry {header.base} instead of {found.last_index + 1}"
+            )
     else:
         found.first_index = header.base
     scanned = scan(data, header.salt)
@@ -234,12 +228,12 @@ def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *,
     if fault is not None:
         if scanned.synced > end:
             raise JournalDamaged(
-                path, end, f"{fault}, and the record at offset {scanned.stated_at} says that it had been synced"
+                path, end, f"{fault}, and the record at offset {scanned.stated_at} shows that it had been synced"
             )
         if not is_newest:
-            raise JournalDamaged(path, end, f"{fault}, and a later segment is there")
+            raise JournalDamaged(path, end, f"{fault}, and a later segment exists")
         if has_rotted(data, header.salt, end):
-            raise JournalDamaged(path, end, f"{fault} by a single bit, which no crash does")
+            raise JournalDamaged(path, end, f"{fault} by a single bit, which a crash cannot cause")
         found.cut = Cut(path, end, len(data), fault)
     found.tail = data[scanned.synced : end]
     segment = Segment(path, header, end, header.base - 1)
@@ -258,7 +252,7 @@ def _replay_records(found: Recovered, path: Path, records: list[Record]) -> None
         elif kind == Kind.TRUNCATE and record_index <= index:
             index = record_index
             del entries[max(0, index + 1 - found.first_index) :]
-            # Segments that held what is now the end of the log may be gone, behind a snapshot.
+            # The truncation may reach into segments that compaction has deleted.
             found.first_index = min(found.first_index, index + 1)
         else:
             raise JournalDamaged(
@@ -267,7 +261,7 @@ def _replay_records(found: Recovered, path: Path, records: list[Record]) -> None
 
 
 def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
-    """Refuse a journal that ends before what is known to have been on the medium."""
+    """Refuse a log that ends before a position that is known to have been synced."""
     if mark is None or not found.segments:
         return
     newest = found.segments[-1]
@@ -284,17 +278,15 @@ def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vo
     path = directory / VOTE_NAME
     if VOTE_NAME not in names:
         if found.entries or found.cut is not None or found.mark is not None or len(found.segments) > 1:
-            raise JournalDamaged(
-                path, 0, "the vote is missing though there is a journal, so this node could vote twice"
-            )
+            raise JournalDamaged(path, 0, "the vote is missing although there is a log, so this node could vote twice")
         return None
     if not found.segments:
-        raise JournalDamaged(path, 0, "there is a vote, but the journal's segments are missing")
+        raise JournalDamaged(path, 0, "there is a vote, but the log segments are missing")
     try:
         vote = decode_vote(read_whole(disk, path))
     except Unreadable as fault:
         raise JournalDamaged(path, 0, str(fault)) from fault
     newest_term = found.entries[-1][2] if found.entries else 0
     if vote.term < newest_term:
-        raise JournalDamaged(path, 0, f"it is of term {vote.term}, older than the journal, of term {newest_term}")
+        raise JournalDamaged(path, 0, f"the vote is of term {vote.term}, but the log has term {newest_term}")
     return vote

@@ -1,18 +1,16 @@
-"""One file of the journal: a header, then records, each framed, checksummed and bound to its place.
+"""The file format of one segment of the write-ahead log: a header followed by checksummed records.
 
-    header   magic, version, flags, salt, sequence, base index, size and salt of the segment before, crc
+    header   magic, version, flags, salt, sequence, base index, size and salt of the previous segment, crc
     record   magic, kind, payload length, index, term, synced, crc of the payload, crc of these 36 bytes; payload
 
-A record's header checksum starts from ``salt + offset``: bytes that were written for another place
-(a recycled block, a copied range, or a whole record that a client hid in a payload) never pass for a
-record here.
+A record's header checksum is seeded with ``salt + offset``. Bytes that were written for another position therefore
+never pass as a record: a recycled block, a copied range, or a record that a client embedded in a payload.
 
-``synced`` is the offset up to which this file was known to be on the medium when the record was
-written. A power cut may keep any sectors of what was written since the last sync and lose others, so
-a record that does not read may be followed by some that do. They tell which it is: if one of them
-states a place beyond the bad record, those bytes had been synced, and it is damage; otherwise all
-that follows was as little promised as the bad record itself, and it is a torn end.
-All numbers are little endian; lengths are bytes; offsets count from the start of the file.
+``synced`` is the offset up to which the file was durable when the record was written. A power failure may keep any
+subset of the unsynced sectors, so readable records may follow an unreadable one. If one of them has ``synced`` beyond
+the unreadable record, that record was durable and is corrupt. Otherwise it is a torn tail.
+
+Numbers are little-endian, lengths are in bytes, and offsets count from the start of the file.
 """
 
 from __future__ import annotations
@@ -28,11 +26,11 @@ from ringraft.consensus.storage.bit_flip import has_one_bit_turned
 
 FORMAT_VERSION = 2
 PAYLOAD_BYTES_MAX = 64 * 1024 * 1024
-"""One record's payload; several times the largest entry the log makes."""
+"""The limit on a record's payload: several times the largest log entry."""
 
 SEGMENT_HEADER = struct.Struct("<8sHHIQQQII")
 RECORD_HEADER = struct.Struct("<2sBBIQQQI")
-"""Without the checksum of the header itself, which follows."""
+"""Excludes the header's own checksum, which follows it."""
 CRC = struct.Struct("<I")
 RECORD_BYTES = RECORD_HEADER.size + CRC.size
 
@@ -43,28 +41,26 @@ UINT32 = 0xFFFFFFFF
 
 
 class Kind(IntEnum):
-    """What a record says."""
+    """The type of a record."""
 
     ENTRY = 1
-    """The log goes on with this entry; its index is the last one plus 1."""
+    """Appends an entry, whose index is the last index plus 1."""
     TRUNCATE = 2
-    """The log ends at ``index``: what was after it is void."""
+    """Deletes the entries after ``index``."""
 
 
 Record = tuple[int, int, int, bytes, int]
-"""(kind, index, term, payload, offset), as read back."""
+"""(kind, index, term, payload, offset) of a record that was read."""
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """How a segment begins."""
-
     sequence: int
-    """Counts the segments ever made here, from 1."""
+    """The segment's number in this directory, starting at 1."""
     base: int
-    """The index that the next entry had when this segment was made."""
+    """The index of the next entry at the time the segment was created."""
     reset: bool
-    """Nothing before this segment counts."""
+    """All earlier segments are obsolete."""
     salt: int
     previous_size: int
     previous_salt: int
@@ -85,13 +81,13 @@ class SegmentHeader:
 
 
 class Unreadable(Exception):
-    """These bytes are not what they should be; the message says how."""
+    """Stored bytes cannot be decoded. The message gives the reason."""
 
 
 def decode_header(data: bytes) -> SegmentHeader:
-    """The header at the start of a segment's bytes; raises Unreadable."""
+    """Decode the header at the start of a segment. Raises Unreadable."""
     if len(data) < SEGMENT_HEADER.size:
-        raise Unreadable(f"the segment header is cut short at {len(data)} of {SEGMENT_HEADER.size} bytes")
+        raise Unreadable(f"the segment header is truncated at {len(data)} of {SEGMENT_HEADER.size} bytes")
     magic, version, flags, salt, sequence, base, previous_size, previous_salt, crc = SEGMENT_HEADER.unpack_from(data)
     if magic != SEGMENT_MAGIC or crc != crc32(data[: SEGMENT_HEADER.size - CRC.size]):
         raise Unreadable("the segment header's checksum is wrong")
@@ -108,28 +104,28 @@ def decode_header(data: bytes) -> SegmentHeader:
 
 
 def encode_record(kind: Kind, index: int, term: int, payload: bytes, *, salt: int, offset: int, synced: int) -> bytes:
-    """A record for exactly this place, written when the file was known to be on the medium up to ``synced``."""
+    """Encode a record for position ``offset`` of a file that is durable up to ``synced``."""
     header = RECORD_HEADER.pack(RECORD_MAGIC, kind, 0, len(payload), index, term, synced, crc32(payload))
     return header + CRC.pack(crc32(header, (salt + offset) & UINT32)) + payload
 
 
 @dataclass(frozen=True, slots=True)
 class Scanned:
-    """What a segment's bytes say."""
+    """The result of scanning a segment."""
 
     records: list[Record]
     end: int
-    """Where the records that read in order end."""
+    """The offset at which the consecutive readable records end."""
     fault: str | None
-    """Why there, if not at the end of the file."""
+    """The reason why they end before the end of the file, if they do."""
     synced: int
-    """The furthest place that any record, also behind the fault, states as synced."""
+    """The highest ``synced`` offset in any record, including those after the fault."""
     stated_at: int
-    """The offset of the record that states it."""
+    """The offset of the record with that value."""
 
 
 def scan(data: bytes, salt: int) -> Scanned:
-    """The records of a segment in order, and where and why they end."""
+    """Read a segment's records in order, up to the first unreadable one."""
     records: list[Record] = []
     unpack, crc_unpack = RECORD_HEADER.unpack_from, CRC.unpack_from
     view = memoryview(data)
@@ -139,7 +135,7 @@ def scan(data: bytes, salt: int) -> Scanned:
     while offset < size:
         body = offset + RECORD_BYTES
         if body > size:
-            fault = "a record's header is cut short"
+            fault = "a record's header is truncated"
             break
         checked = view[offset : offset + RECORD_HEADER.size]
         if crc32(checked, (salt + offset) & UINT32) != crc_unpack(data, offset + RECORD_HEADER.size)[0]:
@@ -148,7 +144,7 @@ def scan(data: bytes, salt: int) -> Scanned:
         _magic, kind, _zero, length, index, term, stated, payload_crc = unpack(data, offset)
         end = body + length
         if end > size:
-            fault = f"a record's payload is cut short at {size - body} of {length} bytes"
+            fault = f"a record's payload is truncated at {size - body} of {length} bytes"
             break
         payload = data[body:end]
         if crc32(payload) != payload_crc:
@@ -166,7 +162,7 @@ def scan(data: bytes, salt: int) -> Scanned:
 
 
 def has_rotted(data: bytes, salt: int, offset: int) -> bool:
-    """Whether the record at ``offset``, which does not read, was written whole (``rot.py``)."""
+    """Whether the unreadable record at ``offset`` was written completely and has a single flipped bit."""
     body = offset + RECORD_BYTES
     if body > len(data):
         return False
@@ -179,9 +175,9 @@ def has_rotted(data: bytes, salt: int, offset: int) -> bool:
 
 
 def _later_records(data: bytes, salt: int, start: int) -> Iterator[tuple[int, int]]:
-    """(offset, the place stated as synced) of every record header from ``start`` on that is in its own place.
+    """Yield (offset, synced) of every valid record header from ``start`` on.
 
-    The header at ``start`` itself counts: its payload may be what does not read.
+    The header at ``start`` is included, because only its payload may be unreadable.
     """
     offset = data.find(RECORD_MAGIC, start)
     while 0 <= offset <= len(data) - RECORD_BYTES:
@@ -196,17 +192,17 @@ def segment_name(sequence: int) -> str:
 
 
 def segment_sequence(name: str) -> int | None:
-    """The sequence number in a segment's file name, None for any other name."""
+    """The sequence number in a segment's file name, or None for any other name."""
     digits = name.removeprefix("journal-").removesuffix(".seg")
     return int(digits) if digits.isdecimal() and name == segment_name(int(digits)) else None
 
 
 @dataclass(slots=True)
 class Segment:
-    """A segment that the journal holds."""
+    """A segment file of the open log."""
 
     path: Path
     header: SegmentHeader
     size: int
     last_index: int
-    """No entry in this file that counts is newer than this."""
+    """The highest index of a valid entry in this file is at most this."""

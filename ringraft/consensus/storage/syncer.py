@@ -1,7 +1,6 @@
-"""The background syncs of a journal: one at a time, begun as soon as there is something to sync.
+"""Syncs the write-ahead log in a background thread, so that the event loop never waits for the disk.
 
-What is noted while one runs is covered by the next, so under load a sync covers many entries (group
-commit), and an idle log waits for one sync only. The event loop never waits for the disk.
+One sync runs at a time, and starts as soon as there are changes. Changes made during a sync share the next one.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from ringraft.base.clock import Clock
 
 
 class Syncable(Protocol):
-    """A journal, as far as it is synced here."""
+    """The part of the write-ahead log that ``Syncer`` uses."""
 
     @property
     def written(self) -> int: ...
@@ -30,8 +29,11 @@ class Syncable(Protocol):
 
 
 class OneThread(Executor):
-    """For ``run_in_executor`` of one loop. What ``submit`` returns is that loop's own future already, so nothing is
-    carried over from another kind: a piece of work costs 47 µs of CPU, where a pool takes 76."""
+    """A single-thread executor for one event loop's ``run_in_executor``.
+
+    ``submit`` returns an asyncio future directly, which avoids chaining two futures. A call costs 47 µs of CPU, against
+    76 µs with ``ThreadPoolExecutor``.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str) -> None:
         self._loop = loop
@@ -47,7 +49,7 @@ class OneThread(Executor):
         def work() -> None:
             try:
                 result = fn(*args, **kwargs)
-            except Exception as error:  # noqa: BLE001 - carried to whoever waits for the future
+            except Exception as error:  # noqa: BLE001  # passed to the future
                 self._fail(future, error)
             else:
                 self._tell(future, future.set_result, result)
@@ -59,7 +61,7 @@ class OneThread(Executor):
         return future
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """End the thread after what was submitted; none of it is cancelled."""
+        """Stop the thread after the submitted calls have run. None is cancelled."""
         self._queue.put(None)
         if wait and self._thread is not None:
             self._thread.join()
@@ -72,13 +74,13 @@ class OneThread(Executor):
         self._tell(future, future.set_exception, error)
 
     def _tell(self, future: asyncio.Future[Any], end: Callable[[Any], None], value: Any) -> None:
-        # A loop that is closed leaves nobody who waits.
+        # If the loop is closed, nothing is waiting for the result.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(lambda: None if future.done() else end(value))
 
 
 class Syncer:
-    """Runs ``store.sync`` in a thread of its own, and tells on the loop when it is done or has failed."""
+    """Runs ``store.sync`` in its own thread and reports the result on the event loop."""
 
     def __init__(
         self,
@@ -89,7 +91,7 @@ class Syncer:
         on_synced: Callable[[float], None],
         on_failed: Callable[[BaseException], None],
     ) -> None:
-        """``on_synced`` is told how many seconds the sync took, ``on_failed`` why nothing is synced any more."""
+        """``on_synced`` receives the sync's duration in seconds. After ``on_failed`` no more syncs run."""
         self._loop = loop
         self._store = store
         self._clock = clock
@@ -100,17 +102,17 @@ class Syncer:
         self._is_stopped = False
 
     def soon(self) -> None:
-        """Begin a sync if there is something to sync and none runs."""
+        """Start a sync if there are unsynced changes and none is running."""
         if self._running is None and not self._is_stopped and self._store.written > self._store.synced:
             self._running = self._loop.run_in_executor(self._thread, self._sync)
             self._running.add_done_callback(self._done)
 
     def halt(self) -> None:
-        """Begin no more, and tell nothing more."""
+        """Start no more syncs and call no more callbacks."""
         self._is_stopped = True
 
     async def stop(self) -> None:
-        """Begin no more, and return when the one that runs has ended."""
+        """Halt, and wait for the running sync to finish."""
         self.halt()
         if self._running is not None:
             await asyncio.wait([self._running])

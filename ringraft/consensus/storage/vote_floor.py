@@ -1,32 +1,30 @@
-"""The vote floor on disk, and the evidence from which a start derives it.
+"""Stores the vote floor, and derives it at startup.
 
-A journal that has lost its end may have lost entries that this voter acknowledged. The *vote floor* is a log position
-at or after all of them. ``consensus/tail_recovery.py`` says what a voter with a floor does, and why that is safe.
+A write-ahead log that has lost its tail may have lost acknowledged entries. The *vote floor* is a log position at or
+after all of them. ``consensus/tail_recovery.py`` describes how a voter with a floor behaves, and why that is safe.
 
-Two files beside the segments hold this. A release that does not know them ignores them.
+Two files next to the segments are involved. Releases that do not know them ignore them.
 
 ``highwater``
-    Where the journal ended at its last sync. It is overwritten in place after each sync and before the
-    acknowledgements of that sync leave. It is not synced itself, so a write still costs one sync. After the death of
-    the process it is exact. After a power cut it may be older or unreadable, so it never proves that something was
-    *not* acknowledged.
+    The end of the log at its last sync. It is overwritten in place after each sync, before the acknowledgements are
+    sent. It is not synced itself, so a write still costs one sync. It is exact after a process crash. After a power
+    failure it may be stale or unreadable, so it never proves that an entry was *not* acknowledged.
 
 ``floor``
-    The floor. It is made durable before the journal's end is cut off, because the cut destroys the evidence. It is
-    removed after the entries that make it unnecessary are synced.
+    The vote floor. It is made durable before the tail is truncated, because truncating destroys the evidence. It is
+    deleted once the entries that make it unnecessary are synced.
 
-What a start concludes:
+At startup there are three cases:
 
-- All records read, and the journal reaches the high-water mark: nothing is known to be lost.
-- Some bytes do not read, and the file ends exactly at the high-water mark: the mark names the last entry that the file
-  held. That is the floor.
-- Some bytes do not read and the file ends elsewhere, or the journal ends before the high-water mark: an unknown number
-  of entries is lost. The vote is durable before any entry of its term is written, so none of them has a later term.
-  The floor is the end of that term.
+- All records are readable and the log reaches the high-water mark. Nothing is known to be lost.
+- Some bytes are unreadable and the file ends exactly at the high-water mark. The mark names the last entry that the
+  file held, which becomes the floor.
+- Some bytes are unreadable and the file ends elsewhere, or the log ends before the high-water mark. An unknown number
+  of entries is lost. None of them has a term later than the stored vote's, so the floor is the end of that term.
 
-One loss leaves no evidence: a power cut loses the newest high-water mark, and the journal is then shortened exactly
-to the end of a record at or after the older mark. Such a directory equals one to which the later records were never
-written. Telling the two apart takes a second sync for each write.
+One kind of loss is undetectable: a power failure loses the latest high-water mark, and the log is also cut exactly at
+a record boundary at or after the older mark. The directory then looks as if the later records were never written.
+Detecting this would take a second sync per write.
 """
 
 from __future__ import annotations
@@ -42,11 +40,11 @@ from ringraft.consensus.storage.segment import CRC
 
 HIGH_WATER_NAME = "highwater"
 HIGH_WATER = struct.Struct("<8sQQQQ")
-"""magic, term, index, sequence of a segment, offset in it; then a checksum."""
+"""Magic, term, index, segment sequence number, offset in that segment. A checksum follows."""
 HIGH_WATER_MAGIC = b"ringhigh"
 FLOOR_NAME = "floor"
 FLOOR = struct.Struct("<8sQQ")
-"""magic, term, index; then a checksum."""
+"""Magic, term, index. A checksum follows."""
 FLOOR_MAGIC = b"ringflor"
 
 END_OF_TERM = 2**63 - 1
@@ -57,7 +55,7 @@ Position = tuple[int, int]
 
 
 class HighWater(NamedTuple):
-    """The journal was synced up to ``offset`` of segment ``sequence``, and ended by (term, last_index)."""
+    """The log was synced up to ``offset`` of segment ``sequence``, and ended at or before (term, last_index)."""
 
     term: int
     last_index: int
@@ -70,13 +68,13 @@ def encode_high_water(high_water: HighWater) -> bytes:
 
 
 def decode_high_water(data: bytes) -> HighWater | None:
-    """None when it does not read."""
+    """Returns None if the mark is unreadable."""
     fields = _unsealed(HIGH_WATER, HIGH_WATER_MAGIC, data)
     return None if fields is None else HighWater(*fields)
 
 
 def open_high_water(disk: Disk, directory: Path, high_water: HighWater) -> DiskFile:
-    """Replace the mark durably and return its file, for the later writes in place. Raises OSError."""
+    """Replace the mark durably and return its open file for later in-place writes. Raises OSError."""
     return create_durably(disk, directory / HIGH_WATER_NAME, encode_high_water(high_water))
 
 
@@ -92,7 +90,7 @@ def remove_floor(disk: Disk, directory: Path) -> None:
 
 
 def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | None:
-    """The floor of an earlier start. One that does not read is taken as high as it can have been. Raises DiskFailed."""
+    """The floor from an earlier start. An unreadable one is given the highest possible value. Raises DiskFailed."""
     if FLOOR_NAME not in found.names:
         return None
     fields = _unsealed(FLOOR, FLOOR_MAGIC, read_whole(disk, directory / FLOOR_NAME))
@@ -100,7 +98,7 @@ def stored_floor(disk: Disk, directory: Path, found: Recovered) -> Position | No
 
 
 def lost_tail(disk: Disk, directory: Path, found: Recovered) -> Position | None:
-    """How far the journal may have reached beyond what reads; None when nothing is lost. Raises DiskFailed."""
+    """The furthest position that a lost tail may have reached, or None if nothing is lost. Raises DiskFailed."""
     if not found.segments:
         return None
     newest = found.segments[-1]

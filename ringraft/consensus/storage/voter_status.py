@@ -1,9 +1,8 @@
-"""What a data directory is to the log: the small file ``seat`` beside the vote.
+"""The file ``seat``, which records whether this data directory is a voter, a learner or removed.
 
-A directory has a seat once its cluster was formed with it, or an entry of the log admitted it. Without
-one it votes in no term and its copy counts for nothing: whoever emptied it, or put another in its
-place, took away what it had promised. The file is replaced durably before the node acts on it; unreadable,
-it is refused. A directory without the file has no seat: it is fresh when it has no log either.
+A directory becomes a voter when it bootstraps the cluster, or when a log entry promotes it. Until then its votes and
+acknowledgements do not count, because a wiped or replaced directory has forgotten the ones that it gave. The file is
+replaced durably before the node acts on a change, and an unreadable file stops the node from starting.
 """
 
 from __future__ import annotations
@@ -21,37 +20,40 @@ from ringraft.consensus.storage.segment import CRC
 SEAT_NAME = "seat"
 FORMAT_VERSION = 2
 SEAT = struct.Struct("<8sHHQQH")
-"""magic, format version, standing, index, start, bytes of the formation id; then the id and a checksum."""
+"""Magic, format version, state, index, incarnation, length of the formation id. The id and a checksum follow."""
 SEAT_MAGIC = b"ringseat"
 
 
 class Standing(IntEnum):
-    """Whether this directory takes part; the numbers are on disk and on the wire."""
+    """A data directory's part in the cluster. The numbers are stored on disk and sent to peers."""
 
     FRESH = 0
-    """It has met no log yet and may form a cluster."""
+    """The directory has seen no log yet and may bootstrap a cluster."""
     LEARNER = 1
-    """A log exists, and this directory has no part in its decisions until it is admitted."""
+    """A cluster exists, and the directory does not vote until it is promoted."""
     MEMBER = 2
-    """It votes, and its copy counts."""
+    """The directory's votes and acknowledgements count."""
     REMOVED = 3
-    """The cluster removed its node."""
+    """The node was removed from the cluster."""
 
 
 class Seat(NamedTuple):
-    """The standing of one directory."""
+    """The contents of the file."""
 
     standing: Standing = Standing.FRESH
     since_index: int = 0
-    """The entry that gave it the standing; 0 for a founder. What others know as of an older one says nothing."""
+    """The index of the entry that set the state; 0 after bootstrap.
+
+    Peers' reports as of earlier indexes are ignored.
+    """
     formation_id: str = ""
-    """Of the log it has met; empty before that was applied."""
+    """The cluster's formation id; empty until the entry that sets it is applied."""
     since_start: int = 0
-    """A learner's: an admission of this incarnation or a later one is its own: it kept all it promised since."""
+    """For a learner: the first incarnation whose promotion is valid for this directory. Nothing was lost since then."""
 
 
 def read_seat(disk: Disk, directory: Path) -> Seat:
-    """The directory's seat. Raises JournalDamaged, DiskFailed."""
+    """Returns the fresh status if the file is missing. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         if SEAT_NAME not in disk.names(directory):
             return Seat()
@@ -59,12 +61,12 @@ def read_seat(disk: Disk, directory: Path) -> Seat:
     data = read_whole(disk, path)
     body, crc = data[: -CRC.size], data[-CRC.size :]
     if len(body) < SEAT.size or crc != CRC.pack(crc32(body)):
-        raise JournalDamaged(path, 0, "the seat's checksum is wrong")
+        raise JournalDamaged(path, 0, "the voter status file's checksum is wrong")
     magic, version, standing, index, since_start, size = SEAT.unpack_from(body)
     if magic != SEAT_MAGIC or version != FORMAT_VERSION or standing > max(Standing):
-        raise JournalDamaged(path, 0, f"the seat has format {version}; this version reads {FORMAT_VERSION}")
+        raise JournalDamaged(path, 0, f"the voter status has format {version}; this version reads {FORMAT_VERSION}")
     if len(body) != SEAT.size + size:
-        raise JournalDamaged(path, 0, "the seat's length is wrong")
+        raise JournalDamaged(path, 0, "the voter status file's length is wrong")
     return Seat(Standing(standing), index, body[SEAT.size :].decode(), since_start)
 
 
@@ -73,5 +75,5 @@ def write_seat(disk: Disk, directory: Path, seat: Seat) -> None:
     formation = seat.formation_id.encode()
     head = (SEAT_MAGIC, FORMAT_VERSION, seat.standing, seat.since_index, seat.since_start, len(formation))
     body = SEAT.pack(*head) + formation
-    with disk_failure(directory / SEAT_NAME, "write the seat"):
+    with disk_failure(directory / SEAT_NAME, "write the voter status"):
         create_durably(disk, directory / SEAT_NAME, body + CRC.pack(crc32(body))).close()

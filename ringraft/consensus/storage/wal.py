@@ -1,52 +1,35 @@
-"""The durable log: what PySyncObj appends to, and what a node starts from after it died.
+"""The write-ahead log (WAL), which implements PySyncObj's journal interface.
 
-Theory of operation
--------------------
-The thread of the log changes the log in memory and notes what is to be written; ``sync``, called in
-another thread, writes all that was noted and returns once it survives a power cut. So the thread of
-the log never waits for the disk, one sync covers everything that came since the last, and what is on
-disk only ever follows what is in memory. Nobody may hear of anything that is not synced:
-``written`` says how much has been noted, ``synced`` how much of it is safe, and a message that
-promises something made when ``written`` was n leaves when ``synced`` has reached n.
+The event loop changes the log in memory and queues the writes. ``sync`` runs in another thread, writes the queue and
+returns once it is durable. So the event loop never waits for the disk, and one sync covers all changes since the last.
+``written`` counts the changes queued and ``synced`` those that are durable. A vote or acknowledgement created when
+``written`` was n may be sent once ``synced`` reaches n.
 
-On disk there is a directory of segments (``segment.py``), a ``vote`` and marks (``vote.py``).
-Records are only ever appended: a conflict is cut off by a TRUNCATE record, and a log that begins anew
-behind a snapshot is a new segment flagged ``reset``. So at every instant the directory is a sequence
-of whole records and perhaps one torn end, and reading it from the front gives the log as it was after
-some prefix of the calls made. Per step:
+On disk the log is a directory of segments (``segment.py``) and small files (``hard_state.py``). Records are only
+appended. A conflict adds a TRUNCATE record, and a restart at a snapshot adds a segment flagged ``reset``. So the
+directory always holds complete records and at most one torn tail, and replaying it gives the log after some prefix of
+the calls made.
 
-- **term and vote** come first in every sync: the newest of them, replaced whole and durable before any
-  record that was noted with it is written. So no entry on disk is of a newer term than the vote on
-  disk, and one that is proves damage. What was noted between two syncs counts as one: of two terms
-  only the newer is written, since nobody has heard of the older one.
-- **appends, truncations**: one ``pwrite`` at the end for all of them, in room taken before, then one
-  ``fdatasync``. Interrupted by the death of the process it leaves a prefix; by a power cut, any of its
-  sectors. Each record states how much was synced when it was written, which tells this torn end from
-  damage (``segment.py``). The torn end is cut at the next start: as if the calls had not been made.
-  Damage to the newest batch can look the same, so the start first sets a vote floor (``floor.py``).
-- **a new segment**: the full one is synced, the new one is written under a temporary name, synced,
-  renamed, its directory synced. Before the rename the old segment is simply the newest; after it the
-  old one is complete and never written again, so a bad record in it is damage, never a torn end. The
-  new header states its predecessor's size and salt: an older copy of a segment is recognised.
-- **compaction** removes whole segments, oldest first, each removal synced before the next: what
-  remains is a suffix without gaps. It runs after the snapshot is durable, and lags one snapshot
-  behind the memory, so that the snapshot before the newest can stand in for a damaged one. Where the
-  log begins after it needs no record of its own: the snapshot at index i says i-1.
-- **installing a leader's snapshot**: first the snapshot becomes durable, then the log follows, in one
-  rename (a ``reset`` segment that already holds the two entries it begins with) or, when it holds the
-  snapshot's last entry, not at all. A death in between leaves a snapshot that the journal does not
-  know; ``open`` then takes the very step that was missing. ``recovery.align`` decides it in both
-  places and carries the proof. Segments before a reset are void from the rename on, in whatever
-  order they disappear.
-- **the mark** tells the commit index no further than this node's own log is synced: beyond that the
-  disk may hold other entries than those that were committed.
+- **Term and vote** are written first in each sync, atomically and durably. An entry on disk with a newer term than the
+  vote therefore proves corruption. Of several changes between two syncs only the last is written, since no peer has
+  seen the others.
+- **Appends and truncations** take one ``pwrite`` into reserved space and one ``fdatasync``. A process crash leaves a
+  prefix of the write, and a power failure any subset of its sectors. The next start truncates the torn tail, after
+  setting a vote floor (``vote_floor.py``) in case the tail was acknowledged and corrupted later.
+- **A new segment** is written under a temporary name, synced and renamed after the full one is synced. The old segment
+  is never written again, so a bad record in it is corruption. The new header records the old segment's size and salt,
+  which exposes a stale copy.
+- **Compaction** deletes whole segments, oldest first, and syncs each deletion, so that no gap can remain. It runs after
+  the snapshot is durable. On disk it lags by one snapshot, so that the previous snapshot can replace a corrupt one.
+- **Installing a leader's snapshot** makes the snapshot durable first. The log then restarts with one rename of a
+  ``reset`` segment, unless it contains the snapshot's last entry. After a crash in between, ``open`` completes the
+  step. ``recovery.align`` decides in both places.
+- **The mark** stores the commit index only as far as the local log is synced. Beyond that, the disk may hold entries
+  other than the committed ones.
 
-A snapshot of this node's own waits until the log is synced up to it: the state may have applied
-entries that a majority holds and this disk does not yet.
-
-The log at a snapshot of index i begins with the entries i-1 and i, since PySyncObj reads both; after
-an installation, i-1 is a stand-in that carries only its term: it lies below the first entry that is
-ever sent from the log or applied. i carries its command, which may have to be sent.
+After a snapshot at index i the log begins with the entries i-1 and i, because PySyncObj reads both. After an install,
+entry i-1 is a placeholder with only a term, and is never sent or applied. Entry i keeps its command, which a follower
+may need.
 """
 
 from __future__ import annotations
@@ -80,12 +63,12 @@ logger = logging.getLogger(__name__)
 
 SEGMENT_BYTES = 64 * 1024 * 1024
 STAND_IN = b"\x01"
-"""PySyncObj's no-op: what the entry before a snapshot's last one holds after an installation."""
+"""PySyncObj's no-op command, used for the entry before an installed snapshot's last entry."""
 
 
 @record
 class Record:
-    """To be written: an entry, or where the log ends."""
+    """A queued write: an entry or a truncation."""
 
     kind: Kind
     index: int
@@ -95,14 +78,14 @@ class Record:
 
 @record
 class Reset:
-    """To be written: the log begins anew with these two entries."""
+    """A queued write: restart the log with these two entries."""
 
     entries: list[LogEntry]
 
 
 @record
 class Drop:
-    """To be done: segments that hold nothing from ``index`` on are not needed."""
+    """A queued compaction: delete the segments that have no entry at or after ``index``."""
 
     index: int
 
@@ -112,10 +95,10 @@ UNBOUNDED = 2**63
 
 
 class Journal:
-    """A log of ``(command, index, term)`` with PySyncObj's journal interface, made by ``open``.
+    """A durable log of ``(command, index, term)``. Create it with ``open``.
 
-    ``sync`` and ``flush`` raise DiskFailed when the disk refuses; from then on every writing method
-    does, and the process has to end. Reading goes on.
+    ``sync`` and ``flush`` raise DiskFailed if the disk fails. From then on every writing method raises it and the
+    process must exit. Reads still work.
     """
 
     def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
@@ -127,24 +110,24 @@ class Journal:
         self._vote = found.vote or Vote(0, None)
         self._commit_index = found.commit_index
         self._kept_from = found.first_index
-        """Entries from here on stay on disk at the next compaction."""
+        """The next compaction keeps the entries from this index on disk."""
         self._mark_file: DiskFile | None = None
         self._marked: Mark | None = None
         self._high_water_file: DiskFile | None = None
         self._high_water_place = (0, 0)
         self._floor: Position | None = None
 
-        # Shared by the thread of the log and the one that syncs, under this lock, which nobody holds for long.
+        # Shared between the event loop and the sync thread. This lock is held only briefly.
         self._state = Lock()
         self._notes: list[Note] = []
         self._written = 0
         self._synced = 0
         self._synced_index = 0
         self._sync_bound = UNBOUNDED
-        """The lowest index that the log ended at since the sync under way began."""
+        """The lowest index to which the log was truncated since the running sync began."""
         self._is_mark_due = self._is_mark_kept = self._is_change_due = False
         self._is_floor_removal_due = False
-        # Held by the thread that syncs: one at a time.
+        # Held for the duration of a sync.
         self._sync_turn = Lock()
         self._vote_kept = self._vote
 
@@ -157,9 +140,9 @@ class Journal:
         segment_bytes: int = SEGMENT_BYTES,
         disk: Disk = LOCAL_DISK,
     ) -> Journal:
-        """The journal in this directory, which is made when missing, aligned to the newest durable snapshot.
+        """Open or create the log in ``directory``, and align it with the latest durable snapshot.
 
-        Raises JournalDamaged, which leaves the directory as it was, and DiskFailed.
+        Raises WalDamaged, which leaves the directory unchanged, or DiskFailed.
         """
         found = recover(directory, disk)
         journal = cls(directory, disk, segment_bytes, found)
@@ -177,13 +160,13 @@ class Journal:
             journal._kept_from = journal._first
         if journal._commit_index > journal.last_index:
             logger.warning(
-                "commit index beyond the journal's end action=journal_commit_clamped commit=%d last=%d",
+                "commit index is beyond the end of the log action=journal_commit_clamped commit=%d last=%d",
                 journal._commit_index,
                 journal.last_index,
             )
             journal._commit_index = max(0, journal.last_index)
         logger.info(
-            "journal opened action=journal_open directory=%s first=%d last=%d term=%d bytes=%d",
+            "write-ahead log opened action=journal_open directory=%s first=%d last=%d term=%d bytes=%d",
             directory,
             journal._first,
             journal.last_index,
@@ -192,7 +175,7 @@ class Journal:
         )
         return journal
 
-    # What the log holds
+    # Reading
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -208,21 +191,21 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        """The index of ``journal[0]``."""
+        """The index of the first entry."""
         return self._first
 
     @property
     def last_index(self) -> int:
-        """The index of ``journal[-1]``; one below ``first_index`` when there are no entries."""
+        """The index of the last entry, or ``first_index`` - 1 if there are none."""
         return self._first + len(self._entries) - 1
 
     @property
     def log_bytes(self) -> int:
-        """Bytes of all segments on disk."""
+        """The total size of the segments on disk."""
         return self._tape.size
 
     def entry(self, index: int) -> LogEntry | None:
-        """The entry at this index, None when the log does not hold it."""
+        """The entry at ``index``, or None if the log does not contain it."""
         position = index - self._first
         return self._entries[position] if 0 <= position < len(self._entries) else None
 
@@ -232,12 +215,12 @@ class Journal:
         """Append the next entry."""
         self._tape.refuse_if_failed()
         assert idx == self.last_index + 1, f"entry {idx} cannot follow entry {self.last_index}"
-        assert term <= self._vote.term, f"entry {idx} is of term {term}, beyond the present one, {self._vote.term}"
+        assert term <= self._vote.term, f"entry {idx} is of term {term}, beyond the current term, {self._vote.term}"
         self._entries.append((command, idx, term))
         self._note(Record(Kind.ENTRY, idx, term, command))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Void the entries from position ``entryFrom`` on: they conflict with the leader's."""
+        """Delete the entries from position ``entryFrom`` on, because they conflict with the leader's."""
         index = self._first + entryFrom - 1
         if index >= self.last_index:
             return
@@ -245,18 +228,19 @@ class Journal:
             f"entry {index + 1} is committed (up to {self._commit_index}) and can never be truncated"
         )
         self._tape.refuse_if_failed()
-        logger.info("journal truncated action=journal_truncate last=%d was=%d", index, self.last_index)
+        logger.info("write-ahead log truncated action=journal_truncate last=%d was=%d", index, self.last_index)
         del self._entries[entryFrom:]
         self._note(Record(Kind.TRUNCATE, index, 0, b""), ends_at=index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Forget the entries before position ``entryTo``: a durable snapshot covers them."""
+        """Drop the entries before position ``entryTo``, which a durable snapshot covers."""
         self._compact(self._first + entryTo)
 
     def compact_to(self, index: int) -> list[LogEntry]:
-        """Let the log begin at ``index`` - 1, since a snapshot at ``index`` is durable; returns what it drops.
+        """Compact for a durable snapshot at ``index``, so that the log begins at ``index`` - 1. Returns what is
+        dropped.
 
-        On disk the entries from the snapshot before on are kept, so that it can stand in for this one.
+        The disk keeps the entries since the previous snapshot, so that it can replace this one if that is corrupt.
         """
         return self._compact(index - 1)
 
@@ -265,14 +249,14 @@ class Journal:
         self._tape.refuse_if_failed()
         if keep <= self._first:
             return []
-        # One entry more than this caller kept last time: a snapshot needs the one before its own on disk.
+        # Keep one more entry than last time. A snapshot needs the entry before its last one on disk.
         self._note(Drop(self._kept_from - 1))
         dropped = self._forget_before(keep)
         self._kept_from = keep
         return dropped
 
     def install(self, base: Base) -> bool:
-        """Follow a leader's snapshot that is durable here. True when the entries after it stay."""
+        """Align the log with a leader's snapshot that is durable here. Returns True if later entries are kept."""
         assert base.term <= self._vote.term, f"a snapshot of term {base.term} in term {self._vote.term}"
         self._tape.refuse_if_failed()
         if base.index - 1 <= self._first and self._entries and self._commit_index >= base.index:
@@ -286,8 +270,8 @@ class Journal:
         return False
 
     def clear(self) -> None:
-        """Never: an empty log would forget acknowledged entries. ``install`` replaces it whole."""
-        raise AssertionError("the journal is never cleared: commit the snapshot, then call install(snapshot.base)")
+        """Not supported: an empty log would lose acknowledged entries. Use ``install``."""
+        raise AssertionError("the log is never cleared: commit the snapshot, then call install(snapshot.base)")
 
     # Term, vote and commit index
 
@@ -311,15 +295,15 @@ class Journal:
         return self._vote.voted_for
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Entries up to here are never truncated. Kept in memory; written now and then. Never goes back."""
+        """Raise the commit index, up to which entries are never truncated. It is written to disk only periodically."""
         self._commit_index = max(self._commit_index, min(raftCommitIndex, self.last_index))
 
     def getRaftCommitIndex(self) -> int:
-        """At least 1, as PySyncObj counts: its first entry is committed by definition."""
+        """At least 1, because PySyncObj's first entry is committed by definition."""
         return max(1, self._commit_index)
 
     def onOneSecondTimer(self) -> None:
-        """Let the next sync write the mark, if it changed; it is advice, so nothing waits for it."""
+        """Write the mark with the next sync if it has changed. The mark is a hint, so nothing waits for it."""
         self._tape.refuse_if_failed()
         if self._mark() != self._marked:
             with self._state:
@@ -327,13 +311,13 @@ class Journal:
                 self._written += 1
 
     def keep_commit_index(self) -> None:
-        """Let the next sync write the mark and sync it too. A restart then applies as much at once."""
+        """Write and sync the mark with the next sync, so that a restart applies at least this much."""
         with self._state:
             self._is_mark_due = self._is_mark_kept = True
             self._written += 1
 
     def keep_change(self, commit_index: int) -> None:
-        """Let the next sync keep a commit where no later write can tear it: others may never tell of it again."""
+        """Store the commit index of a membership change atomically with the next sync. No peer may repeat it later."""
         self.setRaftCommitIndex(commit_index)
         with self._state:
             self._is_change_due = True
@@ -343,11 +327,11 @@ class Journal:
 
     @property
     def vote_floor(self) -> Position | None:
-        """Entries up to here may have been acknowledged and then lost; None when the log lacks none."""
+        """The position up to which acknowledged entries may have been lost; None if the log is complete."""
         return self._floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
-        """No lost entry after ``bound`` is ever committed. The floor is removed once the log reaches it."""
+        """Record that no lost entry after ``bound`` can be committed. The floor is removed once the log reaches it."""
         if self._floor is None:
             return
         self._floor = min(self._floor, bound or self._floor)
@@ -364,28 +348,28 @@ class Journal:
 
     @property
     def written(self) -> int:
-        """How many changes were noted since the journal was opened; ``synced`` is comparable."""
+        """The number of changes queued since the log was opened."""
         return self._written
 
     @property
     def synced(self) -> int:
-        """How many of the changes noted survive a power cut."""
+        """The number of those changes that are durable."""
         return self._synced
 
     @property
     def synced_index(self) -> int:
-        """Entries up to here survive a power cut."""
+        """The index up to which entries are durable."""
         return self._synced_index
 
     @property
     def is_vote_kept(self) -> bool:
-        """The present term, and this node's vote in it, survive a power cut."""
+        """Whether the current term and vote are durable."""
         return self._vote_kept == self._vote
 
     def sync(self) -> int:
-        """Write what was noted before this call, and return how much that is once it survives a power cut.
+        """Make all changes queued so far durable, and return the new value of ``synced``.
 
-        May be called in any thread while the log goes on; one runs at a time. Raises DiskFailed.
+        May be called from any thread while the log is in use. Calls are serialised. Raises DiskFailed.
         """
         with self._sync_turn:
             self._tape.refuse_if_failed()
@@ -401,7 +385,7 @@ class Journal:
                 self._synced = written
                 self._synced_index = max(self._synced_index, min(self._tape.last_index, self._sync_bound))
             if is_change_due:
-                with self._tape.failing(self._directory, "write what is committed"):
+                with self._tape.failing(self._directory, "write the commit index"):
                     write_committed(self._disk, self._directory, self._mark())
             if is_mark_due:
                 self._write_mark(is_kept=is_mark_kept)
@@ -411,14 +395,14 @@ class Journal:
             return written
 
     def flush(self) -> None:
-        """Let what was noted survive the death of this process, though not a power cut."""
+        """Write the queued changes without a sync. They then survive a process crash but not a power failure."""
         with self._sync_turn:
             self._tape.refuse_if_failed()
             self._write_out()
             self._tape.flush()
 
     def _write_out(self) -> None:
-        """Put on the tape what was noted, the vote first."""
+        """Write the vote if it has changed, then pass the queued writes to the segment writer."""
         with self._state:
             notes, self._notes = self._notes, []
             vote = self._vote
@@ -437,7 +421,7 @@ class Journal:
                     self._tape.drop_below(index)
 
     def _note(self, note: Note, *, ends_at: int = UNBOUNDED) -> None:
-        """``ends_at``: the log ends there now, so a sync under way says nothing about later entries."""
+        """Queue a write. ``ends_at`` is the new end after a truncation; a running sync does not cover later entries."""
         with self._state:
             self._notes.append(note)
             self._written += 1
@@ -460,7 +444,7 @@ class Journal:
         return HighWater(self._vote_kept.term, self._tape.last_index, *self._tape.synced_place)
 
     def _write_high_water(self) -> None:
-        """Record how far the segments are synced, before anybody is told."""
+        """Record the synced position before any acknowledgement is sent."""
         if self._tape.synced_place == self._high_water_place:
             return
         assert self._high_water_file is not None
@@ -469,7 +453,7 @@ class Journal:
         self._high_water_place = self._tape.synced_place
 
     def close(self) -> None:
-        """Sync, unless the disk failed, and let go of the files. The journal is not used any more."""
+        """Sync, unless the disk has failed, and close the files."""
         if self._mark_file is None:
             return
         if not self._tape.has_failed:
@@ -484,18 +468,18 @@ class Journal:
     def _destroy(self) -> None:
         self.close()
 
-    # Inside
+    # Startup and resets
 
     def _check_snapshot(self, found: Recovered, snapshot: Base | None) -> Alignment | None:
-        """Whether what was found and the newest snapshot belong together, and what is to be done."""
+        """Check that the recovered log and the latest snapshot belong together, and decide how to align them."""
         if snapshot is None:
             if found.first_index > 1:
                 raise JournalDamaged(
-                    self._directory, 0, f"the journal begins at entry {found.first_index}, but there is no snapshot"
+                    self._directory, 0, f"the log begins at entry {found.first_index}, but there is no snapshot"
                 )
             return None
         if found.vote is None:
-            raise JournalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no journal")
+            raise JournalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no log")
         if found.vote.term < snapshot.term:
             raise JournalDamaged(
                 self._directory, 0, f"the vote is of term {found.vote.term}, the snapshot of term {snapshot.term}"
@@ -503,13 +487,13 @@ class Journal:
         return align(self._directory, found.first_index, found.entries, self._commit_index, snapshot)
 
     def _repair(self, found: Recovered) -> None:
-        """Put right what a crash left, and make durable what is now going to be relied upon."""
+        """Repair what a crash left behind, and sync everything that the node is about to rely on."""
         disk, directory = self._disk, self._directory
         stored, lost = stored_floor(disk, directory, found), lost_tail(disk, directory, found)
         self._floor = max(filter(None, (stored, lost)), default=None)
         with disk_failure(directory, "open"):
             disk.make_directory(directory)
-            # The process that renamed a file may have died before it synced the directory.
+            # The last process may have crashed between renaming a file and syncing the directory.
             disk.sync_directory(directory)
             for path in found.rubbish:
                 disk.remove(path)
@@ -518,8 +502,8 @@ class Journal:
                 write_floor(disk, directory, self._floor)
         if self._floor is not None:
             logger.warning(
-                "the journal may have lost acknowledged entries action=vote_floor last=%d term=%d: this voter helps "
-                "elect no leader that may lack them; a sole voter goes on without them",
+                "the log may have lost acknowledged entries action=vote_floor last=%d term=%d: this voter will not "
+                "vote for a candidate that may lack them; a sole voter continues without them",
                 self.last_index,
                 self._floor[0],
             )
@@ -532,9 +516,9 @@ class Journal:
         self._high_water_place = self._tape.synced_place
 
     def _reset(self, base: Base) -> None:
-        """Begin the log anew at a durable snapshot, in one rename."""
+        """Restart the log at a durable snapshot. On disk this is one atomic rename."""
         logger.warning(
-            "journal begins anew action=journal_reset snapshot=%d term=%d was_first=%d was_last=%d",
+            "write-ahead log restarts at a snapshot action=journal_reset snapshot=%d term=%d was_first=%d was_last=%d",
             base.index,
             base.term,
             self._first,
@@ -547,7 +531,7 @@ class Journal:
         self._commit_index = max(self._commit_index, base.index)
 
     def _forget_before(self, index: int) -> list[LogEntry]:
-        """Drop the entries below ``index`` from memory; returns them."""
+        """Drop the entries below ``index`` from memory and return them."""
         count = max(0, index - self._first)
         dropped = self._entries[:count]
         del self._entries[:count]

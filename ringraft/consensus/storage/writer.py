@@ -1,9 +1,7 @@
-"""The segments as one tape that is only ever written at its end.
+"""Appends records to the segment files, starts new segments and deletes old ones.
 
-Holds no entries and knows no Raft: it puts records on disk, begins segments, drops those that are
-not needed, and says how much of it a power cut would leave. Everything that touches the disk is
-called in one thread at a time. The first OSError ends it: what is on disk is then unknown, and
-nothing is tried again.
+The writer holds no entries and knows nothing of Raft. It is used by one thread at a time. The first OSError disables it
+for good, because the state of the disk is then unknown.
 """
 
 from __future__ import annotations
@@ -28,11 +26,11 @@ from ringraft.consensus.storage.segment import (
 logger = logging.getLogger(__name__)
 
 RESERVE_BYTES = 1024 * 1024
-"""Room is taken in steps of this size ahead of what is written, so that a full disk is met before a record is torn."""
+"""Space is reserved in steps of this size, so that a full disk is detected before a record is torn."""
 
 
 class Tape:
-    """The segments of one journal, opened for writing. Writing methods raise DiskFailed."""
+    """The segments of one log, open for appending. Writing methods raise DiskFailed."""
 
     def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
         self._directory = directory
@@ -43,49 +41,49 @@ class Tape:
         self._failure: DiskFailed | None = None
         self._unwritten: list[bytes] = []
         self._unwritten_from = 0
-        """Offset in the newest segment."""
+        """The offset in the newest segment at which the buffered records go."""
         self._synced_to = 0
-        """Offset in the newest segment up to which all survives a power cut."""
+        """The offset up to which the newest segment is durable."""
         self._reserved_to = 0
         self.last_index = found.last_index
-        """The log on the tape ends here."""
+        """The index of the last entry appended."""
         self.size = sum(segment.size for segment in found.segments)
-        """Bytes of all segments."""
+        """The total size of all segments."""
 
     def open(self, found: Recovered) -> None:
-        """Begin the first segment, or go on at the end of the newest, whose torn end is cut off."""
+        """Create the first segment, or reopen the newest and truncate its torn tail."""
         if not self._segments:
             self.begin(1, [], reset=True)
             return
         segment, cut = self._segments[-1], found.cut
         with self.failing(segment.path, "open"):
             self._active = self._disk.open(segment.path)
-            # Also where nothing is cut: blocks behind the end may hold records that a power cut kept without the
-            # size. A file that grows over them, and loses power again, would show them as what it holds.
+            # Truncate even without a torn tail. After a power failure, blocks past the end may hold old records, which
+            # a second power failure could expose once the file has grown over them.
             self._active.truncate(segment.size)
             if cut is not None:
                 logger.warning(
-                    "torn tail cut action=journal_cut file=%s offset=%d bytes=%d reason=%r",
+                    "truncated a torn tail action=journal_cut file=%s offset=%d bytes=%d reason=%r",
                     cut.path,
                     cut.offset,
                     cut.size - cut.offset,
                     cut.reason,
                 )
             if found.tail:
-                # What the last process wrote without a sync is about to be relied upon. Its sync may have
-                # failed: then the cache holds bytes as clean that the medium does not have, and only
-                # writing them again makes the next sync carry them.
+                # This node is about to rely on bytes that the last process did not sync. If that process's sync failed,
+                # the page cache marks them clean although they are not on disk. Only rewriting them makes the next sync
+                # persist them.
                 self._active.pwrite(found.tail, segment.size - len(found.tail))
             self._active.sync()
         self._unwritten_from = self._synced_to = segment.size
 
     @property
     def synced_place(self) -> tuple[int, int]:
-        """(sequence, offset): all bytes up to there, in this segment and those before, survive a power cut."""
+        """(segment sequence number, offset) up to which the log is durable."""
         return (self._segments[-1].header.sequence, self._synced_to)
 
     def append(self, kind: Kind, index: int, term: int, payload: bytes) -> None:
-        """Add one record at the end; it is written by ``flush``, or when its segment is full."""
+        """Buffer one record. It is written by ``flush``, or when its segment is full."""
         assert len(payload) <= PAYLOAD_BYTES_MAX, f"an entry of {len(payload)} bytes; at most {PAYLOAD_BYTES_MAX}"
         length = RECORD_BYTES + len(payload)
         segment = self._segments[-1]
@@ -103,11 +101,11 @@ class Tape:
             segment.last_index = index
 
     def flush(self) -> None:
-        """Write what was added; it survives the death of the process, not a power cut."""
+        """Write the buffered records. They then survive a process crash but not a power failure."""
         self.refuse_if_failed()
         if not self._unwritten:
             return
-        assert self._active is not None, "the journal is closed"
+        assert self._active is not None, "the log is closed"
         segment = self._segments[-1]
         with self.failing(segment.path, "append"):
             if segment.size > self._reserved_to:
@@ -118,20 +116,20 @@ class Tape:
         self._unwritten_from = segment.size
 
     def sync(self) -> None:
-        """Let all that was added survive a power cut."""
+        """Write the buffered records and make them durable."""
         self.flush()
         segment = self._segments[-1]
         if self._synced_to == segment.size:
             return
-        assert self._active is not None, "the journal is closed"
+        assert self._active is not None, "the log is closed"
         with self.failing(segment.path, "sync"):
             self._active.sync()
         self._synced_to = segment.size
 
     def begin(self, base: int, entries: Sequence[LogEntry], *, reset: bool) -> None:
-        """Go on in a new segment, durable with these entries when this returns.
+        """Durably start a new segment that contains ``entries``.
 
-        With ``reset`` everything before it is void from the same instant on, and then removed.
+        With ``reset``, all earlier segments become obsolete atomically and are then deleted.
         """
         if not reset:
             self.sync()
@@ -145,7 +143,7 @@ class Tape:
             previous_salt=last.header.salt if last else 0,
         )
         content = header.encode()
-        # These records only ever count once all of them are on the medium.
+        # The segment gets its name only after a sync, so these records can state that all of it is synced.
         size = len(content) + sum(RECORD_BYTES + len(command) for command, _, _ in entries)
         for command, index, term in entries:
             content += encode_record(
@@ -159,7 +157,7 @@ class Tape:
         self._active = file
         void = self._segments if reset else []
         self.last_index = base - 1 + len(entries)
-        # In one assignment: another thread may be asking where the tape ends.
+        # One assignment, because another thread may be reading ``synced_place``.
         self._segments = [*([] if reset else self._segments), Segment(path, header, size, self.last_index)]
         self._unwritten.clear()
         self._unwritten_from = self._synced_to = self._reserved_to = size
@@ -171,19 +169,19 @@ class Tape:
                 self._disk.sync_directory(self._directory)
 
     def drop_below(self, index: int) -> None:
-        """Remove the oldest segments while they hold no entry from ``index`` on that counts."""
+        """Delete the oldest segments that have no valid entry at or after ``index``."""
         with self.failing(self._directory, "remove segments"):
             while len(self._segments) > 1 and self._segments[0].last_index < index:
                 segment = self._segments[0]
                 self._disk.remove(segment.path)
-                # Each before the next, so that what remains never has a gap.
+                # Sync each deletion before the next, so that the remaining segments never have a gap.
                 self._disk.sync_directory(self._directory)
                 del self._segments[0]
                 self.size -= segment.size
                 logger.info("segment removed action=journal_compact file=%s keep=%d", segment.path, index)
 
     def close(self) -> None:
-        """Let go of the newest segment; it is not synced."""
+        """Close the newest segment without syncing it."""
         if self._active is not None:
             self._active.close()
             self._active = None
@@ -197,11 +195,11 @@ class Tape:
         return self._failure is not None
 
     def failing(self, path: Path, operation: str) -> _Failing:
-        """A context in which an OSError is the end."""
+        """A context manager in which an OSError disables the writer."""
         return _Failing(self, path, operation)
 
     def _roll(self) -> None:
-        """Finish the newest segment and begin the next."""
+        """Finish the newest segment and start the next."""
         self.begin(self.last_index + 1, [], reset=False)
 
     def _failed(self, path: Path, operation: str, error: OSError) -> DiskFailed:
@@ -212,7 +210,7 @@ class Tape:
 
 
 class _Failing:
-    """An OSError inside becomes DiskFailed, and the tape takes nothing more."""
+    """Converts an OSError into DiskFailed and disables the writer."""
 
     __slots__ = ("_operation", "_path", "_tape")
 

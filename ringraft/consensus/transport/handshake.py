@@ -1,7 +1,8 @@
-"""What the ends of a link say first, and which version of the peer protocol it speaks: the newest that both know.
+"""The peer handshake: negotiates the protocol version, and limits connections that are not authenticated yet.
 
-A greeting names the oldest and the newest version of who greets. Version 3 named itself alone and took no other, so
-whoever still speaks it greets with it. What comes with a later version is sent on links that speak that one only.
+Each end names its oldest and newest version, and the link uses the newest that both support. Releases that know only
+version 3 accept no other value in ``version``, so that field carries the oldest. Messages of a later version are sent
+only on links that negotiated it.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ HELLO_BYTES_MAX = 4096
 
 
 class HandshakeError(Exception):
-    """The other side is not who it should be, or speaks another version."""
+    """The peer failed authentication or has no protocol version in common with this node."""
 
 
 class Dialect(NamedTuple):
-    """The versions that one end speaks."""
+    """The protocol versions that one end supports."""
 
     oldest: int
     newest: int
@@ -30,11 +31,11 @@ class Dialect(NamedTuple):
         return str(self.newest) if self.oldest == self.newest else f"{self.oldest} to {self.newest}"
 
     def greeting(self) -> dict[str, int]:
-        """What this end says of them."""
+        """The handshake fields that announce this range."""
         return {"version": self.oldest, "newest": self.newest}
 
     def spoken_with(self, said: Mapping[str, Any]) -> int | None:
-        """The version to speak with whoever greets or answers so; None: there is none that both know."""
+        """The version to use with a peer that sent these fields, or None if there is no common version."""
         oldest = said.get("version", self.oldest)
         newest = said.get("newest", oldest)
         if type(oldest) is not int or type(newest) is not int:
@@ -44,28 +45,28 @@ class Dialect(NamedTuple):
 
 
 OWN = Dialect(3, 3)
-"""A new version keeps the one before it, so that voters of two releases stay linked during an upgrade."""
+"""Each release also supports the previous version, so that voters stay connected during a rolling upgrade."""
 
 
 async def fields_from(socket: aiohttp.ClientWebSocketResponse | web.WebSocketResponse) -> dict[str, Any]:
-    """The next part of the other end's greeting. Raises HandshakeError."""
+    """Receive the peer's next handshake message. Raises HandshakeError."""
     frame = await socket.receive()
     if frame.type is not WSMsgType.BINARY or len(frame.data) > HELLO_BYTES_MAX:
-        raise HandshakeError(f"the connection ended, or sent {frame.type.name} instead of its part of the greeting")
+        raise HandshakeError(f"expected a handshake message, but got {frame.type.name} or an oversized frame")
     try:
         fields = msgpack.unpackb(frame.data, strict_map_key=True, max_ext_len=0)
     except (ValueError, msgpack.UnpackException) as error:
-        raise HandshakeError(f"its greeting is not msgpack: {error}") from error
+        raise HandshakeError(f"the handshake message is not msgpack: {error}") from error
     if not isinstance(fields, dict):
-        raise HandshakeError("its greeting is not a map")
+        raise HandshakeError("the handshake message is not a map")
     if "refused" in fields:
-        raise HandshakeError(f"it refuses: {fields['refused']}")
+        raise HandshakeError(f"the peer refused the connection: {fields['refused']}")
     return fields
 
 
 def field_of(fields: dict[str, Any], name: str) -> bytes:
-    """Its nonce or proof. Raises HandshakeError."""
+    """Extract a nonce or proof. Raises HandshakeError."""
     value = fields.get(name)
     if not isinstance(value, bytes) or not 16 <= len(value) <= 64:
-        raise HandshakeError(f"its greeting has no {name} of 16 to 64 bytes")
+        raise HandshakeError(f"the handshake message has no {name} of 16 to 64 bytes")
     return value

@@ -1,7 +1,7 @@
-"""The link to one peer: where it is dialled, and the frames that wait to be sent there.
+"""The outgoing link to one peer: the choice of address, and the send queue.
 
-A peer may have several addresses, of which some work from here. It is dialled where it was linked last; while
-that fails, every other dial goes to one of its other addresses in turn.
+A peer may have several addresses, not all reachable from here. The address that worked last is dialled first. While
+that fails, every second attempt goes to one of the other addresses in turn.
 """
 
 from __future__ import annotations
@@ -16,25 +16,25 @@ import aiohttp
 from ringraft.consensus.core.messages import join, may_wait
 
 BATCH_BYTES = 1024 * 1024
-"""Messages that wait together travel in one WebSocket message of about this size."""
+"""Queued messages are batched into WebSocket messages of about this size."""
 WAITING_BYTES_MAX = 64 * 1024 * 1024
-"""A link that falls further behind is closed: the peer catches up from the log when it is back."""
+"""A link with a longer queue is closed. The peer catches up from the log after reconnecting."""
 
 
 class Addresses(Protocol):
-    """The node's one memory of where others are and which of their addresses work."""
+    """The node's address book, shared with the other subsystems."""
 
     def addresses_of(self, node_id: str) -> Sequence[str]:
-        """Where a node is reached, the likeliest first; empty for one that nobody named."""
+        """The known addresses of a node, most likely first."""
         ...
 
     def succeeded(self, address: str, took_s: float = 0.0) -> None:
-        """``address`` answered after ``took_s`` seconds."""
+        """Record that ``address`` responded in ``took_s`` seconds."""
         ...
 
 
 class NoAddresses:
-    """Knows nobody: each peer has the address that the log says."""
+    """An empty address book. Each peer is dialled at its address in the voter table."""
 
     def addresses_of(self, node_id: str) -> Sequence[str]:
         return ()
@@ -43,44 +43,47 @@ class NoAddresses:
 
 
 class Outgoing:
-    """The link to one peer: frames that wait, and the task that dials and sends."""
+    """The send queue and dialling state for one peer."""
 
     def __init__(self, peer_id: str, said: str, configured: str, addresses: Addresses) -> None:
         self.peer_id = peer_id
         self.said = said
-        """Where the log or the peer itself says that it is."""
+        """The peer's address according to the voter table or its own handshake."""
         self._configured = configured
-        """Where the configuration has it: all voters may have moved, and the log knows where each of them was."""
+        """The peer's address in the settings.
+
+        If all voters have moved, the voter table has only their old addresses.
+        """
         self._addresses = addresses
         self.likeliest = self._likeliest()
-        """Where it was linked last, or is expected."""
+        """The address that worked last, or is most likely to work."""
         self.dialled = self.likeliest
         self.is_up = False
         self.dialling: asyncio.Task[None] | None = None
         self.refused = ""
-        """What the peer said when it refused this node last."""
+        """The peer's last reason for refusing the handshake."""
         self.redial = asyncio.Event()
-        """Set when the peer showed that it is there: dial now."""
+        """Set when the peer is known to be up, to dial it at once."""
         self.connecting: asyncio.Timeout | None = None
-        """While a connection is asked for: when that ends."""
+        """The timeout of the connection attempt in progress."""
         self.sending: asyncio.Task[None] | None = None
-        """While it is connected; the link breaks when this ends."""
+        """The sending task while the link is up. The link closes when this task ends."""
         self._dials = 0
-        """In vain, since it was linked or heard last."""
+        """The failed attempts since the peer was last connected or heard from."""
         self._frames: deque[bytes] = deque()
         self._pieces: deque[bytes] = deque()
-        """Of a snapshot; they leave one by one while nothing else waits, so a heartbeat is behind one at most."""
+        """Snapshot chunks. They are sent singly when nothing else is queued, so a heartbeat waits for at most one."""
         self._bytes = 0
         self._more = asyncio.Event()
 
-    # Where
+    # Choosing an address
 
     def _likeliest(self) -> str:
         known = self._addresses.addresses_of(self.peer_id)
-        return known[0] if self.said in known else self.said  # What knows the newest address knows which one works.
+        return known[0] if self.said in known else self.said  # Trust the address book if it knows the latest address.
 
     def next_address(self) -> str:
-        """Where to dial now."""
+        """The address for the next connection attempt."""
         named = (*self._addresses.addresses_of(self.peer_id), self.said, self._configured)
         others = [address for address in dict.fromkeys(named) if address != self.likeliest]
         turn, is_others = divmod(self._dials, 2)
@@ -89,13 +92,13 @@ class Outgoing:
         return self.dialled
 
     def linked(self, took_s: float) -> None:
-        """The peer has proven itself where it was dialled, ``took_s`` seconds after that."""
+        """Record a successful handshake, ``took_s`` seconds after dialling."""
         self.clear()
         self.is_up, self.refused, self.likeliest, self._dials = True, "", self.dialled, 0
         self._addresses.succeeded(self.dialled, took_s)
 
     def moved(self, said: str) -> None:
-        """The peer is to be reached at ``said`` from now on."""
+        """Switch to the peer's new advertised address."""
         self.said = said
         self.likeliest = self._likeliest()
         if self.sending is not None and self.dialled != self.likeliest:
@@ -103,17 +106,17 @@ class Outgoing:
         self.hint()
 
     def hint(self) -> None:
-        """The peer showed that it is there: dial it now where it is likeliest, and wait at no other address for it."""
+        """The peer is up: dial its most likely address now, and abandon an attempt at any other."""
         self._dials = 0
         self.redial.set()
         connecting = self.connecting
         if connecting is not None and not connecting.expired() and self.dialled != self.likeliest:
             connecting.reschedule(asyncio.get_running_loop().time())
 
-    # What
+    # Sending
 
     def put(self, frame: bytes) -> bool:
-        """Queue a frame; False when the link is too far behind."""
+        """Queue a frame. Returns False if the queue is over its limit."""
         (self._pieces if may_wait(frame) else self._frames).append(frame)
         self._bytes += len(frame)
         self._more.set()
@@ -126,7 +129,7 @@ class Outgoing:
         self._more.clear()
 
     async def send_all(self, socket: aiohttp.ClientWebSocketResponse) -> None:
-        """Send what waits, for ever; raises ConnectionError or ClientError when the link breaks."""
+        """Send queued frames until cancelled. Raises ConnectionError or ClientError when the link breaks."""
         while True:
             await self._more.wait()
             self._more.clear()

@@ -1,13 +1,12 @@
-"""Links between voters: one WebSocket each way, proven before the first message counts.
+"""Links between voters: one authenticated WebSocket in each direction.
 
-Each node dials every other voter and sends on the connection it dialled; what the other sends
-arrives on the connection the other dialled. So a link that is up means: what is sent may arrive.
-A peer that proves itself is taken though this node does not know it, and dialled at the address it
-names, for as long as it stays: the voters may have changed while this node was away.
+Each node dials every other voter and sends only on the connections that it dialled. An authenticated peer that this
+node does not know is accepted and dialled back for as long as it stays connected, because the membership may have
+changed while this node was down.
 
-Before a link carries messages both sides prove that they know the cluster secret (HMAC-SHA-256 over
-both nonces, the cluster id and both node ids, with a label for each direction, the dialler first).
-Without a secret the key is empty and only the ids are compared; such a cluster listens on loopback.
+Before any message is sent, both ends prove that they know the cluster secret, the dialler first. The proof is an
+HMAC-SHA-256 over both nonces, the cluster id, both node ids and a label for the direction. Without a secret the key is
+empty and only the ids are checked; such a cluster listens on loopback.
 """
 
 from __future__ import annotations
@@ -37,57 +36,60 @@ logger = logging.getLogger(__name__)
 PATH = "/raft/connect"
 HANDSHAKE_S = 2.0
 PING_S = 2.0
-"""A link without a pong for half of this is dead."""
+"""The ping interval. A link is closed if a pong takes longer than half of it."""
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
-"""A fraction of the election time-out, so that links are back before anybody stands for election."""
+"""Shorter than the election timeout, so that links recover before an election starts."""
 UNSENT_BYTES_MAX = 128 * 1024
-"""So much waits in the kernel, where nothing can overtake it; what is on the way in the network is not in it."""
+"""The limit on unsent bytes in the kernel, where nothing can overtake them. Bytes in the network do not count."""
 GUESTS_MAX = 16
-"""Peers linked that this node does not know; each has proven that it belongs to the cluster."""
+"""The limit on authenticated peers that are not in this node's voter table."""
 ADDRESS_CHARS_MAX = 300
 ID_CHARS_MAX = 64
 
 
 class RevealsSecret(Protocol):
-    """A secret that does not show itself by accident."""
+    """The cluster secret, wrapped so that it is not logged by accident."""
 
     def keys(self) -> Sequence[str]:
-        """Those that are taken from others; the first is the own one."""
+        """The accepted keys. This node authenticates with the first."""
         ...
 
 
 class LinkListener(Protocol):
-    """Who is told what happens on the links."""
+    """Receives messages and link events."""
 
     def on_messages(self, peer_id: str, messages: list[Message]) -> None: ...
 
     def on_link(self, peer_id: str, is_up: bool) -> None:
-        """What is sent to ``peer_id`` may arrive from now on, or no longer does."""
+        """The outgoing link to ``peer_id`` went up or down."""
         ...
 
     def on_refused(self, peer_id: str) -> None:
-        """Nobody listens at the peer's address: its process is gone."""
+        """The peer's address refused a connection, which suggests that its process has exited."""
         ...
 
     def on_links_failed(self, error: Exception) -> None:
-        """The links can no longer be kept up; this node must stop."""
+        """The links failed fatally, and the node must stop."""
         ...
 
 
 class Links(Protocol):
-    """The network as the log sees it."""
+    """The network interface of the log."""
 
     async def start(self, listener: LinkListener) -> None: ...
 
     async def stop(self) -> None: ...
 
     def follow(self, peers: Mapping[str, str]) -> None:
-        """Keep links to these: id to ``host:port``. Others stay while they dial this node. Also before ``start``."""
+        """Maintain links to ``peers`` (id to ``host:port``). May be called before ``start``.
+
+        Links to other peers last as long as those peers stay connected to this node.
+        """
         ...
 
     def send(self, peer_id: str, frame: bytes) -> None:
-        """Send an encoded message, or drop it when the link is down. Never waits."""
+        """Send an encoded message, or drop it if the link is down. Never blocks."""
         ...
 
     async def accept_peer(self, request: web.Request) -> web.StreamResponse: ...
@@ -95,19 +97,19 @@ class Links(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Incoming:
-    """The connection on which one peer sends."""
+    """The incoming connection from one peer."""
 
     socket: web.WebSocketResponse
     request: web.Request
 
     def cut(self) -> None:
-        """End it without a farewell: its peer may be gone for good, and nobody waits for that."""
+        """Abort the connection without a closing handshake, which a dead peer would never answer."""
         if self.request.transport is not None:
             self.request.transport.abort()
 
 
 class PeerLinks:
-    """Links over the node's one REST port."""
+    """``Links`` over WebSockets on the node's REST port."""
 
     def __init__(
         self,
@@ -121,8 +123,10 @@ class PeerLinks:
         dialect: Dialect = OWN,
         addresses: Addresses | None = None,
     ) -> None:
-        """``address`` is where others reach this node; it travels in every greeting. ``configured`` and ``addresses``
-        say where peers may be as well that are not at the address followed."""
+        """``address`` is this node's advertised address, which is sent in every handshake.
+
+        ``configured`` and ``addresses`` supply further addresses to try for each peer.
+        """
         self._node_id = node_id
         self._configured = dict(configured or {})
         self._address = address
@@ -130,7 +134,7 @@ class PeerLinks:
         self._dialect = dialect
         self._addresses = addresses or NoAddresses()
         self._peers: dict[str, str] = {}
-        """As followed last: what a peer says of its address since then goes before."""
+        """The addresses last passed to ``follow``. An address from a later handshake takes precedence."""
         self._cluster_id = cluster_id
         self._keys = [key.encode() for key in secret.keys()] if secret is not None else [b""]
         self._listener: LinkListener
@@ -139,7 +143,7 @@ class PeerLinks:
         self._incoming: dict[str, Incoming] = {}
         self._strangers = Strangers()
         self._ended: set[asyncio.Task[None]] = set()
-        """Links given up, until their connections are closed."""
+        """The tasks of dropped links, until their connections are closed."""
 
     async def start(self, listener: LinkListener) -> None:
         self._listener = listener
@@ -185,7 +189,7 @@ class PeerLinks:
             link.dialling.add_done_callback(self._ended.discard)
 
     def _move(self, link: Outgoing, address: str) -> None:
-        """The peer is to be reached elsewhere; a connection that is up shows that it is there already."""
+        """Switch the link to the peer's new address."""
         if link.said == address:
             return
         logger.info(
@@ -199,10 +203,12 @@ class PeerLinks:
         if link is None:
             return
         if link.is_up and not link.put(frame):
-            logger.warning("link too far behind action=link_overflow node=%s peer=%s", self._node_id, peer_id)
+            logger.warning(
+                "send queue overflowed, closing the link action=link_overflow node=%s peer=%s", self._node_id, peer_id
+            )
             self._down(link)
             if link.sending is not None:
-                # The peer may be well and only slow: it is dialled again, and what it lacks is found out anew.
+                # The peer may only be slow. The link is redialled, and the leader probes its log again.
                 link.sending.cancel()
 
     # Dialling
@@ -211,7 +217,7 @@ class PeerLinks:
         try:
             await self._keep_dialling(link)
         except Exception as error:
-            logger.exception("link given up action=link_failed node=%s peer=%s", self._node_id, link.peer_id)
+            logger.exception("link failed action=link_failed node=%s peer=%s", self._node_id, link.peer_id)
             self._listener.on_links_failed(error)
 
     async def _keep_dialling(self, link: Outgoing) -> None:
@@ -225,7 +231,10 @@ class PeerLinks:
                 if str(error) != link.refused:
                     link.refused = str(error)
                     logger.warning(
-                        "peer refused action=link_handshake node=%s peer=%s: %s", self._node_id, link.peer_id, error
+                        "handshake with a peer failed action=link_handshake node=%s peer=%s: %s",
+                        self._node_id,
+                        link.peer_id,
+                        error,
                     )
                 pause_s = REDIAL_MAX_S
             except aiohttp.ClientConnectorError as error:
@@ -233,7 +242,7 @@ class PeerLinks:
                     self._listener.on_refused(link.peer_id)
                 pause_s = min(pause_s * 2, REDIAL_MAX_S)
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-                # A ValueError: the peer's address is none. It is another node's, or an operator's, and ends only this.
+                # ValueError means a malformed address from another node or an operator. It affects only this link.
                 logger.debug("link broke action=link_broken node=%s peer=%s: %r", self._node_id, link.peer_id, error)
                 pause_s = min(pause_s * 2, REDIAL_MAX_S)
             try:
@@ -243,7 +252,7 @@ class PeerLinks:
                 pass
 
     async def _dial(self, link: Outgoing) -> None:
-        """Connect, prove, send until the link breaks."""
+        """Connect, authenticate, and send until the link breaks."""
         assert self._session is not None
         begun_s = asyncio.get_running_loop().time()
         try:
@@ -290,7 +299,7 @@ class PeerLinks:
     # Accepting
 
     async def accept_peer(self, request: web.Request) -> web.StreamResponse:
-        """Take an upgraded connection from a peer; returns when it ends. Raises NoVoter."""
+        """Serve a peer's incoming connection until it closes. Raises NoVoter."""
         certified = self._channel.voter(request.get_extra_info("peercert"))
         socket = web.WebSocketResponse(compress=False, heartbeat=PING_S, max_msg_size=FRAME_BYTES_MAX)
         try:
@@ -299,11 +308,11 @@ class PeerLinks:
                 async with asyncio.timeout(HANDSHAKE_S):
                     peer_id, address = await self._prove_accepting(socket, certified)
         except ConnectionResetError:
-            # It dialled while this process stood still, and gave up; nobody reads this answer.
+            # The peer gave up while this process was stalled, so this response is never read.
             raise web.HTTPRequestTimeout from None
         except (HandshakeError, TimeoutError) as error:
-            # The dialler, which redials several times a second, says it once as a warning.
-            logger.info("peer refused action=link_refused node=%s from=%s: %s", self._node_id, request.remote, error)
+            # Logged as info, because the dialler retries several times a second. The dialler logs one warning.
+            logger.info("refused a peer action=link_refused node=%s from=%s: %s", self._node_id, request.remote, error)
             await socket.close()
             return socket
         older = self._incoming.get(peer_id)
@@ -326,7 +335,7 @@ class PeerLinks:
         return socket
 
     def _counts(self, socket: web.WebSocketResponse, peer_id: str) -> bool:
-        """No newer connection of this peer has replaced it."""
+        """Whether ``socket`` is still the peer's current connection."""
         incoming = self._incoming.get(peer_id)
         return incoming is not None and incoming.socket is socket
 
@@ -339,14 +348,16 @@ class PeerLinks:
             try:
                 messages = decode_all(frame.data)
             except WireError as error:
-                logger.error("not a message action=link_garbage node=%s peer=%s: %s", self._node_id, peer_id, error)
+                logger.error(
+                    "invalid message from a peer action=link_garbage node=%s peer=%s: %s", self._node_id, peer_id, error
+                )
                 return
             self._listener.on_messages(peer_id, messages)
 
-    # Proving
+    # Authentication
 
     async def _prove_dialling(self, socket: aiohttp.ClientWebSocketResponse, peer_id: str) -> int:
-        """The version to speak on this link."""
+        """Run the dialler's side of the handshake. Returns the negotiated version."""
         nonce = secrets.token_bytes(16)
         hello = {
             **self._dialect.greeting(),
@@ -360,17 +371,19 @@ class PeerLinks:
         answer = await fields_from(socket)
         spoken, ends = self._dialect.spoken_with(answer), (self._node_id, peer_id, nonce, field_of(answer, "nonce"))
         if spoken is None:
-            raise HandshakeError("it speaks no version of the peer protocol that this node does")
+            raise HandshakeError("the peer supports none of this node's protocol versions")
         key = self._keys[0]
         await socket.send_bytes(msgpack.packb({"proof": self._proof(key, spoken, b"dial", *ends)}))
         proof = field_of(await fields_from(socket), "proof")
         if not hmac.compare_digest(proof, self._proof(key, spoken, b"accept", *ends)):
-            raise HandshakeError("it does not know the cluster secret")
+            raise HandshakeError("the peer does not know the cluster secret")
         return spoken
 
     async def _prove_accepting(self, socket: web.WebSocketResponse, certified: str | None) -> tuple[str, str]:
-        """The peer's id and where it wants to be reached. The address steers only where this node dials, and
-        whoever answers there has to prove itself."""
+        """Run the acceptor's side of the handshake. Returns the peer's id and advertised address.
+
+        The address only determines where this node dials. The node that answers there must authenticate too.
+        """
         hello = await fields_from(socket)
         peer_id, address, nonce = hello.get("from"), hello.get("address"), field_of(hello, "nonce")
         fault, spoken = None, self._dialect.spoken_with(hello)
@@ -379,15 +392,15 @@ class PeerLinks:
         elif hello.get("cluster") != self._cluster_id:
             fault = f"cluster id {hello.get('cluster')!r}; this node belongs to {self._cluster_id!r}"
         elif hello.get("to") != self._node_id:
-            fault = f"looks for {hello.get('to')!r} at the address of {self._node_id!r}"
+            fault = f"expected {hello.get('to')!r} at the address of {self._node_id!r}"
         elif not isinstance(peer_id, str) or not 0 < len(peer_id) <= ID_CHARS_MAX or peer_id == self._node_id:
-            fault = "its greeting names no peer"
+            fault = "the handshake names no valid peer"
         elif certified is not None and peer_id.lower() != certified.lower():
-            fault = f"says that it is {peer_id!r} and shows the certificate of {certified!r}"
+            fault = f"claims to be {peer_id!r} but presents the certificate of {certified!r}"
         elif peer_id not in self._outgoing and len(self._outgoing.keys() - self._peers.keys()) >= GUESTS_MAX:
-            fault = f"{GUESTS_MAX} nodes that this one does not know are linked already"
+            fault = f"{GUESTS_MAX} unknown nodes are already connected"
         elif not isinstance(address, str) or not 0 < len(address) <= ADDRESS_CHARS_MAX:
-            fault = "its greeting has no address"
+            fault = "the handshake has no address"
         if fault is not None:
             await socket.send_bytes(msgpack.packb({"refused": fault}))
             raise HandshakeError(fault)
@@ -395,28 +408,28 @@ class PeerLinks:
         ours = secrets.token_bytes(16)
         await socket.send_bytes(msgpack.packb({"nonce": ours, **self._dialect.greeting()}))
         proof, ends = field_of(await fields_from(socket), "proof"), (peer_id, self._node_id, nonce, ours)
-        # The answer is made with the peer's own key, which is another while the secret is changed.
+        # Respond with the key that the peer used, which may differ from ours during a rotation of the secret.
         fits = (key for key in self._keys if hmac.compare_digest(proof, self._proof(key, spoken, b"dial", *ends)))
         if (key := next(fits, None)) is None:
-            await socket.send_bytes(msgpack.packb({"refused": "the proof does not fit this cluster's secret"}))
+            await socket.send_bytes(msgpack.packb({"refused": "the proof does not match this cluster's secret"}))
             raise HandshakeError(f"{peer_id} does not know the cluster secret")
         answer = self._proof(key, spoken, b"accept", *ends)
         await socket.send_bytes(msgpack.packb({"proof": answer}))
         return peer_id, address
 
     def _proof(self, key: bytes, spoken: int, label: bytes, *ends: str | bytes) -> bytes:
-        """``ends``: dialler, acceptor, the dialler's nonce, the acceptor's."""
+        """``ends`` are the dialler's id, the acceptor's id, the dialler's nonce and the acceptor's nonce."""
         said = msgpack.packb([b"ringraft peer", spoken, label, self._cluster_id, *ends])
         return hmac.digest(key, said, hashlib.sha256)
 
 
 def _keep_little_unsent(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """The kernel takes more only while little waits in it; where it cannot be told so, it takes what it likes."""
+    """Limit the unsent bytes in the kernel's buffer, on platforms that support it."""
     under = socket.get_extra_info("socket")
     if under is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):
         under.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
 
 
 async def _wait_closed(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Nothing comes back on a link one sends on, so whatever comes is its end."""
+    """Peers never send on an outgoing connection, so anything received means that it has closed."""
     await socket.receive()

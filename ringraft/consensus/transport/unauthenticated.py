@@ -10,33 +10,33 @@ from typing import Protocol, runtime_checkable
 from aiohttp import web
 
 STRANGERS_MAX = 64
-"""Connections that have proven nothing. A voter needs some milliseconds for its proof."""
+"""The limit on unauthenticated connections. A voter authenticates within milliseconds."""
 STRANGER_BYTES_MAX = 16 * 1024
-"""What such a connection may send: a greeting and a proof are below 1 KiB."""
+"""The most that an unauthenticated connection may send. A handshake needs less than 1 KiB."""
 
 
 @runtime_checkable
 class Bounded(Protocol):
-    """A connection that can be held to a number of bytes."""
+    """A connection whose incoming bytes can be limited."""
 
     def limit_incoming(self, bytes_max: int | None) -> None:
-        """End the connection when more comes; None: as much comes as will."""
+        """Close the connection if more than ``bytes_max`` bytes arrive. None removes the limit."""
         ...
 
 
 class Strangers:
-    """Those that are being asked for their proof."""
+    """Limits the number and size of connections that are still in the handshake."""
 
     def __init__(self, count_max: int = STRANGERS_MAX) -> None:
         self._count_max = count_max
         self._waiting: list[web.Request] = []
-        """The oldest first."""
+        """Oldest first."""
 
     @contextmanager
     def ask(self, request: web.Request) -> Iterator[None]:
-        """While the block runs, ``request`` is a stranger's. It ends without an exception when it has proven itself.
+        """Count ``request`` as unauthenticated during the block. Leaving it without an exception lifts the byte limit.
 
-        Where there are too many, the oldest from the address that has most is cut: a flood costs whoever makes it.
+        At the limit, the oldest connection from the address with the most is aborted, so a flood hurts its own sender.
         """
         if len(self._waiting) >= self._count_max:
             most, _ = Counter(one.remote for one in self._waiting).most_common(1)[0]
