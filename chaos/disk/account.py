@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from chaos.disk.walk import open_log, payload, state_chunks
-from ringraft.consensus.snapshot.store import Snapshot
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
-from ringraft.consensus.storage.wal import STAND_IN, Journal
+from ringraft.consensus.storage.snapshot_store import Snapshot
+from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 
 Terms = dict[int, int]
 """index: term, of the entries of a log."""
@@ -92,7 +92,7 @@ class Account:
         finally:
             journal.close()
 
-    def _judge_vote(self, journal: Journal) -> None:
+    def _judge_vote(self, journal: WriteAheadLog) -> None:
         found = (journal.getCurrentTerm(), journal.getVotedForNodeId())
         votes = [self.vote]
         for number, step in enumerate(self._all_steps()):
@@ -108,12 +108,12 @@ class Account:
         if snapshot is not None and list(snapshot.chunks()) != state_chunks(*found):
             raise Lost(f"the snapshot at {found} holds something else than was written")
 
-    def _judge_log(self, journal: Journal, snapshot: Snapshot | None) -> None:
+    def _judge_log(self, journal: WriteAheadLog, snapshot: Snapshot | None) -> None:
         index = snapshot.index if snapshot is not None else 0
         if journal.first_index > max(1, index - 1):
             raise Lost(f"the log begins at {journal.first_index}, after the snapshot at {index}")
         for command, at, term in journal[:]:
-            is_stand_in = at == index - 1 and command == STAND_IN
+            is_stand_in = at == index - 1 and command == PLACEHOLDER
             if command != payload(at, term) and not is_stand_in:
                 raise Lost(f"entry {at} of term {term} holds something else than was written")
         found = {at: term for _command, at, term in journal[:]}
@@ -137,7 +137,7 @@ class Account:
     def _all_steps(self) -> list[list[Any]]:
         return self.steps if self.asked is None else [*self.steps, self.asked]
 
-    def _go_on_from(self, journal: Journal, snapshot: Snapshot | None) -> None:
+    def _go_on_from(self, journal: WriteAheadLog, snapshot: Snapshot | None) -> None:
         self.terms = {index: term for _command, index, term in journal[:]}
         self.steps, self.covered, self.asked, self._sync_from = [], 0, None, 0
         self.vote = (journal.getCurrentTerm(), journal.getVotedForNodeId())

@@ -28,7 +28,7 @@ from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.hard_state import MARK_NAME, VOTE_NAME
 from ringraft.consensus.storage.recovery import Recovered, recover
-from ringraft.consensus.storage.voter_status import SEAT_NAME
+from ringraft.consensus.storage.voter_status import VOTER_STATUS_NAME
 
 HOW = ("flip", "flip", "cut", "cut", "older copy", "gone")
 OLDER_S = (1.2, 2.5)
@@ -55,7 +55,7 @@ def targets(directory: Path) -> list[Target]:
     """What may be struck below a voter's data directory. Raises JournalDamaged for what is damaged already."""
     log = directory / "log"
     found = [*_segments(recover(log, LOCAL_DISK))]
-    for name, kind in ((VOTE_NAME, "vote"), (SEAT_NAME, "seat"), (MARK_NAME, "mark")):
+    for name, kind in ((VOTE_NAME, "vote"), (VOTER_STATUS_NAME, "seat"), (MARK_NAME, "mark")):
         if (log / name).exists():
             found.append(_whole(log / name, kind))
     found += [_whole(path, "snapshot") for path in sorted(directory.glob("snapshot*/snapshot-*"))]

@@ -29,7 +29,7 @@ REACH_S = 1.0
 END_S = 10.0
 """How long a voter may take to end after a call of its log was refused."""
 FULL_SHARE = 0.1
-STOPS = "this node stops taking part"
+STOPS = "action=consensus_failed"
 LOG_PLACES = ("/data/log", "/data/snapshot")
 
 

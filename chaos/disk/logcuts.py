@@ -11,9 +11,9 @@ from chaos.disk.account import Account, Lost
 from chaos.disk.life import EXIT_BROKEN, Life
 from chaos.disk.record import Figures
 from chaos.live.volume import Volume
-from ringraft.consensus.snapshot.store import SnapshotDamaged
 from ringraft.consensus.storage.disk import DiskFailed
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 LIFE_S_MAX = 0.2
 CUTS_PER_VOLUME = 50
@@ -35,7 +35,7 @@ def cut_log(folder: Path, *, cuts: int, seed: int, show: Callable[[Figures], Non
                 done.count("cuts")
                 try:
                     _cut_once(volume, account, life_seed, rng.random() ** 2 * LIFE_S_MAX)
-                except (Lost, JournalDamaged, SnapshotDamaged, DiskFailed) as fault:
+                except (Lost, WalDamaged, SnapshotDamaged, DiskFailed) as fault:
                     done.violations.append(f"cut {done.strikes} seed {life_seed}: {type(fault).__name__}: {fault}")
                     done.lost += isinstance(fault, Lost)
                     break

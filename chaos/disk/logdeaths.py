@@ -16,9 +16,9 @@ from chaos.disk.account import Account, Lost
 from chaos.disk.life import EXIT_BROKEN, EXIT_DISK_FAILED, Life
 from chaos.disk.record import Figures
 from chaos.live.tracer import attach, detach, tampered
-from ringraft.consensus.snapshot.store import SnapshotDamaged
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate", "mkdir", "close")
 """Every system call of a log that changes its disk, or decides what is changed next."""
@@ -138,7 +138,7 @@ def _judge(account: Account, life: Life, place: Path, code: int, expected: int, 
         if code == EXIT_BROKEN or code != expected:
             raise Lost(f"it ended with {code}, not {expected}")
         account.judge(place / "data")
-    except (Lost, JournalDamaged, SnapshotDamaged, DiskFailed) as fault:
+    except (Lost, WalDamaged, SnapshotDamaged, DiskFailed) as fault:
         done.violations.append(f"{what}: {type(fault).__name__}: {fault}")
         done.lost += isinstance(fault, Lost)
     done.acknowledged += account.acknowledged

@@ -6,12 +6,12 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.hard_state import Vote
-from ringraft.consensus.storage.recovery import JournalDamaged, oldest_index
-from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status
+from ringraft.consensus.storage.wal import WriteAheadLog
 
 PARTS = ("log", "snapshot")
 
@@ -20,7 +20,7 @@ PARTS = ("log", "snapshot")
 class Seen:
     """What a voter would start from."""
 
-    seat: Seat
+    seat: PersistedStatus
     vote: Vote
     entries: dict[int, tuple[int, bytes]]
     """index: (term, command)"""
@@ -32,7 +32,7 @@ class Seen:
         if damaged.vote != self.vote:
             wrong.append(f"the vote is {damaged.vote} and was {self.vote}")
         # An older seat that knows less is made good by the log; it must not give a part that there was not.
-        if damaged.seat.standing is Standing.MEMBER and self.seat.standing is not Standing.MEMBER:
+        if damaged.seat.standing is VoterState.MEMBER and self.seat.standing is not VoterState.MEMBER:
             wrong.append(f"the seat is {damaged.seat} and was {self.seat}")
         if damaged.seat.formation_id not in ("", self.seat.formation_id):
             wrong.append(f"the seat is of {damaged.seat.formation_id} and was of {self.seat.formation_id}")
@@ -58,12 +58,12 @@ def copied(directory: Path, place: Path) -> Path:
 def seen(directory: Path) -> Seen | None:
     """Open it as a voter does, which may put right what a crash can leave; None when it is refused."""
     try:
-        seat = read_seat(LOCAL_DISK, directory / "log")
+        seat = read_voter_status(LOCAL_DISK, directory / "log")
         store = SnapshotStore(directory / "snapshot")
         snapshot = store.latest(reach=oldest_index(directory / "log", disk=LOCAL_DISK))
         base = snapshot.base if snapshot is not None else None
-        journal = Journal.open(directory / "log", snapshot=base)
-    except (JournalDamaged, SnapshotDamaged):
+        journal = WriteAheadLog.open(directory / "log", snapshot=base)
+    except (WalDamaged, SnapshotDamaged):
         return None
     try:
         entries = {index: (term, command) for command, index, term in journal[:]}

@@ -19,10 +19,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore, SnapshotWriter
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 from ringraft.consensus.storage.recovery import oldest_index
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore, SnapshotWriter
+from ringraft.consensus.storage.wal import WriteAheadLog
 
 JOURNAL, SNAPSHOTS = "log", "snapshot"
 PAYLOAD_BYTES_MAX = 2500
@@ -44,12 +44,14 @@ def state_chunks(index: int, term: int) -> list[bytes]:
     ]
 
 
-def open_log(directory: Path, disk: Disk = LOCAL_DISK, segment_bytes: int = 8192) -> tuple[Journal, Snapshot | None]:
+def open_log(
+    directory: Path, disk: Disk = LOCAL_DISK, segment_bytes: int = 8192
+) -> tuple[WriteAheadLog, Snapshot | None]:
     """Start from what is in the directory, as a node does."""
     store = SnapshotStore(directory / SNAPSHOTS, disk=disk)
     snapshot = store.latest(reach=oldest_index(directory / JOURNAL, disk=disk))
     base = snapshot.base if snapshot is not None else None
-    journal = Journal.open(directory / JOURNAL, snapshot=base, segment_bytes=segment_bytes, disk=disk)
+    journal = WriteAheadLog.open(directory / JOURNAL, snapshot=base, segment_bytes=segment_bytes, disk=disk)
     return journal, snapshot
 
 
@@ -88,7 +90,7 @@ class Walk:
     def stays_failed(self) -> None:
         """After the journal's disk refused once, every further call has to be refused too."""
         journal = self._journal
-        if not journal._tape.has_failed:
+        if not journal._writer.has_failed:
             return
         index, term = journal.last_index + 1, journal.getCurrentTerm()
         acts: tuple[Callable[[], object], ...] = (

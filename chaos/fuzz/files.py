@@ -12,8 +12,9 @@ from pathlib import Path
 from chaos.fuzz.mutator import Mutator
 from chaos.fuzz.target import Target
 from ringraft.config import ConfigError, load_settings
-from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
-from ringraft.consensus.storage.wal import Journal, JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.rescue.file import BackupDamaged, Head, Writer, check, state_chunks
 from ringraft.state.commands import Add, Begin, Configure
 from ringraft.state.encoding.codec import decode_entry, encode_entry
@@ -47,7 +48,7 @@ class Journals:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory / "log"
-        journal = Journal.open(self._directory, segment_bytes=SEGMENT_BYTES)
+        journal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
         journal.setCurrentTerm(*VOTE)
         for index in range(1, 40):
             journal.add(_entries()[index % 3] * 2, index, VOTE[0])
@@ -75,8 +76,8 @@ class Journals:
         for name, content in self._contents.items():
             (self._directory / name).write_bytes(data[1:] if name == changed else content)
         try:
-            journal = Journal.open(self._directory, segment_bytes=SEGMENT_BYTES)
-        except JournalDamaged:
+            journal = WriteAheadLog.open(self._directory, segment_bytes=SEGMENT_BYTES)
+        except WalDamaged:
             return False
         entries = journal[:]
         journal.close()

@@ -106,7 +106,7 @@ def _peer_messages() -> list[bytes]:
         messages.RequestVote(3, 7, 2), messages.Vote(3), messages.TimeoutNow(3),
         messages.Append(3, 7, 2, 6, entries, 1),
         messages.Appended(3, 7, True, 9, 0, 1), messages.Chunk(3, 9, 2, 2, 0, False, b"y" * 60),
-        messages.ChunkTaken(3, 9, 1, True), messages.AskIndex(3, 1), messages.ReadIndex(3, 1, 9),
+        messages.ChunkAck(3, 9, 1, True), messages.AskIndex(3, 1), messages.ReadIndex(3, 1, 9),
         messages.PreVote(3, 7, 2),
         messages.AskLogEnd(3), messages.LogEnd(3, 7, 2, 2, 4, ("n1", "n2")),
     ]  # fmt: skip

@@ -1,1 +1,1 @@
-"""Planted bugs: what the simulator has to find, or it proves nothing."""
+"""Mutation testing: planted bugs that the simulator must find for its passing runs to mean anything."""

@@ -1,4 +1,4 @@
-"""``python -m chaos.mutants``: what bugs there are to plant, and how soon the simulator finds them."""
+"""``python -m chaos.mutants``: lists the planted bugs and measures how soon the simulator finds them."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ console = Console()
 
 @click.group()
 def main() -> None:
-    """Planted bugs."""
+    """Test the simulator with planted bugs."""
 
 
 @main.command("list")
 def list_all() -> None:
-    """Name every planted bug and say what it does."""
-    table = Table("mutant", "what it does", "what it breaks")
+    """List the planted bugs."""
+    table = Table("mutant", "bug", "guarantee broken")
     for mutant in MUTANTS.values():
         table.add_row(mutant.name, mutant.does, mutant.breaks)
     console.print(table)
@@ -36,15 +36,13 @@ def list_all() -> None:
 @main.command()
 @click.argument("names", nargs=-1, type=click.Choice(list(MUTANTS)), metavar="[NAME]…")
 @click.option("--jobs", type=int, default=os.cpu_count() or 1, show_default=True)
-@click.option(
-    "--starts", type=click.IntRange(1), default=3, show_default=True, help="First seeds to begin from, for the median."
-)
-@click.option("--seeds-max", type=int, default=3000, show_default=True, help="Give up after so many.")
-@click.option("--seconds", type=float, default=60.0, show_default=True, help="Simulated seconds with faults a seed.")
-@click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed of the first start.")
-@click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Voters; otherwise each seed says.")
-@click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says.")
-@click.option("--record", "path", type=click.Path(path_type=Path), help="Append each hunt as a line of JSON.")
+@click.option("--starts", type=click.IntRange(1), default=3, show_default=True, help="Independent searches per bug.")
+@click.option("--seeds-max", type=int, default=3000, show_default=True, help="Give up after this many seeds.")
+@click.option("--seconds", type=float, default=60.0, show_default=True, help="Simulated seconds with faults per seed.")
+@click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed to try.")
+@click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Number of voters. Default: drawn from the seed.")
+@click.option("--mode", type=click.Choice(MODES), help="Consensus mode. Default: drawn from the seed.")
+@click.option("--record", "path", type=click.Path(path_type=Path), help="Append each result as a line of JSON.")
 def run(
     names: tuple[str, ...],
     jobs: int,
@@ -56,7 +54,7 @@ def run(
     mode: str | None,
     path: Path | None,
 ) -> None:
-    """Hunt for the bugs named, or for all; ends with 1 when one was not found."""
+    """Search for the named bugs, or for all. Exits with 1 if any was not found."""
     chosen = names or tuple(MUTANTS)
     voters = int(nodes) if nodes else None
     hunts = [
@@ -78,7 +76,7 @@ def run(
 @main.command()
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
 def table(path: Path) -> None:
-    """Show what was recorded, the newest hunt from each start, as a table for a page."""
+    """Print the latest recorded results as a Markdown table."""
     click.echo(render(recorded(path)))
 
 

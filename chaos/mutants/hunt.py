@@ -1,4 +1,4 @@
-"""How many seeds the simulator needs to find a planted bug."""
+"""Measures the number of seeds that the simulator needs to find a planted bug."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from chaos.mutants.catalogue import MUTANTS
 from chaos.sim.batch import Asked, play
 
 START_APART = 100_000
-"""Seeds between one start and the next: starts never look at the same worlds."""
+"""The distance between the first seeds of two searches, so that they never overlap."""
 STUCK_S = 120
-"""A seed that takes longer of this machine's time counts as one that found nothing."""
+"""A seed that runs longer than this in real time counts as finding nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hunt:
-    """One mutant, looked for from one first seed on."""
+    """A search for one mutant, starting at seed ``first``."""
 
     mutant: str
     first: int
@@ -37,20 +37,20 @@ class Hunt:
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """What a hunt came to."""
+    """The result of a search."""
 
     mutant: str
     first: int
     seeds: int
-    """How many it took; all of them when it was not caught."""
+    """The number of seeds tried."""
     rule: str | None
-    """What caught it; None: nothing did."""
+    """The check that caught the bug, or None."""
     told: str = ""
     seed: int | None = None
 
 
 def hunt(asked: Hunt) -> Catch:
-    """Run seeds with the bug until one is caught that is clean without it."""
+    """Run seeds with the bug until one fails that passes without it."""
     mutant = MUTANTS[asked.mutant]
     for count, seed in enumerate(range(asked.first, asked.first + asked.seeds_max), 1):
         with mutant.planted():
@@ -69,7 +69,7 @@ def _violation(seed: int, asked: Hunt) -> tuple[str, str] | None:
 
 
 class _Stuck(BaseException):
-    """Not an Exception: nothing in the simulated world may catch it."""
+    """Not an Exception, so that simulated code cannot catch it."""
 
 
 @contextlib.contextmanager
@@ -87,7 +87,7 @@ def _limited() -> Iterator[None]:
 
 
 def hunt_many(asked: Iterable[Hunt], *, jobs: int) -> Iterator[Catch]:
-    """In processes of their own, ``jobs`` at a time; in the order in which they end."""
+    """Run the searches in ``jobs`` processes and yield the results as they finish."""
     with multiprocessing.get_context("spawn").Pool(jobs, initializer=_quiet, maxtasksperchild=4) as pool:
         yield from pool.imap_unordered(hunt, asked)
 
@@ -98,7 +98,7 @@ def _quiet() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """All hunts for one mutant."""
+    """The summary of all searches for one mutant."""
 
     mutant: str
     starts: int
@@ -106,7 +106,7 @@ class Row:
     seeds_median: float
     seeds_worst: int
     rules: tuple[str, ...]
-    """What caught it, the most frequent first."""
+    """The checks that caught the bug, most frequent first."""
 
 
 def row(mutant: str, catches: list[Catch]) -> Row:
@@ -117,7 +117,7 @@ def row(mutant: str, catches: list[Catch]) -> Row:
 
 
 def record(path: Path, command: str, catch: Catch) -> None:
-    """Append what a hunt came to, with the commit and the command."""
+    """Append a result to ``path``, with the commit and the command."""
     line = {"commit": commit(), "command": command, **asdict(catch)}
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a", encoding="utf-8") as file:
@@ -125,7 +125,7 @@ def record(path: Path, command: str, catch: Catch) -> None:
 
 
 def recorded(path: Path) -> dict[str, list[Catch]]:
-    """The newest hunt of each mutant from each start."""
+    """The latest result for each mutant and first seed."""
     newest: dict[tuple[str, int], Catch] = {}
     for line in path.read_text("utf-8").splitlines():
         fields = json.loads(line)

@@ -1,4 +1,4 @@
-"""Bugs in who leads: the leader's lease, its epochs, and what a holder may do."""
+"""Mutants of the leader lease and its epochs."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from chaos.mutants.mutant import Edit, Mutant
 LEAD = (
     Mutant(
         "lease_without_majority",
-        "a candidate takes one voter's grant for a majority's",
-        "one holder of an epoch",
+        "a candidate takes the lease with a single voter's grant",
+        "one lease holder per epoch",
         (
             Edit(
-                "ringraft.consensus.modes.candidate:Contender.granted",
+                "ringraft.consensus.modes.candidate:LeaseCandidate.granted",
                 "elif sum(voter in view.voters for voter in grants.granted) >= quorum_size(view.voters):",
                 "else:",
             ),
@@ -20,42 +20,45 @@ LEAD = (
     ),
     Mutant(
         "epoch_not_durable",
-        "a voter answers for its grant without writing it down",
-        "one holder of an epoch, over restarts too",
-        (Edit("ringraft.consensus.modes.bully:Bully._flush", "if keep is not None:", "if False and keep:"),),
+        "a voter responds without persisting its lease grant",
+        "one lease holder per epoch, across restarts",
+        (Edit("ringraft.consensus.modes.bully:Bully._flush", "if persist is not None:", "if False and persist:"),),
     ),
     Mutant(
         "epoch_not_checked",
-        "entries of an epoch that is over are carried out",
-        "nothing is accepted from an older epoch",
+        "entries of a stale epoch are applied",
+        "entries of an earlier epoch are rejected",
         (
             Edit("ringraft.state.machine:StateMachine.apply", "if entry.epoch < tables.epoch:", "if False:"),
             # The holder itself would not make any.
-            Edit("ringraft.consensus.modes.candidate:Contender._hold",
-                 "if view.begun > self._grants.epoch:", "if False:"),
+            Edit(
+                "ringraft.consensus.modes.candidate:LeaseCandidate._hold",
+                "if view.begun > self._grants.epoch:",
+                "if False:",
+            ),
         ),
     ),
     Mutant(
         "lease_justifies_reads",
-        "the holder of the lease answers reads without asking whether it still leads the log",
-        "a read sees what was acknowledged before it",
+        "the lease holder serves reads without confirming that it is the Raft leader",
+        "a read sees every write acknowledged before it",
         (
             Edit(
-                "ringraft.consensus.modes.switch:LedLog.read_barrier",
-                "refusal = self._refusal()\n",
-                "refusal = self._refusal()\n"
-                "    if getattr(self._mandate, 'lease', None) is not None:\n"
-                "        return self.log.applied_index\n",
+                "ringraft.consensus.node:RaftNode.read_barrier",
+                "refusal = self.modes.policy.refusal()\n",
+                "refusal = self.modes.policy.refusal()\n"
+                "    if getattr(self.modes.policy, 'lease', None) is not None:\n"
+                "        return self.log.applied_index()\n",
             ),
         ),
     ),
     Mutant(
         "grant_before_expiry",
-        "a voter grants anew when a quarter of the lease has passed",
-        "no grant by expiry before the holder's own end",
+        "a voter treats its grant as expired after a quarter of the lease",
+        "a grant does not expire before the holder's lease",
         (
             Edit(
-                "ringraft.consensus.modes.lease_voter:Voter.standing",
+                "ringraft.consensus.modes.lease_voter:LeaseVoter.standing",
                 "if now_ms >= self._until_ms:",
                 "if now_ms >= self._until_ms - self._lease_ms * 3 // 4:",
             ),
@@ -63,15 +66,21 @@ LEAD = (
     ),
     Mutant(
         "grant_forgotten_at_restart",
-        "a voter that restarts has granted nobody, and begins with the first epoch again",
+        "a restarted voter forgets its grant and starts from the first epoch",
         "a restarted voter honours its grant",
-        (Edit("ringraft.consensus.modes.bully:Bully.__init__", "kept=kept,", "kept=Kept(),"),),
+        (Edit("ringraft.consensus.modes.bully:Bully.__init__", "stored=stored,", "stored=StoredGrant(),"),),
     ),
     Mutant(
         "lease_never_ends",
-        "the holder does not look at its own clock",
-        "a holder that is cut off leads no more",
-        (Edit("ringraft.consensus.modes.candidate:Contender.epoch", "and now_ms < self._end_ms", ""),
-         Edit("ringraft.consensus.modes.candidate:Contender._hold", "if now_ms >= self._end_ms:", "if now_ms < 0:")),
+        "the holder ignores the expiry of its lease",
+        "a partitioned lease holder steps down",
+        (
+            Edit("ringraft.consensus.modes.candidate:LeaseCandidate.epoch", "and now_ms < self._end_ms", ""),
+            Edit(
+                "ringraft.consensus.modes.candidate:LeaseCandidate._hold",
+                "if now_ms >= self._end_ms:",
+                "if now_ms < 0:",
+            ),
+        ),
     ),
-)  # fmt: skip
+)

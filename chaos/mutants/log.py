@@ -1,4 +1,4 @@
-"""Bugs in the replicated log: journal, votes, commits, reads, snapshots."""
+"""Mutants of the Raft log: write-ahead log, votes, commits, reads and snapshots."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from chaos.mutants.mutant import Edit, Mutant
 LOG = (
     Mutant(
         "votes_counted_twice",
-        "a vote that arrives twice counts twice",
+        "a duplicated vote is counted twice",
         "one leader per term",
         (Edit("ringraft.consensus.core.safety:Votes.is_new", "if voter in self.voters:", "if voter in ():"),),
     ),
     Mutant(
         "two_votes_a_term",
-        "a node forgets whom it voted for, and votes again in the same term",
+        "a node forgets its vote and votes again in the same term",
         "one vote per node and term",
         (
             Edit(
-                "ringraft.consensus.storage.wal:Journal.setCurrentTerm",
+                "ringraft.consensus.storage.wal:WriteAheadLog.setCurrentTerm",
                 "assert term > self._vote.term or",
                 "assert True or",
             ),
             Edit(
-                "ringraft.consensus.core.log:RaftLog._take_of_election",
+                "ringraft.consensus.core.log:RaftLog._handle_election",
                 "if is_asked_to or not self.has_live_leader():\n",
                 "if is_asked_to or not self.has_live_leader():\n                self._SyncObj__votedForNodeId = None\n",
             ),
@@ -30,8 +30,8 @@ LOG = (
     ),
     Mutant(
         "truncation_on_a_match",
-        "entries that arrive again cut the log behind them, committed ones too",
-        "what is committed stays",
+        "duplicate entries truncate the log, including committed entries",
+        "committed entries are never lost",
         (
             Edit("ringraft.consensus.core.safety:place", "if log[index - first][2] != term:", "if index <= last:"),
             Edit(
@@ -40,7 +40,7 @@ LOG = (
                 "            if index < 0:",
             ),
             Edit(
-                "ringraft.consensus.storage.wal:Journal.deleteEntriesFrom",
+                "ringraft.consensus.storage.wal:WriteAheadLog.deleteEntriesFrom",
                 "assert index >= self._commit_index,",
                 "assert True,",
             ),
@@ -48,8 +48,8 @@ LOG = (
     ),
     Mutant(
         "conflict_not_cut",
-        "a follower keeps its own entries where the leader's conflict, and says that they match",
-        "the same entry at the same index everywhere",
+        "a follower keeps conflicting entries and reports a match",
+        "every log has the same entry at each committed index",
         (
             Edit(
                 "ringraft.consensus.core.safety:place",
@@ -60,11 +60,11 @@ LOG = (
     ),
     Mutant(
         "commit_beyond_the_match",
-        "a follower commits as far as the leader says, also what it holds of another leader",
-        "the same entry at the same index everywhere",
+        "a follower adopts the leader's commit index beyond the entries that match",
+        "every log has the same entry at each committed index",
         (
             Edit(
-                "ringraft.consensus.core.follower:Intake.take",
+                "ringraft.consensus.core.follower:AppendHandler.take",
                 "min(message.commit_index, placement.matched)",
                 "min(message.commit_index, log.last_index())",
             ),
@@ -72,23 +72,23 @@ LOG = (
     ),
     Mutant(
         "answer_of_a_replaced_entry",
-        "who proposed into an entry that another one replaced is told the other one's outcome",
-        "an answer is of the command it answers",
-        (Edit("ringraft.consensus.proposals:Proposals.applied", "if made.term == term:", "if made:"),),
+        "a proposal whose entry was replaced gets the outcome of the replacement",
+        "an outcome belongs to its own command",
+        (Edit("ringraft.consensus.proposals:Proposals.applied", "if pending.term == term:", "if pending:"),),
     ),
     Mutant(
         "unknown_called_not_applied",
-        "a proposal in an entry that nobody has confirmed ends as not applied",
-        "not applied means never",
+        "a proposal that times out in an uncommitted entry is reported as not applied",
+        "a write reported as not applied never takes effect",
         (Edit("ringraft.consensus.proposals:Proposals.expire", "if proposal.index:", "if proposal.index < 0:"),),
     ),
     Mutant(
         "log_time_begins_anew",
-        "a new leader stamps entries with its own clock instead of going on from the log's time",
-        "time without a leader ends nothing",
+        "a new leader stamps entries with its own clock instead of continuing log time",
+        "time without a leader expires no lease",
         (
             Edit(
-                "ringraft.consensus.entries:EntryMaker._append",
+                "ringraft.consensus.proposals:EntryBatcher._append",
                 "log_ms=base.log_ms + self._clock.monotonic_ms() - base.monotonic_ms,",
                 "log_ms=self._clock.monotonic_ms(),",
             ),
@@ -96,36 +96,35 @@ LOG = (
     ),
     Mutant(
         "commit_by_an_older_term",
-        "a leader commits an entry of an older term by counting copies of it",
-        "what is committed stays (the figure 8 of the Raft paper)",
+        "a leader commits an entry of an earlier term by counting replicas",
+        "committed entries are never lost (figure 8 of the Raft paper)",
         (
             Edit(
                 "ringraft.consensus.core.log:RaftLog._SyncObj__getEntries",
-                "return self._journal[position : position + 1]",
-                "return [(command, index, self.term()) for command, index, _ in "
-                "self._journal[position : position + 1]]",
+                "return self._wal[position : position + 1]",
+                "return [(command, index, self.term()) for command, index, _ in self._wal[position : position + 1]]",
             ),
         ),
     ),
     Mutant(
         "no_sync_before_an_answer",
-        "a follower says that it holds entries before its disk does",
-        "acknowledged means kept, whatever dies",
+        "a follower acknowledges entries before syncing them",
+        "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:Intake.take",
-                "log.promise(leader_id, answer)",
+                "ringraft.consensus.core.follower:AppendHandler.take",
+                "log.send_when_durable(leader_id, answer)",
                 "self._host.send(leader_id, encode(answer))",
             ),
         ),
     ),
     Mutant(
         "heartbeat_promises_the_unsynced",
-        "the answer to a heartbeat counts entries that are not durable yet",
-        "acknowledged means kept, whatever dies",
+        "a heartbeat response acknowledges unsynced entries",
+        "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:Intake.take",
+                "ringraft.consensus.core.follower:AppendHandler.take",
                 "durable = min(placement.matched, log.durable_index())",
                 "durable = placement.matched",
             ),
@@ -133,11 +132,11 @@ LOG = (
     ),
     Mutant(
         "own_copy_counted_unsynced",
-        "a leader counts its own copy of an entry before its disk holds it",
-        "acknowledged means kept, whatever dies",
+        "a leader counts its own copy of an entry before syncing it",
+        "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.log:RaftLog._held_by_majority",
+                "ringraft.consensus.core.log:RaftLog._majority_index",
                 "self._followers.reached(self.durable_index(),",
                 "self._followers.reached(self.last_index(),",
             ),
@@ -145,42 +144,42 @@ LOG = (
     ),
     Mutant(
         "vote_leaves_before_its_sync",
-        "a vote is sent before the disk holds it",
-        "one vote per node and term, over power cuts too",
+        "a vote is sent before it is synced",
+        "one vote per node and term, across power failures",
         (
             Edit(
-                "ringraft.consensus.core.log:RaftLog.promise",
-                "self._promises.make(peer_id, message)",
+                "ringraft.consensus.core.log:RaftLog.send_when_durable",
+                "self._held_acks.make(peer_id, message)",
                 "self._host.send(peer_id, encode(message)) if isinstance(message, Vote | RequestVote) "
-                "else self._promises.make(peer_id, message)",
+                "else self._held_acks.make(peer_id, message)",
             ),
         ),
     ),
     Mutant(
         "term_not_kept",
-        "the vote file is written once and never again",
-        "terms never fall over restarts",
+        "the vote file is written only once",
+        "terms never decrease across restarts",
         (
             Edit(
-                "ringraft.consensus.storage.wal:Journal._write_out",
-                "if vote != self._vote_kept:",
-                "if vote != self._vote_kept and not self._vote_kept.term:",
+                "ringraft.consensus.storage.wal:WriteAheadLog._write_out",
+                "if vote != self._durable_vote:",
+                "if vote != self._durable_vote and not self._durable_vote.term:",
             ),
         ),
     ),
     Mutant(
         "sync_that_syncs_nothing",
-        "the journal writes and says that it synced",
-        "acknowledged means kept, whatever dies",
-        (Edit("ringraft.consensus.storage.wal:Journal.sync", "self._tape.sync()", "self._tape.flush()"),),
+        "the write-ahead log reports a sync after only writing",
+        "an acknowledged write survives any crash",
+        (Edit("ringraft.consensus.storage.wal:WriteAheadLog.sync", "self._writer.sync()", "self._writer.flush()"),),
     ),
     Mutant(
         "sync_covers_what_came_during_it",
-        "a sync counts for entries that were written while it ran",
-        "acknowledged means kept, whatever dies",
+        "a sync is credited with entries that were appended while it ran",
+        "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.storage.wal:Journal.sync",
+                "ringraft.consensus.storage.wal:WriteAheadLog.sync",
                 "self._synced = written\n",
                 "self._synced = self._written\n",
             ),
@@ -188,23 +187,23 @@ LOG = (
     ),
     Mutant(
         "half_is_a_majority",
-        "one copy too few decides",
-        "a majority of the configured voters, and nothing lowers it",
+        "the quorum is one voter too small",
+        "a commit needs a majority of the configured voters",
         (
             Edit(
                 "ringraft.consensus.core.leader:Followers.reached",
-                "agreed(values, self._quorum)",
-                "agreed(values, self._quorum - 1)",
+                "quorum_value(values, self._quorum)",
+                "quorum_value(values, self._quorum - 1)",
             ),
         ),
     ),
     Mutant(
         "stale_answers_counted",
-        "an acknowledgement of an older term counts in the present one",
-        "replies of a stale term are dropped",
+        "an acknowledgement from an earlier term counts in the current term",
+        "responses of a stale term are ignored",
         (
             Edit(
-                "ringraft.consensus.core.log:RaftLog._take_answer",
+                "ringraft.consensus.core.log:RaftLog._handle_response",
                 "if answer.term < self.term() or not self.is_leader()",
                 "if not self.is_leader()",
             ),
@@ -212,20 +211,20 @@ LOG = (
     ),
     Mutant(
         "reads_without_a_barrier",
-        "a node answers reads that must be fresh from what it happens to have applied",
-        "a read sees what was acknowledged before it",
+        "a node serves linearizable reads from its local state without a read index",
+        "a read sees every write acknowledged before it",
         (
             Edit(
-                "ringraft.consensus.raft:RaftConsensus.read_barrier",
-                "self._pace.soon()\n",
-                "return self._log.applied_index()\n",
+                "ringraft.consensus.node:RaftNode.read_barrier",
+                "self._timer.soon()\n",
+                "return self.log.applied_index()\n",
             ),
         ),
     ),
     Mutant(
         "leader_reads_without_a_round",
-        "who believes to lead confirms reads by itself, without asking a majority",
-        "a leader that was replaced answers no read",
+        "a leader confirms reads without contacting a majority",
+        "a deposed leader serves no linearizable read",
         (
             Edit(
                 "ringraft.consensus.read_index:Reads._begin",
@@ -236,20 +235,20 @@ LOG = (
     ),
     Mutant(
         "snapshot_named_before_its_sync",
-        "a snapshot gets its name while its bytes are on their way to the disk",
-        "log and snapshot agree at every instant of a crash",
-        (Edit("ringraft.consensus.snapshot.store:SnapshotWriter.commit", "self._file.sync()", "pass"),),
+        "a snapshot is renamed before it is synced",
+        "log and snapshot are consistent after any crash",
+        (Edit("ringraft.consensus.storage.snapshot_store:SnapshotWriter.commit", "self._file.sync()", "pass"),),
     ),
     Mutant(
         "log_dropped_before_the_snapshot",
-        "the log forgets what a snapshot covers before that snapshot is durable",
-        "log and snapshot agree at every instant of a crash",
+        "the log is compacted before the snapshot is durable",
+        "log and snapshot are consistent after any crash",
         (
             Edit(
-                "ringraft.consensus.snapshot.coordinator:Images.make",
+                "ringraft.consensus.snapshot.coordinator:SnapshotCoordinator.make",
                 "snapshot = await in_thread(writer.commit)\n",
-                "self._log.forget_before(base.index)\n    self._log.forget_before(base.index)\n"
-                "    self._log._journal._note(__import__('ringraft.consensus.storage.wal', "
+                "self._log.compact_before(base.index)\n    self._log.compact_before(base.index)\n"
+                "    self._log._wal._note(__import__('ringraft.consensus.storage.wal', "
                 "fromlist=['Drop']).Drop(base.index - 1))\n"
                 "    snapshot = await in_thread(writer.commit)\n",
             ),
@@ -257,17 +256,23 @@ LOG = (
     ),
     Mutant(
         "snapshot_ahead_of_its_log",
-        "a snapshot is kept before this node's own log is durable as far",
-        "log and snapshot agree at every instant of a crash",
-        (Edit("ringraft.consensus.snapshot.coordinator:Images.make", "await self._log_kept()", "pass"),),
+        "a snapshot becomes durable before the local log has been synced that far",
+        "log and snapshot are consistent after any crash",
+        (
+            Edit(
+                "ringraft.consensus.snapshot.coordinator:SnapshotCoordinator.make",
+                "await self._wait_log_durable()",
+                "pass",
+            ),
+        ),
     ),
     Mutant(
         "applied_twice_after_install",
-        "the last entry that an installed snapshot covers is applied on top of it",
+        "the last entry of an installed snapshot is applied again",
         "each entry is applied once",
         (
             Edit(
-                "ringraft.consensus.core.log:RaftLog.stand_at",
+                "ringraft.consensus.core.log:RaftLog.install_snapshot",
                 "self._SyncObj__raftLastApplied = base.index",
                 "self._SyncObj__raftLastApplied = base.index - 1",
             ),
@@ -275,18 +280,22 @@ LOG = (
     ),
     Mutant(
         "damaged_tail_votes",
-        "a voter whose journal has lost its end votes as if it had never held those entries",
+        "a voter whose log lost its tail votes without a vote floor",
         "one damaged disk loses no acknowledged write",
-        (Edit("ringraft.consensus.storage.wal:Journal._repair", "filter(None, (stored, lost))", "()"),),
+        (Edit("ringraft.consensus.storage.wal:WriteAheadLog._repair", "filter(None, (stored, lost))", "()"),),
     ),
     Mutant(
         "vote_floor_not_stored",
-        "a voter whose journal has lost its end forgets that at its next start",
+        "a voter forgets its vote floor at the next start",
         "one damaged disk loses no acknowledged write",
         (
-            Edit("ringraft.consensus.storage.wal:Journal._repair", "write_floor(disk, directory, self._floor)", "pass"),
             Edit(
-                "ringraft.consensus.storage.wal:Journal.sync",
+                "ringraft.consensus.storage.wal:WriteAheadLog._repair",
+                "write_floor(disk, directory, self._floor)",
+                "pass",
+            ),
+            Edit(
+                "ringraft.consensus.storage.wal:WriteAheadLog.sync",
                 "if is_floor_removal_due:",
                 "if is_floor_removal_due is None:",
             ),
@@ -294,7 +303,7 @@ LOG = (
     ),
     Mutant(
         "high_water_not_read",
-        "a start ignores how far the journal was synced, so a cut at the end of a record goes unnoticed",
+        "startup ignores the high-water mark and misses a truncation at a record boundary",
         "one damaged disk loses no acknowledged write",
         (
             Edit(
@@ -306,18 +315,20 @@ LOG = (
     ),
     Mutant(
         "wiped_directory_votes",
-        "a voter that comes back with an empty directory votes as if it had kept its promises",
-        "who lost what it promised has no vote until it is admitted again",
+        "a voter with a wiped data directory votes at once",
+        "a wiped voter has no vote until it is promoted again",
         (
             Edit(
-                "ringraft.consensus.voters:Roll.may_vote", "return self.seat.standing == Standing.MEMBER", "return True"
+                "ringraft.consensus.voters:VoterSet.may_vote",
+                "return self.status.standing == VoterState.MEMBER",
+                "return True",
             ),
             Edit(
-                "ringraft.consensus.voters:Roll._is_counted",
-                "said is None or said.standing != Standing.MEMBER or self.is_foreign(peer_id)",
+                "ringraft.consensus.voters:VoterSet._is_counted",
+                "intro is None or intro.standing != VoterState.MEMBER or self.is_foreign(peer_id)",
                 "said is None",
             ),
-            Edit("ringraft.consensus.voters:Roll._is_counted", 'record.data_id in ("", said.data_id)', "True"),
+            Edit("ringraft.consensus.voters:VoterSet._is_counted", 'record.data_id in ("", intro.data_id)', "True"),
         ),
     ),
 )

@@ -1,9 +1,7 @@
-"""A bug to plant: a few words of the product's source changed, in this process, for as long as one wants.
+"""Plants a bug by patching the source of a product function, temporarily and in this process only.
 
-A mutant names a function and says which text in it becomes which other text, so it reads like a patch, and
-does not fit any more as soon as the product's text changes: then ``Misfit`` says so. The changed source is
-compiled where it belongs, and only the function's code is exchanged, so whoever holds the function has the
-bug, wherever it was imported to.
+A mutant names a function and a text replacement, so it reads like a patch. If the product's text changes, planting
+raises ``Misfit``. Only the function's code object is swapped, so every existing reference to the function has the bug.
 """
 
 from __future__ import annotations
@@ -19,12 +17,12 @@ from typing import Any
 
 
 class Misfit(Exception):
-    """The product is not what this mutant was written for."""
+    """The mutant does not match the product's current source."""
 
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """In the function at ``where`` (``package.module:Class.method``) what stands there once becomes something else."""
+    """Replaces the only occurrence of ``old`` in the function at ``where`` (``package.module:Class.method``)."""
 
     where: str
     old: str
@@ -37,14 +35,14 @@ class Mutant:
 
     name: str
     does: str
-    """What is wrong then, in a sentence."""
+    """A one-sentence description of the bug."""
     breaks: str
-    """The promise that this breaks."""
+    """The guarantee that the bug violates."""
     edits: tuple[Edit, ...]
 
     @contextmanager
     def planted(self) -> Iterator[None]:
-        """The product with this bug. Raises Misfit when its text is not there."""
+        """Plant the bug for the duration of the block. Raises Misfit if an edit does not match."""
         texts: dict[FunctionType, str] = {}
         for edit in self.edits:
             function = function_of(edit)
@@ -61,14 +59,14 @@ class Mutant:
 
 
 def function_of(edit: Edit) -> FunctionType:
-    """The function itself, out of whatever wraps it."""
+    """The function that ``edit`` targets, without its decorators."""
     module, _, path = edit.where.partition(":")
     found: Any = importlib.import_module(module)
     for name in path.split("."):
         try:
             found = inspect.getattr_static(found, name)
         except AttributeError as fault:
-            raise Misfit(f"there is no {edit.where}: write the mutant anew for what took its place") from fault
+            raise Misfit(f"there is no {edit.where}: update the mutant") from fault
     if isinstance(found, property):
         found = found.fget
     if isinstance(found, classmethod | staticmethod):
@@ -85,14 +83,12 @@ def _source(function: FunctionType) -> str:
 def _edited(edit: Edit, source: str) -> str:
     count = source.count(edit.old)
     if count != 1:
-        raise Misfit(
-            f"{edit.where} has {edit.old!r} {count} times, not once: write the mutant anew for its present text"
-        )
+        raise Misfit(f"{edit.where} has {edit.old!r} {count} times, not once: update the mutant")
     return source.replace(edit.old, edit.new)
 
 
 def _compiled(function: FunctionType, source: str) -> CodeType:
-    # From the def on: decorators stay where they are, around the function whose code is exchanged.
+    # Skip the decorators. They already wrap the function whose code is swapped.
     lines = source.splitlines()
     first = next(number for number, line in enumerate(lines) if line.startswith(("def ", "async def ")))
     free = function.__code__.co_freevars
@@ -102,5 +98,5 @@ def _compiled(function: FunctionType, source: str) -> CodeType:
     exec(compile(factory, f"<{function.__qualname__}, mutated>", "exec"), function.__globals__, namespace)
     code: CodeType = namespace["factory"](*[None] * len(free)).__code__
     if code.co_freevars != free:
-        raise Misfit(f"{function.__qualname__} uses {code.co_freevars} of its surroundings after the edit, not {free}")
+        raise Misfit(f"{function.__qualname__} closes over {code.co_freevars} after the edit, not {free}")
     return code

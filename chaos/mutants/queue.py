@@ -1,4 +1,4 @@
-"""Bugs in the queue: the state machine and the node around it."""
+"""Mutants of the queue: the state machine and the replica."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from chaos.mutants.mutant import Edit, Mutant
 QUEUE = (
     Mutant(
         "token_not_compared",
-        "complete, fail, start, renew and release take any token of an item that has one",
-        "only the newest token counts",
+        "complete, fail, start, renew and release accept any fencing token",
+        "only the latest fencing token is valid",
         (
             Edit(
                 "ringraft.state.decide.item:held",
@@ -19,8 +19,8 @@ QUEUE = (
     ),
     Mutant(
         "lock_token_not_compared",
-        "a lock is renewed and released with any token",
-        "only the newest token holds a lock",
+        "a lock can be renewed and released with any fencing token",
+        "only the latest fencing token holds a lock",
         (
             Edit(
                 "ringraft.state.decide.lock:_own",
@@ -32,15 +32,15 @@ QUEUE = (
     ),
     Mutant(
         "completed_again",
-        "a repeated completion is carried out again instead of being answered",
+        "a repeated completion is applied again instead of returning the first result",
         "one accepted completion per item",
         (Edit("ringraft.state.decide.finish:complete", "if end is not None:", "if end is not None and op.spawn:"),
          Edit("ringraft.state.decide.finish:may_finish", "if item.is_leased:", "if item.is_leased or item.is_final:")),
     ),
     Mutant(
         "late_result_after_grant",
-        "a result is taken while the item waits, however its lease had ended",
-        "released, failed and timed-out leases hand in nothing",
+        "a pending item accepts a late result, however its lease ended",
+        "a released, failed or timed-out lease cannot deliver a result",
         (
             Edit(
                 "ringraft.state.decide.finish:may_finish",
@@ -51,7 +51,7 @@ QUEUE = (
     ),
     Mutant(
         "lease_by_local_clock",
-        "each replica lets leases run out by its own clock instead of the log's time",
+        "each replica expires leases by its own clock instead of log time",
         "state is a function of the log",
         (
             Edit(
@@ -64,8 +64,8 @@ QUEUE = (
     ),
     Mutant(
         "keys_lost_in_snapshot",
-        "whoever starts from a snapshot has forgotten the idempotency keys",
-        "one effect per key",
+        "idempotency keys are lost when a snapshot is restored",
+        "one effect per idempotency key",
         (
             Edit(
                 "ringraft.state.machine:Restoring.end",
@@ -76,14 +76,14 @@ QUEUE = (
     ),
     Mutant(
         "key_not_remembered",
-        "an add leaves no key behind, so its repeat adds again",
-        "one effect per key",
+        "an add does not record its idempotency key, so a retry adds again",
+        "one effect per idempotency key",
         (Edit("ringraft.state.decide.add:NewItems.remembered", "if births else None", "if not births else None"),),
     ),
     Mutant(
         "renewal_without_effect",
-        "a renewal is answered well and prolongs nothing",
-        "a renewed lease lasts",
+        "a renewal succeeds without extending the lease",
+        "a renewal extends the lease",
         (
             Edit(
                 "ringraft.state.decide.claim:_renew_one",
@@ -94,8 +94,8 @@ QUEUE = (
     ),
     Mutant(
         "expiry_keeps_old_grant_alive",
-        "an item whose lease ran out is granted again under the old token",
-        "tokens rise from grant to grant",
+        "an item whose lease expired is leased again with the old fencing token",
+        "fencing tokens increase with every lease",
         (
             Edit(
                 "ringraft.state.decide.claim:claim",
@@ -107,8 +107,8 @@ QUEUE = (
     ),
     Mutant(
         "batch_stops_at_refusal",
-        "a batch of completions answers all as completed, refused ones too",
-        "an answer says what happened",
+        "a batch reports every completion as successful, including rejected ones",
+        "a response reports what happened",
         (
             Edit(
                 "ringraft.state.machine:StateMachine._complete_batch",

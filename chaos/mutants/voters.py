@@ -1,4 +1,4 @@
-"""Bugs to plant in how the voters change, and in how those that are left go on."""
+"""Mutants of membership changes and of leader failure detection."""
 
 from __future__ import annotations
 
@@ -7,34 +7,38 @@ from chaos.mutants.mutant import Edit, Mutant
 VOTERS = (
     Mutant(
         "majority_never_grows",
-        "a leader goes on counting by the fewest voters that it has known",
-        "what is committed is held by a majority of the voters as they are",
+        "a leader keeps using the smallest quorum that it has seen",
+        "a majority of the current voters has every committed entry",
         (
             Edit(
                 "ringraft.consensus.core.leader:Followers.follow",
-                "quorum_size(self._electorate.voters())",
-                "min(quorum_size(self._electorate.voters()), self._quorum) if leads "
-                "else quorum_size(self._electorate.voters())",
+                "quorum_size(self._configuration.voters())",
+                "min(quorum_size(self._configuration.voters()), self._quorum) if leads "
+                "else quorum_size(self._configuration.voters())",
             ),
         ),
     ),
     Mutant(
         "commit_of_a_removal_not_kept",
-        "no disk is told at once that a change of the voters is committed",
-        "those who stay can elect without the one that has left",
+        "the commit index of a membership change is not persisted at once",
+        "the remaining voters can elect a leader without the removed one",
         (
             Edit(
-                "ringraft.consensus.storage.wal:Journal.keep_commit_index",
-                "self._is_mark_due = self._is_mark_kept = True",
+                "ringraft.consensus.storage.wal:WriteAheadLog.persist_commit_index",
+                "self._is_mark_due = self._is_mark_sync_due = True",
                 "pass",
             ),
-            Edit("ringraft.consensus.storage.wal:Journal.keep_change", "self._is_change_due = True", "pass"),
+            Edit(
+                "ringraft.consensus.storage.wal:WriteAheadLog.persist_change_commit",
+                "self._is_change_due = True",
+                "pass",
+            ),
         ),
     ),
     Mutant(
         "silent_leader_never_deserted",
-        "a leader counts as live until its port refuses",
-        "a majority goes on while a minority is away",
+        "a leader counts as alive until its port refuses a connection",
+        "a majority makes progress while a minority is down",
         (Edit("ringraft.consensus.core.prevote:Election._live_until_s", "self.heard_s + self._live_s", "math.inf"),),
     ),
 )

@@ -17,7 +17,7 @@ from chaos.disk.clusterdamage import Target, copies, targets
 from chaos.live.environment import Ability
 from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
 from chaos.nemesis.damage import empty_if_refused
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
 
 KINDS = ("segment", "newest segment", "snapshot")
 How = Literal["older", "gone"]
@@ -63,7 +63,7 @@ class OlderFile:
             await arena.take_down(name)
             try:
                 done = replaced(node.directory, older, self.how, arena.rng) if was_up else "it was down"
-            except (OSError, JournalDamaged) as fault:
+            except (OSError, WalDamaged) as fault:
                 done = str(fault)
             if done:
                 self._excuses.append(f"{name}: {done}")
@@ -77,7 +77,7 @@ class OlderFile:
 
 
 def replaced(directory: Path, older: Mapping[Path, bytes], how: How, rng: random.Random) -> str:
-    """Do it to one file; why it cannot be done, empty when it was. Raises OSError, JournalDamaged."""
+    """Do it to one file; why it cannot be done, empty when it was. Raises OSError, WalDamaged."""
     found = [target for target in targets(directory) if target.kind in KINDS and _tells(target, older, how)]
     if not found:
         return "no file of which anything else tells that it is newer" if how == "older" else "no file to miss"

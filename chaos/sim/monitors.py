@@ -16,9 +16,9 @@ from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.ledger import Ledger
 from chaos.sim.voterbook import VoterBook
 from ringraft.consensus.core.messages import Message, RequestVote, Vote
-from ringraft.consensus.modes.lease_voter import Ground
+from ringraft.consensus.modes.lease_voter import GrantReason
 from ringraft.consensus.modes.messages import Granted, Victory
-from ringraft.consensus.modes.wire import decode as decode_election
+from ringraft.consensus.modes.messages import decode as decode_election
 from ringraft.consensus.storage.hard_state import VOTE_NAME, decode_vote
 from ringraft.consensus.storage.lease_grant import GRANT, GRANT_NAME
 from ringraft.state import invariants
@@ -29,7 +29,7 @@ DIGEST_EVERY = 16
 """Digests are compared at every index that this divides."""
 CHECK_STATE_EVERY = 400
 """The state's own invariants are counted again after one entry in so many."""
-BY_TIME = frozenset({Ground.NONE, Ground.EXPIRED})
+BY_TIME = frozenset({GrantReason.NONE, GrantReason.EXPIRED})
 """Grounds on which a voter may grant the lease only when nobody counts on its grant any more."""
 
 
@@ -173,7 +173,7 @@ class Monitors:
         elif isinstance(message, Victory):
             self._holds(source, message.epoch)
 
-    def grants(self, voter: str, candidate: str, ground: Ground) -> None:
+    def grants(self, voter: str, candidate: str, ground: GrantReason) -> None:
         """A voter decides to grant the lease; perhaps to itself, and nobody has heard of it yet."""
         before = self._granted_to.get(voter)
         self._granted_to[voter] = candidate
@@ -243,7 +243,7 @@ class Monitors:
         self._generations.pop(node_id, None)
 
     def admitted(self, node_id: str) -> None:
-        """Its admission is committed: what its lost disks voted in later terms can elect nobody (``roll.py``).
+        """Its admission is committed: what its lost disks voted in later terms can elect nobody (``voters.py``).
 
         Such a vote is struck out, so a candidate that wins by it all the same is found to have no majority.
         """

@@ -21,7 +21,7 @@ from zlib import crc32
 from aiohttp import web
 
 from chaos.sim.loop import EventQueue, NodeLoop
-from ringraft.consensus.core.messages import Append, Message, RequestVote, Say, Vote, decode_all, encode
+from ringraft.consensus.core.messages import Append, Message, PolicyMessage, RequestVote, Vote, decode_all, encode
 from ringraft.consensus.transport.peers import LinkListener
 
 REDIAL_FIRST_S = 0.02
@@ -36,7 +36,7 @@ DUPLICATE_LATE = 0.5
 """The chance of an Append that arrives twice to do so much later the second time."""
 APPEND = encode(Append(0, 0, 0, 0, ()))[1]
 """The second byte of a frame names its kind."""
-SHOWN = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(Say(b""))[1])
+SHOWN = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(PolicyMessage(b""))[1])
 """Kinds that are looked at as they leave."""
 READ_MAX = 512
 """So many messages are remembered with what they say: those to all followers are alike, and so are the answers."""
@@ -231,7 +231,7 @@ class Network:
         for message in self._read(frame):
             if isinstance(message, RequestVote | Vote) and self.on_vote is not None:
                 self.on_vote(source, target, message)
-            elif isinstance(message, Say) and self.on_election is not None:
+            elif isinstance(message, PolicyMessage) and self.on_election is not None:
                 self.on_election(source, target, message.body)
 
     def _send_held(self, connection: Connection) -> None:

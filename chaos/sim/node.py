@@ -20,22 +20,21 @@ from chaos.sim.loop import NodeLoop
 from chaos.sim.monitors import Monitors
 from chaos.sim.net import SimLinks
 from chaos.sim.plan import DRIFT_MAX, Plan
-from ringraft.consensus import host
+from ringraft.consensus import node
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.host import Host
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.lease_voter import Answer, LogView
 from ringraft.consensus.modes.messages import Ask
-from ringraft.consensus.modes.policy import Mandate
-from ringraft.consensus.modes.switch import LedLog
+from ringraft.consensus.modes.policy import LeadershipPolicy
+from ringraft.consensus.modes.switch import Modes
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.snapshot.store import SnapshotDamaged
 from ringraft.consensus.storage import wal
 from ringraft.consensus.storage.disk import DiskFailed
-from ringraft.consensus.storage.recovery import JournalDamaged
-from ringraft.consensus.voters import Self
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
+from ringraft.consensus.voters import LocalNode
 from ringraft.duties.leader import Duties
 from ringraft.membership.base import Member, MemberChange, MemberState
 from ringraft.node.modes import modes
@@ -58,7 +57,7 @@ ENTRIES_READ_MAX = 4096
 
 setattr(wal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
 # What cannot change is read once for all nodes, and for those that start again.
-setattr(host, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
+setattr(node, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
 
 
 class StrictMachine(StateMachine):
@@ -68,37 +67,31 @@ class StrictMachine(StateMachine):
         super().__init__(strict=True)
 
 
-class WatchedHost(Host):
-    """Shows each entry before it is applied."""
-
-    watcher: Callable[[int, int, bytes], None]
-
-    def apply(self, index: int, term: int, command: bytes) -> None:
-        self.watcher(index, term, command)
-        super().apply(index, term, command)
-
-
 class WatchedConsensus(RaftConsensus):
-    """Its log has a host that is watched."""
-
-    watcher: Callable[[int, int, bytes], None]
-
-    def _make_host(self, kind: type[Host] = WatchedHost) -> Host:
-        host = super()._make_host(kind)
-        assert isinstance(host, WatchedHost)
-        host.watcher = self.watcher
-        return host
-
-
-class WatchedLedLog(LedLog):
-    """Shows how fresh each linearizable read is."""
+    """Reports each entry before it is applied, and the index of each linearizable read."""
 
     monitors: Monitors
+
+    def watch_applies(self, watcher: Callable[[int, int, bytes], None]) -> None:
+        open_node = self._open
+
+        def open_watched() -> node.RaftNode:
+            opened = open_node()
+            apply = opened.apply
+
+            def watched(index: int, term: int, command: bytes) -> None:
+                watcher(index, term, command)
+                apply(index, term, command)
+
+            opened.apply = watched  # type: ignore[method-assign]
+            return opened
+
+        self._open = open_watched
 
     async def read_barrier(self, *, deadline_s: float) -> int:
         applied = self.monitors.frontier
         index = await super().read_barrier(deadline_s=deadline_s)
-        self.monitors.read(self.log.node_id, index, applied)
+        self.monitors.read(self.node_id, index, applied)
         return index
 
 
@@ -329,8 +322,11 @@ class Process:
         )
         self.replica.process = self
         addresses = {node_id: f"{node_id}:1" for node_id in world.node_ids}
-        log = WatchedConsensus(
-            own=Self(self.node_id, f"{self.node_id}:1", machine.data_id, machine.incarnation),
+        priority = plan.priorities[machine.number] if plan.priorities else 0
+        found = modes(priority=priority, times=times(plan))
+        watched = {**found, "bully": lambda access: self._watched(found["bully"](access))}
+        self.consensus = WatchedConsensus(
+            own=LocalNode(self.node_id, f"{self.node_id}:1", machine.data_id, machine.incarnation),
             voters={} if machine.joins else addresses,
             contacts=addresses if machine.joins else {},
             on_removed=lambda: world.removed(machine),
@@ -348,15 +344,12 @@ class Process:
             cluster_id="sim",
             clock=self.clock,
             rng=rng,
+            modes=Modes(watched, plan.mode),
             on_failure=self._failed,
             links=self.links,
             disk=self.disk,
         )
-        log.watcher = self._applies
-        priority = plan.priorities[machine.number] if plan.priorities else 0
-        found = modes(priority=priority, times=times(plan))
-        watched = {**found, "bully": lambda footing: self._watched(found["bully"](footing))}
-        self.consensus = WatchedLedLog(log, modes=watched, configured=plan.mode)
+        self.consensus.watch_applies(self._applies)
         self.consensus.monitors = world.monitors
         self.replica.attach(self.consensus)
         self.door = Door(self.node_id, loop, self.replica, world.calls, rng)
@@ -364,15 +357,15 @@ class Process:
         self.is_ready = False
 
     def _applies(self, index: int, term: int, command: bytes) -> None:
-        monitors, log = self.machine.world.monitors, self.consensus.log.footing.log
+        monitors, log = self.machine.world.monitors, self.consensus.node.log
         monitors.committed(self.node_id, index, term, command, own_term=log.term())
         if log.is_leader() and index == log.commit_index():
             monitors.counted(self.node_id, index, term, log.term())
 
-    def _watched(self, mandate: Mandate) -> Mandate:
+    def _watched(self, policy: LeadershipPolicy) -> LeadershipPolicy:
         """Its voter tells the monitors what it decides, when it does: a message of it may leave much later."""
-        assert isinstance(mandate, Bully)
-        voter, node_id, monitors = mandate._core.voter, self.node_id, self.machine.world.monitors
+        assert isinstance(policy, Bully)
+        voter, node_id, monitors = policy._core.voter, self.node_id, self.machine.world.monitors
         decide = voter.asked
 
         def asked(now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
@@ -382,7 +375,7 @@ class Process:
             return answer
 
         voter.asked = asked  # type: ignore[method-assign]
-        return mandate
+        return policy
 
     async def run(self) -> None:
         """Start, serve until the process ends."""
@@ -390,7 +383,7 @@ class Process:
         is_damaged = self.machine.disk.is_damaged
         try:
             await self.consensus.start()
-        except (JournalDamaged, SnapshotDamaged) as fault:
+        except (WalDamaged, SnapshotDamaged) as fault:
             world.refused(self.machine, fault, is_explained=is_damaged)
             return
         except DiskFailed as fault:
@@ -425,23 +418,23 @@ class Process:
         """Whether the entry of this term is durable here, as far as this process knows by now."""
         if not self.is_ready:
             return True
-        log = self.consensus.log.footing.log
+        log = self.consensus.node.log
         if index < log.first_index():
             return True
         return index <= log.durable_index() and log.entries(index, 1)[0][2] == term
 
     def has_vote_floor(self) -> bool:
         """It has started, and may lack entries that it has acknowledged."""
-        return self.is_ready and self.consensus.log.footing.log.vote_floor() is not None
+        return self.is_ready and self.consensus.node.log.vote_floor() is not None
 
     def counts_all(self) -> bool:
         """This node votes, and by its log and their own words so do the present directories of all the others."""
         if not self.is_ready:
             return False
-        roll, machines = self.consensus.log.footing.roll, self.machine.world.machines
-        known = {name: record.data_id for name, record in roll.table.voters.items() if record.is_voter}
+        voter_set, machines = self.consensus.node.voter_set, self.machine.world.machines
+        known = {name: record.data_id for name, record in voter_set.table.voters.items() if record.is_voter}
         is_known = known == {name: machine.data_id for name, machine in machines.items()}
-        return is_known and roll.may_stand() and all(map(roll.counts, machines.keys() - {self.node_id}))
+        return is_known and voter_set.may_campaign() and all(map(voter_set.counts, machines.keys() - {self.node_id}))
 
     async def stop(self) -> None:
         """End in order, handing nothing over."""

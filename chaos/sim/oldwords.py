@@ -36,19 +36,18 @@ def _speak(process: Process) -> None:
     """Nothing, unless this node leads the log, its epoch has begun, and its journal takes entries still."""
     if not process.is_ready or process.disk.has_refused:
         return
-    log, replicated = process.consensus.log, process.replica
-    footing = log.footing
-    if not footing.log.is_leader() or not footing.entries.has_begun():
+    node, replicated = process.consensus.node, process.replica
+    if not node.log.is_leader() or not node.entries.has_begun():
         return
     generation, number = replicated.epoch
     entry = Entry(replicated.log_ms + 1, process.clock.wall_ms(), Epoch(generation, number - 1), (Command(Tick()),))
-    encoded = footing.entries._encoded(entry)
+    encoded = node.entries._encoded(entry)
     assert isinstance(encoded, bytes), "an entry of one command fits"
-    footing.log.append(encoded)
-    index, term = footing.log.last_index(), footing.log.term()
+    node.log.append(encoded)
+    index, term = node.log.last_index(), node.log.term()
     for peer_id in sorted(process.links.incoming):
-        log.inbox.on_messages(peer_id, [Appended(term - 1, index - 1, True, index, 0)])
-    footing.log.replicate()
+        node.inbox.on_messages(peer_id, [Appended(term - 1, index - 1, True, index, 0)])
+    node.log.replicate()
 
 
 def refuse(world: World, machine: Machine) -> None:

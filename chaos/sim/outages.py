@@ -51,10 +51,14 @@ class Outages:
         """
         voters, waiting = self._world.node_ids, []
         for process in well:
-            footing = process.consensus.log.footing
-            has_leader = footing.live_leader_id() is not None and process.consensus.status().leader_id is not None
+            node = process.consensus.node
+            has_leader = node.access.live_leader_id() is not None and process.consensus.status().leader_id is not None
             if not has_leader and APART[0] <= process.machine.rate <= APART[1]:
-                if footing.roll.may_stand() and footing.roll.voters() == voters and not process.machine.is_harmed:
+                if (
+                    node.voter_set.may_campaign()
+                    and node.voter_set.voters() == voters
+                    and not process.machine.is_harmed
+                ):
                     waiting.append(process)
         yield from combinations([process for process in waiting if not process.has_vote_floor()], len(voters) // 2 + 1)
         if len(waiting) == len(voters):

@@ -26,7 +26,7 @@ class Stalls:
     def look(self, well: list[Process]) -> None:
         """Called several times a second. Raises Broken."""
         now_s, before, self._since_s = self._world.queue.now_s, self._since_s, {}
-        for leader in (process for process in well if process.consensus.log.footing.log.is_leader()):
+        for leader in (process for process in well if process.consensus.node.log.is_leader()):
             for follower in well:
                 lag = self._lag(leader, follower)
                 if lag is None:
@@ -38,7 +38,7 @@ class Stalls:
 
     def _lag(self, leader: Process, follower: Process) -> object:
         """What stays equal for as long as the follower gets no further; None if it need not, or cannot."""
-        log = leader.consensus.log.footing.log
+        log = leader.consensus.node.log
         progress = log.progress.get(follower.node_id)
         if progress is None or progress.match_index >= log.last_index():
             return None

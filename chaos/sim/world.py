@@ -221,8 +221,8 @@ class World:
     def _note_repairs(self) -> None:
         """Once every voter counts every other again, a new disk is one like any other, and another may be lost."""
         for process in self._standing():
-            if process.is_ready and process.consensus.log.footing.roll.seat.formation_id:
-                process.machine.has_sat |= process.consensus.log.footing.roll.may_vote()
+            if process.is_ready and process.consensus.node.voter_set.status.formation_id:
+                process.machine.has_sat |= process.consensus.node.voter_set.may_vote()
             self._note_tail_repaired(process)
         replaced = [machine for machine in self.machines.values() if machine.is_replaced]
         if replaced and not self._not_counting():
@@ -234,7 +234,7 @@ class World:
         """Judged by what is durable there, and not by the node's own word."""
         machine = process.machine
         if machine.damaged_tail is not None and process.is_ready and not process.has_vote_floor():
-            log = process.consensus.log.footing.log
+            log = process.consensus.node.log
             if min(log.durable_index(), log.applied_index()) >= self.monitors.frontier:
                 machine.damaged_tail.is_damaged, machine.damaged_tail = False, None
                 self.count("tail_repaired")
@@ -302,14 +302,14 @@ class World:
         process = self.machines[node_id].process
         if process is None or not process.is_ready:
             return 0, 0
-        log = process.consensus.log.footing.log
+        log = process.consensus.node.log
         return log.last_index(), log.durable_index()
 
     def _bullies(self) -> dict[str, Bully]:
         return {
-            process.node_id: process.consensus.mandate
+            process.node_id: process.consensus.policy
             for process in self._standing()
-            if isinstance(process.consensus.mandate, Bully)
+            if isinstance(process.consensus.policy, Bully)
         }
 
     def _leases(self) -> dict[str, Lease]:

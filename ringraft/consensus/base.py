@@ -102,7 +102,7 @@ class Leadership:
 
 
 @dataclass(frozen=True, slots=True)
-class Logged:
+class LoggedEntry:
     """One entry of this node's log. ``entry`` is None for Raft's own no-op entries."""
 
     index: int
@@ -112,7 +112,7 @@ class Logged:
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class SnapshotInfo:
     """A snapshot on this node's disk."""
 
     index: int

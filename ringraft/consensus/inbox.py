@@ -16,21 +16,21 @@ from ringraft.consensus.core.messages import (
     AskIndex,
     AskLogEnd,
     Chunk,
-    ChunkTaken,
+    ChunkAck,
     Introduce,
     LogEnd,
     Message,
+    PolicyMessage,
     PreVote,
     ReadIndex,
-    Say,
 )
-from ringraft.consensus.leader_probe import Refusals
+from ringraft.consensus.leader_probe import LeaderProbe
 from ringraft.consensus.read_index import Reads
-from ringraft.consensus.snapshot.coordinator import Images
-from ringraft.consensus.status import View
+from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.status import StatusView
 from ringraft.consensus.tail_recovery import TailRecovery
-from ringraft.consensus.transfer import Handover
-from ringraft.consensus.voter_changes import Enrolment
+from ringraft.consensus.transfer import LeadershipTransfer
+from ringraft.consensus.voter_changes import MembershipDriver
 
 
 class Inbox:
@@ -40,14 +40,14 @@ class Inbox:
         self,
         *,
         log: RaftLog,
-        enrolment: Enrolment,
-        handover: Handover,
-        images: Images,
+        membership: MembershipDriver,
+        transfers: LeadershipTransfer,
+        snapshots: SnapshotCoordinator,
         reads: Reads,
-        refusals: Refusals,
+        leader_probe: LeaderProbe,
         tail_recovery: TailRecovery,
-        view: View,
-        say: Callable[[str, bytes], None],
+        view: StatusView,
+        to_policy: Callable[[str, bytes], None],
         soon: Callable[[], None],
         sync: Callable[[], None],
         on_failure: Callable[[BaseException], None],
@@ -57,14 +57,14 @@ class Inbox:
         ``sync`` starts a sync of the write-ahead log when no step is needed. A step starts one itself.
         """
         self._log = log
-        self._enrolment = enrolment
-        self._handover = handover
-        self._images = images
+        self._membership = membership
+        self._transfers = transfers
+        self._snapshots = snapshots
         self._reads = reads
-        self._refusals = refusals
+        self._leader_probe = leader_probe
         self._tail_recovery = tail_recovery
         self._view = view
-        self._say = say
+        self._to_policy = to_policy
         self._soon = soon
         self._sync = sync
         self._on_failure = on_failure
@@ -78,17 +78,17 @@ class Inbox:
         if self._is_closed:
             return
         self._view.heard(peer_id)
-        is_news = False
+        needs_step = False
         try:
             for message in messages:
                 if isinstance(message, Introduce):
-                    self._enrolment.take(peer_id, message)
-                    is_news = True
-                elif self._enrolment.may_be_heard(peer_id):
-                    is_news = self._take(peer_id, message) or is_news
+                    self._membership.take(peer_id, message)
+                    needs_step = True
+                elif self._membership.accepts_from(peer_id):
+                    needs_step = self._take(peer_id, message) or needs_step
         except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
             self._fail(error)
-        if is_news:
+        if needs_step:
             self._soon()
         else:
             self._sync()
@@ -101,25 +101,25 @@ class Inbox:
         match message:
             case Append() | Appended():
                 # During a leadership transfer, a step sends TimeoutNow once the target has caught up.
-                return self._log.receive(peer_id, message) or self._handover.is_under_way
+                return self._log.receive(peer_id, message) or self._transfers.is_in_progress
             case Chunk():
-                self._images.take(peer_id, message)
-            case ChunkTaken(term):
+                self._snapshots.take(peer_id, message)
+            case ChunkAck(term):
                 if self._log.is_leader() and term == self._log.term():
                     self._log.contact(peer_id)
-                    self._images.taken(peer_id, message)
+                    self._snapshots.taken(peer_id, message)
             case AskIndex(_, request):
                 self._reads.asked_by(peer_id, request)
             case ReadIndex(_, request, index):
                 self._reads.answered(request, index)
-            case Say(body):
-                self._say(peer_id, body)
+            case PolicyMessage(body):
+                self._to_policy(peer_id, body)
             case AskLogEnd():
                 self._tail_recovery.asked(peer_id, message)
             case LogEnd():
                 self._tail_recovery.answered(peer_id, message)
             case PreVote():
-                self._tail_recovery.overheard(peer_id, message)
+                self._tail_recovery.on_pre_vote(peer_id, message)
                 self._log.receive(peer_id, message)
             case _:
                 self._log.receive(peer_id, message)
@@ -129,11 +129,11 @@ class Inbox:
         if self._is_closed:
             return
         if is_up:
-            self._enrolment.introduce(peer_id)
+            self._membership.introduce(peer_id)
             self._log.link_up(peer_id)
-            self._images.link_up(peer_id)
+            self._snapshots.link_up(peer_id)
         else:
-            self._images.stop_sending(peer_id)
+            self._snapshots.stop_sending(peer_id)
             self._log.link_down(peer_id)
         self._reads.link_changed(peer_id)
         self._soon()
@@ -142,7 +142,7 @@ class Inbox:
         if self._is_closed:
             return
         self._log.leader_gone(peer_id)
-        delay_s = self._refusals.delay_s(peer_id)
+        delay_s = self._leader_probe.delay_s(peer_id)
         if delay_s is not None:
             self._log.campaign_within(delay_s)
         self._soon()

@@ -15,7 +15,7 @@ HINT_STAGGER_MS = 40
 """Each further voter, in order of node id, waits this much longer, to avoid a split vote."""
 
 
-class Refusals:
+class LeaderProbe:
     """Turns refused reconnects to the leader into election delays."""
 
     def __init__(self, node_id: str, voters: Callable[[], Sequence[str]], rng: random.Random) -> None:

@@ -37,7 +37,7 @@ class Meter:
         self._appended: deque[tuple[int, float]] = deque()
         """(index, time) of each uncommitted entry that this node appended as the leader."""
 
-    def tell(self, timings: Timings) -> None:
+    def report_to(self, timings: Timings) -> None:
         self._timings = timings
 
     def now_s(self) -> float:

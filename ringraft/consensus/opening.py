@@ -13,13 +13,13 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Replicated
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost, Timing
-from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, Timing
 from ringraft.consensus.storage.disk import Disk
 from ringraft.consensus.storage.recovery import oldest_index
-from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat, write_seat
-from ringraft.consensus.storage.wal import Journal
-from ringraft.consensus.voters import Roll, Self
+from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status, write_voter_status
+from ringraft.consensus.storage.wal import WriteAheadLog
+from ringraft.consensus.voters import LocalNode, VoterSet
 
 logger = logging.getLogger(__name__)
 
@@ -33,35 +33,35 @@ class VoterRemoved(Exception):
     """This node was removed from its cluster and must not start on the same data directory."""
 
 
-def open_roll(
+def open_voter_set(
     *,
-    own: Self,
+    own: LocalNode,
     configured: Mapping[str, str],
     contacts: Mapping[str, str],
     data_dir: Path,
     disk: Disk,
     clock: Clock,
     formation_wait_s: float,
-) -> Roll:
+) -> VoterSet:
     """Create the voter set from the persisted voter status. Raises WalDamaged, DiskFailed, VoterRemoved."""
     directory = data_dir / LOG_DIRECTORY
-    seat = read_seat(disk, directory)
-    if seat.standing == Standing.REMOVED:
+    status = read_voter_status(disk, directory)
+    if status.standing == VoterState.REMOVED:
         raise VoterRemoved(
-            f"{own.node_id} was removed from its cluster by entry {seat.since_index} of the log; to make it a voter "
+            f"{own.node_id} was removed from its cluster by entry {status.since_index} of the log; to make it a voter "
             f"again, empty {data_dir}, start the node, and add it"
         )
 
-    def keep(seat: Seat) -> None:
+    def persist(status: PersistedStatus) -> None:
         disk.make_directory(directory)
-        write_seat(disk, directory, seat)
+        write_voter_status(disk, directory, status)
 
-    return Roll(
+    return VoterSet(
         own=own,
         configured=configured,
         contacts=contacts,
-        seat=seat,
-        keep=keep,
+        status=status,
+        persist=persist,
         clock=clock,
         formation_wait_s=formation_wait_s,
     )
@@ -71,7 +71,7 @@ def open_roll(
 class Opened:
     """The contents of an opened data directory."""
 
-    journal: Journal
+    wal: WriteAheadLog
     log: RaftLog
     store: SnapshotStore
     snapshot: Snapshot | None
@@ -80,7 +80,7 @@ class Opened:
 def open_log(
     *,
     node_id: str,
-    electorate: Electorate,
+    configuration: Configuration,
     data_dir: Path,
     replicated: Replicated,
     config: RaftConfig,
@@ -98,7 +98,7 @@ def open_log(
     snapshot = store.latest(reach=oldest_index(directory, disk=disk))
     if snapshot is not None:
         restore(replicated, snapshot)
-    journal = Journal.open(
+    wal = WriteAheadLog.open(
         directory,
         snapshot=snapshot.base if snapshot is not None else None,
         segment_bytes=config.segment_bytes,
@@ -106,8 +106,8 @@ def open_log(
     )
     log = RaftLog(
         node_id=node_id,
-        electorate=electorate,
-        journal=journal,
+        configuration=configuration,
+        wal=wal,
         timing=Timing(
             heartbeat_s=config.heartbeat_ms / 1000,
             election_min_s=config.election_min_ms / 1000,
@@ -118,20 +118,20 @@ def open_log(
         host=host,
     )
     if snapshot is not None:
-        log.stand_at(snapshot.base)
-    return Opened(journal, log, store, snapshot)
+        log.install_snapshot(snapshot.base)
+    return Opened(wal, log, store, snapshot)
 
 
 def restore(replicated: Replicated, snapshot: Snapshot) -> None:
     """Restore the state from a snapshot without yielding. The node serves nothing yet."""
-    began_s, said_s, taken = time.monotonic(), time.monotonic(), 0
+    began_s, logged_s, taken = time.monotonic(), time.monotonic(), 0
     building = replicated.rebuild()
     for chunk in snapshot.chunks():
         for _ in building.take(chunk):
             pass
         taken += len(chunk)
-        if time.monotonic() - said_s >= PROGRESS_S:
-            said_s = time.monotonic()
+        if time.monotonic() - logged_s >= PROGRESS_S:
+            logged_s = time.monotonic()
             logger.info(
                 "restoring a snapshot action=snapshot_restoring index=%d bytes=%d of=%d",
                 snapshot.index,

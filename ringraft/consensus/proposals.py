@@ -11,13 +11,19 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
+import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.state.commands import weight
-from ringraft.state.model import Command, Entry, Outcome, record
+from ringraft.base.clock import Clock
+from ringraft.consensus.base import Indeterminate, NotLeader, Replicated, Unavailable
+from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
+from ringraft.consensus.meter import Meter
+from ringraft.state.commands import VOTER_CHANGES, Begin, weight
+from ringraft.state.decide.voter import try_again
+from ringraft.state.encoding.codec import encode_entry
+from ringraft.state.model import Command, Entry, Epoch, Outcome, Rejected, record
 
 WEIGHT_MAX = 500
 """The limit on the total ``commands.weight`` of one entry. A heavier command gets an entry of its own.
@@ -51,7 +57,7 @@ class Proposal:
 
 
 @record
-class Made:
+class PendingEntry:
     """An entry that this node appended as the leader. It is tracked until its index is applied."""
 
     term: int
@@ -71,7 +77,7 @@ class Proposals:
         self._taken: list[Proposal] = []
         """Proposals between ``take`` and ``appended``."""
         # An index has several entries only if this node lost an entry as the leader and was elected again.
-        self._made: dict[int, list[Made]] = {}
+        self._pending: dict[int, list[PendingEntry]] = {}
         self._deadlines: list[tuple[float, int, Proposal]] = []
         self._order = itertools.count()
 
@@ -114,34 +120,34 @@ class Proposals:
         self._waiting.extendleft(reversed(list(proposals)))
         self._taken = []
 
-    def made(self, index: int, made: Made) -> None:
+    def appended(self, index: int, pending: PendingEntry) -> None:
         """Track an entry that is being appended at ``index``."""
-        self._made.setdefault(index, []).append(made)
+        self._pending.setdefault(index, []).append(pending)
         self._taken = []
-        for proposal in made.proposals:
+        for proposal in pending.proposals:
             proposal.index = index
 
     def entry_at(self, index: int, term: int) -> Entry | None:
         """The entry at ``index`` if this node appended it in ``term``, which saves decoding it."""
-        for made in self._made.get(index, ()):
-            if made.term == term:
-                return made.entry
+        for pending in self._pending.get(index, ()):
+            if pending.term == term:
+                return pending.entry
         return None
 
     def applied(self, index: int, term: int, outcomes: tuple[Outcome, ...], leader_id: str | None) -> None:
         """Resolve the proposals at ``index``: with their outcomes, or with NotLeader if their entry was replaced."""
-        for made in self._made.pop(index, ()):
-            if made.term == term:
-                _hand_out(made, outcomes)
+        for pending in self._pending.pop(index, ()):
+            if pending.term == term:
+                _resolve(pending, outcomes)
             else:
-                for proposal in made.proposals:
+                for proposal in pending.proposals:
                     proposal.fail(NotLeader(leader_id))
 
     def skipped_to(self, index: int) -> None:
         """Fail the proposals up to ``index`` as unknown, because a snapshot skipped their entries."""
-        for passed in [at for at in self._made if at <= index]:
-            for made in self._made.pop(passed):
-                _end_unknown(made)
+        for passed in [at for at in self._pending if at <= index]:
+            for pending in self._pending.pop(passed):
+                _end_unknown(pending)
 
     def refuse_waiting(self, error: NotLeader | Unavailable) -> None:
         """Fail the proposals that are not in an entry yet."""
@@ -152,12 +158,12 @@ class Proposals:
     def give_up(self) -> None:
         """Fail all proposals because the node is stopping. Those already in an entry end as unknown."""
         self.refuse_waiting(Unavailable("shutting_down", "this node is stopping; the write was not proposed"))
-        for made in itertools.chain.from_iterable(self._made.values()):
-            _end_unknown(made)
+        for pending in itertools.chain.from_iterable(self._pending.values()):
+            _end_unknown(pending)
         for proposal in self._taken:
             proposal.fail(_unknown(proposal))
         self._taken = []
-        self._made.clear()
+        self._pending.clear()
         self._deadlines.clear()
 
     def next_deadline_s(self) -> float | None:
@@ -178,13 +184,13 @@ class Proposals:
                 )
 
 
-def _hand_out(made: Made, outcomes: tuple[Outcome, ...]) -> None:
-    for proposal, outcome in zip(made.proposals, outcomes[made.own_commands :], strict=True):
+def _resolve(pending: PendingEntry, outcomes: tuple[Outcome, ...]) -> None:
+    for proposal, outcome in zip(pending.proposals, outcomes[pending.own_commands :], strict=True):
         proposal.end(outcome)
 
 
-def _end_unknown(made: Made) -> None:
-    for proposal in made.proposals:
+def _end_unknown(pending: PendingEntry) -> None:
+    for proposal in pending.proposals:
         proposal.fail(_unknown(proposal))
 
 
@@ -192,3 +198,151 @@ def _unknown(proposal: Proposal) -> Exception:
     return Indeterminate(
         f"the write is in entry {proposal.index}, which may or may not be committed; retry with the same key"
     )
+
+
+logger = logging.getLogger(__name__)
+
+ENTRIES_IN_FLIGHT_MAX = 1
+"""The limit on uncommitted entries.
+
+Proposals that arrive meanwhile share the next entry. An entry costs more CPU than its commands: with 16 clients, a
+limit of one uses a sixth less CPU per command than a limit of four.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class EpochBase:
+    """The log time and the local monotonic time at which this leader's epoch began."""
+
+    term: int
+    number: int
+    """The epoch number."""
+    generation: int
+    log_ms: int
+    monotonic_ms: int
+
+
+class EntryBatcher:
+    """Batches proposals into log entries on the leader. The first entry of each term and epoch holds ``Begin``.
+
+    Each entry is stamped with log time: the last applied log time when the epoch began, plus the leader's monotonic
+    time since. Wall clocks can jump, and time without a leader must not expire leases.
+    """
+
+    def __init__(
+        self,
+        *,
+        log: RaftLog,
+        proposals: Proposals,
+        replicated: Replicated,
+        clock: Clock,
+        commands_max: int,
+        bytes_max: int,
+        refusal: Callable[[Command], Rejected | None],
+        meter: Meter,
+        number: Callable[[int], int | None],
+    ) -> None:
+        """``refusal`` returns the reason why a membership change cannot be proposed now, if any.
+
+        ``number`` returns the epoch under which this node may append in a term, or None.
+        """
+        self._log = log
+        self._proposals = proposals
+        self._replicated = replicated
+        self._clock = clock
+        self._commands_max = commands_max
+        self._bytes_max = bytes_max
+        self._refusal = refusal
+        self._meter = meter
+        self._number = number
+        self._base: EpochBase | None = None
+        self._begin_index = 0
+
+    def has_begun(self) -> bool:
+        """Whether this node's ``Begin`` entry is applied and it may still append under that epoch."""
+        base, term = self._base, self._log.term()
+        if base is None or base.term != term or self._log.applied_index() < self._begin_index:
+            return False
+        is_newest = self._replicated.epoch == (base.generation, base.number)
+        return is_newest and self._number(term) == base.number
+
+    def make(self) -> None:
+        """Batch the waiting proposals into entries and replicate them, up to the limit on entries in flight."""
+        log = self._log
+        number = self._number(log.term())
+        if number is None:
+            return
+        base, here = self._base, (log.term(), number, self._replicated.generation)
+        has_appended = False
+        if base is None or (base.term, base.number, base.generation) != here:
+            # Log time continues from the earlier entries, so they must all be applied first.
+            if not log.is_fully_applied():
+                return
+            self._base = base = EpochBase(*here, self._replicated.log_ms, self._clock.monotonic_ms())
+            self._append(base, [Command(Begin(log.node_id))])
+            self._begin_index = log.last_index()
+            has_appended = True
+        while len(self._proposals) and log.last_index() - log.applied_index() < ENTRIES_IN_FLIGHT_MAX:
+            self._append(base, [])
+            has_appended = True
+        if has_appended:
+            log.replicate()
+
+    def _append(self, base: EpochBase, own: list[Command]) -> None:
+        count_max = self._commands_max - len(own)
+        while True:
+            taken = self._proposable(self._proposals.take(count_max))
+            if not taken and not own:
+                return
+            entry = Entry(
+                log_ms=base.log_ms + self._clock.monotonic_ms() - base.monotonic_ms,
+                wall_ms=self._clock.wall_ms(),
+                epoch=Epoch(base.generation, base.number),
+                commands=(*own, *(proposal.command for proposal in taken)),
+            )
+            encoded = self._encoded(entry)
+            if not isinstance(encoded, Rejected):
+                break
+            assert taken, f"this node's own command does not fit into the log: {encoded.detail}"
+            if len(taken) == 1:
+                taken[0].end(encoded)
+            else:
+                self._proposals.put_back(taken)
+            count_max = max(len(taken) // 2, 1)
+        # Register the entry first. Even if the append fails, the entry may reach the disk and be committed.
+        self._proposals.appended(self._log.last_index() + 1, PendingEntry(base.term, entry, tuple(taken), len(own)))
+        self._meter.appended(self._log.append(encoded))
+
+    def _proposable(self, taken: list[Proposal]) -> list[Proposal]:
+        """Return the proposals that may be appended now, with at most one membership change. Reject the others."""
+        allowed, has_change = [], False
+        for proposal in taken:
+            refused = None
+            if isinstance(proposal.command.op, VOTER_CHANGES):
+                if has_change:
+                    refused = try_again("another membership change is in progress")
+                else:
+                    refused = self._refusal(proposal.command)
+                has_change = has_change or refused is None
+            if refused is None:
+                allowed.append(proposal)
+            else:
+                proposal.end(refused)
+        return allowed
+
+    def _encoded(self, entry: Entry) -> bytes | Rejected:
+        """Encode the entry for the log, or return why that is impossible.
+
+        The encoder checks types as strictly as the decoder, because an unreadable entry would stop every replica.
+        Decoding each entry again as a check would cost a twelfth of the leader's CPU.
+        """
+        try:
+            has_change = any(isinstance(command.op, VOTER_CHANGES) for command in entry.commands)
+            command = (CHANGE if has_change else ENTRY) + encode_entry(entry)
+        except ValueError as error:
+            logger.error("a command cannot be encoded action=encode_failed node=%s: %r", self._log.node_id, error)
+            return Rejected("internal", f"the command cannot be encoded: {error}")
+        if len(command) > self._bytes_max:
+            detail = f"the command takes {len(command)} bytes in the log; raft.entry_bytes_max is {self._bytes_max}"
+            return Rejected("too_large", detail)
+        return command

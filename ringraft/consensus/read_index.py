@@ -22,19 +22,19 @@ from ringraft.consensus.core.messages import AskIndex, ReadIndex, encode
 WAITING_MAX = 65_536
 """The limit on waiting reads. Reaching it means that leadership cannot be confirmed."""
 
-Told = Callable[[int | Exception], None]
+ReadCallback = Callable[[int | Exception], None]
 """Receives the read index, or the error that prevented one."""
 
 
 @dataclass(slots=True)
-class Question:
+class Confirmation:
     """The confirmation in progress: a heartbeat round on the leader, a request to the leader on a follower."""
 
     number: int
     index: int
     """On the leader: the commit index at the start of the round."""
     asked_s: float
-    reads: list[Told]
+    reads: list[ReadCallback]
 
 
 class Reads:
@@ -61,8 +61,8 @@ class Reads:
         self._patience_s = patience_s
         self._send = send
         self._may_read = may_read
-        self._waiting: list[Told] = []
-        self._question: Question | None = None
+        self._waiting: list[ReadCallback] = []
+        self._question: Confirmation | None = None
         self._applying: list[tuple[int, asyncio.Future[int]]] = []
 
     async def barrier(self, *, deadline_s: float) -> int:
@@ -73,7 +73,7 @@ class Reads:
             raise NotLeader(leader_id)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
-        def told(result: int | Exception) -> None:
+        def callback(result: int | Exception) -> None:
             if future.done():
                 return
             if isinstance(result, Exception):
@@ -83,7 +83,7 @@ class Reads:
             else:
                 self._applying.append((result, future))
 
-        self._add(told)
+        self._add(callback)
         try:
             async with asyncio.timeout(deadline_s):
                 return await future
@@ -93,14 +93,14 @@ class Reads:
     def asked_by(self, peer_id: str, request: int) -> None:
         """Answer a follower with a read index, or with 0 if this node cannot confirm its leadership."""
 
-        def told(result: int | Exception) -> None:
+        def callback(result: int | Exception) -> None:
             index = 0 if isinstance(result, Exception) else result
             self._send(peer_id, encode(ReadIndex(self._log.term(), request, index)))
 
         if self._log.is_leader():
-            self._add(told)
+            self._add(callback)
         else:
-            told(NotLeader(self._log.leader_id()))
+            callback(NotLeader(self._log.leader_id()))
 
     def answered(self, number: int, index: int) -> None:
         """Handle the leader's response. An index of 0 means that it could not confirm its leadership."""
@@ -108,14 +108,14 @@ class Reads:
         if question is None or question.number != number or self._log.is_leader():
             return
         self._question = None
-        _tell(question.reads, index or NotLeader(self._log.leader_id()))
+        _notify(question.reads, index or NotLeader(self._log.leader_id()))
 
     def drive(self) -> None:
         """Resolve the reads that are confirmed and applied, and start the next confirmation if any are waiting."""
         log, question = self._log, self._question
         if question is not None and log.is_leader() and log.confirmed_round() >= question.number:
             self._question = None
-            _tell(question.reads, question.index)
+            _notify(question.reads, question.index)
         elif question is not None and not log.is_leader():
             if self._clock.monotonic_s() >= question.asked_s + self._patience_s:
                 self._ask_again()
@@ -148,17 +148,17 @@ class Reads:
         """Fail all reads because the node is stopping."""
         self._ask_again()
         waiting, self._waiting = self._waiting, []
-        _tell(waiting, error)
+        _notify(waiting, error)
         for _, future in self._applying:
             if not future.done():
                 future.set_exception(error)
         self._applying.clear()
 
-    def _add(self, told: Told) -> None:
+    def _add(self, callback: ReadCallback) -> None:
         if len(self._waiting) >= WAITING_MAX:
-            told(Unavailable("no_quorum", f"{WAITING_MAX} reads are waiting for the leader to be confirmed"))
+            callback(Unavailable("no_quorum", f"{WAITING_MAX} reads are waiting for the leader to be confirmed"))
         else:
-            self._waiting.append(told)
+            self._waiting.append(callback)
 
     def _ask_again(self) -> None:
         question, self._question = self._question, None
@@ -171,20 +171,20 @@ class Reads:
             if log.term_begun() and self._may_read():
                 reads, self._waiting = self._waiting, []
                 index = log.commit_index()
-                self._question = Question(log.begin_round(), index, now_s, reads)
+                self._question = Confirmation(log.begin_round(), index, now_s, reads)
                 if log.confirmed_round() >= self._question.number:
                     # A sole voter is a majority by itself.
                     self._question = None
-                    _tell(reads, index)
+                    _notify(reads, index)
             return
         leader_id = log.leader_id()
         if leader_id is not None and log.is_linked(leader_id):
             reads, self._waiting = self._waiting, []
             self._number += 1
-            self._question = Question(self._number, 0, now_s, reads)
+            self._question = Confirmation(self._number, 0, now_s, reads)
             self._send(leader_id, encode(AskIndex(log.term(), self._number)))
 
 
-def _tell(reads: list[Told], result: int | Exception) -> None:
-    for told in reads:
-        told(result)
+def _notify(reads: list[ReadCallback], result: int | Exception) -> None:
+    for callback in reads:
+        callback(result)

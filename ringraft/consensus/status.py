@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final
+
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Replicated, Status, VoterStatus
+from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, Status, VoterStatus
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.snapshot.coordinator import Images
-from ringraft.consensus.voters import Roll
+from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
+from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.voters import VoterSet
+from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.model import Epoch
 
 
-class View:
+class StatusView:
     """Builds ``Status`` on demand. It stores only the time of the last message from each peer."""
 
     def __init__(
         self,
         *,
-        roll: Roll,
+        voter_set: VoterSet,
         log: RaftLog,
-        images: Images,
+        snapshots: SnapshotCoordinator,
         replicated: Replicated,
         config: RaftConfig,
         clock: Clock,
     ) -> None:
-        self._roll = roll
+        self._voter_set = voter_set
         self._log = log
-        self._images = images
+        self._snapshots = snapshots
         self._replicated = replicated
         self._config = config
         self._clock = clock
@@ -50,15 +55,15 @@ class View:
             commit_index=log.commit_index(),
             applied_index=log.applied_index(),
             last_index=log.last_index(),
-            snapshot_index=self._images.index,
+            snapshot_index=self._snapshots.index,
             log_bytes=log.log_bytes(),
-            has_quorum=log.hears_majority()
+            has_quorum=log.has_quorum()
             if leads
             else hears_leader and (contact_s or 0.0) * 1000 <= self._config.election_max_ms,
             leader_contact_s=contact_s,
-            voters=[self._voter_status(voter, now_s) for voter in self._roll.voters()],
-            learners=[self._voter_status(learner, now_s) for learner in self._roll.learners()],
-            standing=self._roll.seat.standing.name.lower(),
+            voters=[self._voter_status(voter, now_s) for voter in self._voter_set.voters()],
+            learners=[self._voter_status(learner, now_s) for learner in self._voter_set.learners()],
+            standing=self._voter_set.status.standing.name.lower(),
             leader_last_index=max(log.last_index(), log.leader_last_index),
             has_vote_floor=log.vote_floor() is not None,
         )
@@ -74,3 +79,59 @@ class View:
             last_contact_s=None if heard_s is None else now_s - heard_s,
             connected=self._log.is_linked(voter),
         )
+
+
+CHANGES_MAX = 256
+"""A watcher that falls further behind than this misses the oldest changes."""
+
+
+class LeadershipFeed:
+    """Publishes the current leadership and its changes to watchers."""
+
+    def __init__(self, current: Leadership) -> None:
+        self.current = current
+        # A dict keeps insertion order, so watchers wake in a deterministic order.
+        self._watchers: dict[asyncio.Queue[Leadership], None] = {}
+
+    def publish(self, current: Leadership) -> None:
+        self.current = current
+        for changes in self._watchers:
+            if changes.full():
+                changes.get_nowait()
+            changes.put_nowait(current)
+
+    async def watch(self) -> AsyncIterator[Leadership]:
+        """Yield the current leadership, then every change."""
+        changes: asyncio.Queue[Leadership] = asyncio.Queue(CHANGES_MAX)
+        changes.put_nowait(self.current)
+        self._watchers[changes] = None
+        try:
+            while True:
+                yield await changes.get()
+        finally:
+            del self._watchers[changes]
+
+
+READ_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The most bytes of entries that one call decodes. The first entry is always returned."""
+ON_LOOP_BYTES_MAX: Final = 32 * 1024
+"""Larger entries are decoded in a thread, because a full entry takes longer than a heartbeat interval."""
+
+
+async def read_log(log: RaftLog, first: int, limit: int) -> list[LoggedEntry]:
+    """Decode up to ``limit`` entries from ``first`` on, within ``READ_BYTES_MAX``."""
+    found: list[LoggedEntry] = []
+    size = 0
+    for command, index, term in log.entries(first, limit):
+        size += len(command)
+        if found and size > READ_BYTES_MAX:
+            break
+        entry = None
+        if command[:1] in (ENTRY, CHANGE):
+            if len(command) > ON_LOOP_BYTES_MAX:
+                entry = await asyncio.to_thread(decode_entry, command[1:])
+            else:
+                entry = decode_entry(command[1:])
+                await asyncio.sleep(0)
+        found.append(LoggedEntry(index, term, len(command), entry))
+    return found

@@ -17,7 +17,7 @@ TIMER_SLACK_S = 0.0005
 """Deadlines this close together share one wakeup."""
 
 
-class Pace:
+class StepTimer:
     """Calls ``step`` with the number of seconds by which the due timer is late."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, clock: Clock, step: Callable[[float], None]) -> None:

@@ -53,8 +53,8 @@ from collections.abc import Callable
 from ringraft.consensus.core.log import RaftLog
 from ringraft.consensus.core.messages import AskLogEnd, LogEnd, PreVote, encode
 from ringraft.consensus.storage.vote_floor import Position
-from ringraft.consensus.storage.voter_status import Standing
-from ringraft.consensus.voters import Roll
+from ringraft.consensus.storage.voter_status import VoterState
+from ringraft.consensus.voters import VoterSet
 from ringraft.state.commands import AdmitVoter
 from ringraft.state.encoding.codec import decode_entry
 
@@ -69,9 +69,11 @@ WARN_EVERY_S = 10.0
 class TailRecovery:
     """Lowers this voter's floor, and responds to peers that have one."""
 
-    def __init__(self, *, log: RaftLog, roll: Roll, ask_every_s: float, send: Callable[[str, bytes], None]) -> None:
+    def __init__(
+        self, *, log: RaftLog, voter_set: VoterSet, ask_every_s: float, send: Callable[[str, bytes], None]
+    ) -> None:
         self._log = log
-        self._roll = roll
+        self._voter_set = voter_set
         self._ask_every_s = ask_every_s
         self._send = send
         floor = log.vote_floor()
@@ -86,14 +88,14 @@ class TailRecovery:
         if question.term > log.term() and not log.has_live_leader():
             log.step_down(question.term)
         if not log.is_behind():
-            log.promise(peer_id, self._own_end())
+            log.send_when_durable(peer_id, self._own_end())
 
     def answered(self, peer_id: str, answer: LogEnd) -> None:
         """Record a peer's response."""
         if self._log.vote_floor() is not None:
             self._answers[peer_id] = answer
 
-    def overheard(self, peer_id: str, request: PreVote) -> None:
+    def on_pre_vote(self, peer_id: str, request: PreVote) -> None:
         """Use the pre-vote of a peer that does not know ``AskLogEnd`` as its response."""
         if not self._can_be_asked(peer_id):
             self.answered(peer_id, LogEnd(request.term - 1, request.last_index, request.last_term, 0, 0, ()))
@@ -109,7 +111,7 @@ class TailRecovery:
             return
         answers = {peer_id: answer for peer_id, answer in self._answers.items() if not self._has_no_vote(peer_id)}
         bounds = [_position(answer) for answer in answers.values() if answer.led_term >= max(1, self._lost_term)]
-        if self._roll.names_this_start():
+        if self._voter_set.names_this_start():
             bounds.append(log.last_entry())
         if not log.is_behind() and not log.has_live_leader():
             bounds += self._bound_by_all_voters(answers, now_s)
@@ -139,24 +141,24 @@ class TailRecovery:
         return []
 
     def _own_end(self) -> LogEnd:
-        log, voters = self._log, set(self._roll.voters())
+        log, voters = self._log, set(self._voter_set.voters())
         if (change := log.unapplied_change()) is not None:
             ops = (command.op for command in decode_entry(change[1:]).commands)
             voters.update(op.node_id for op in ops if isinstance(op, AdmitVoter))
         last_term, last_index = log.last_entry()
-        table_index = self._roll.table.changed_index
+        table_index = self._voter_set.table.changed_index
         return LogEnd(log.term(), last_index, last_term, log.led_term, table_index, tuple(sorted(voters)))
 
     def _can_be_asked(self, peer_id: str) -> bool:
-        said = self._roll.said(peer_id)
-        return said is not None and said.command_version >= ASKED_SINCE_VERSION
+        intro = self._voter_set.introduction_from(peer_id)
+        return intro is not None and intro.command_version >= ASKED_SINCE_VERSION
 
     def _has_no_vote(self, peer_id: str) -> bool:
         """Whether a connected peer reports that it is no voter. A disconnected one may have been promoted since."""
-        said = self._roll.said(peer_id)
-        if said is None or not self._log.is_linked(peer_id):
+        intro = self._voter_set.introduction_from(peer_id)
+        if intro is None or not self._log.is_linked(peer_id):
             return False
-        return said.standing != Standing.MEMBER or self._roll.is_foreign(peer_id)
+        return intro.standing != VoterState.MEMBER or self._voter_set.is_foreign(peer_id)
 
     def _warn(self, silent: list[str], now_s: float) -> None:
         if self._warn_at_s is not None and now_s < self._warn_at_s:

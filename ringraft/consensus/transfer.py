@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from ringraft.consensus.base import NotLeader, Unavailable
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.voters import Roll
+from ringraft.consensus.voters import VoterSet
 
 logger = logging.getLogger(__name__)
 
@@ -25,18 +25,20 @@ class Transfer:
     """The target has caught up and was sent TimeoutNow."""
 
 
-class Handover:
+class LeadershipTransfer:
     """Runs at most one transfer at a time. No entries are appended meanwhile, so that the target can catch up."""
 
-    def __init__(self, *, log: RaftLog, roll: Roll, patience_s: float, is_drained: Callable[[str], bool]) -> None:
+    def __init__(
+        self, *, log: RaftLog, voter_set: VoterSet, patience_s: float, is_drained: Callable[[str], bool]
+    ) -> None:
         self._log = log
-        self._roll = roll
+        self._voter_set = voter_set
         self._patience_s = patience_s
         self._is_drained = is_drained
         self._transfer: Transfer | None = None
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         return self._transfer is not None
 
     def until_s(self) -> float | None:
@@ -50,10 +52,10 @@ class Handover:
             raise NotLeader(log.leader_id())
         if self._transfer is not None:
             raise Unavailable("conflict", f"a transfer to {self._transfer.to} is in progress")
-        voters = self._roll.voters()
+        voters = self._voter_set.voters()
         if to is not None and to not in voters:
             raise Unavailable("conflict", f"{to} is not one of the voters {', '.join(voters)}")
-        linked = [voter for voter in voters if self._roll.counts(voter) and log.is_linked(voter)]
+        linked = [voter for voter in voters if self._voter_set.counts(voter) and log.is_linked(voter)]
         if to is None and linked:
             to = max(linked, key=lambda voter: (not self._is_drained(voter), log.progress[voter].match_index))
         if to is None or to not in linked:
@@ -78,7 +80,7 @@ class Handover:
             self._end(Unavailable("conflict", f"{transfer.to} was removed meanwhile; {leader_id} leads"))
         elif not transfer.is_asked and log.progress[transfer.to].match_index == log.last_index():
             transfer.is_asked = True
-            log.hand_over(transfer.to)
+            log.transfer_to(transfer.to)
         if self._transfer is not None and now_s >= transfer.until_s:
             stays = f"{leader_id} leads" if leader_id is not None else "there is no leader yet"
             why = ""

@@ -52,7 +52,7 @@ from collections.abc import Callable, Mapping
 from ringraft.base.clock import Clock
 from ringraft.consensus.core.messages import Introduce
 from ringraft.consensus.core.safety import quorum_size
-from ringraft.consensus.storage.voter_status import Seat, Standing
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState
 from ringraft.state.model import COMMAND_VERSION
 from ringraft.state.records import VoterRecord, VoterTable
 
@@ -65,7 +65,7 @@ class ProgramTooOld(Exception):
     """
 
 
-class Self:
+class LocalNode:
     """This node's identity, from its data directory."""
 
     def __init__(
@@ -78,17 +78,17 @@ class Self:
         self.command_version = command_version
 
 
-class Roll:
+class VoterSet:
     """The voters, the learners and this directory's own status. Only the own status is persisted here."""
 
     def __init__(
         self,
         *,
-        own: Self,
+        own: LocalNode,
         configured: Mapping[str, str],
         contacts: Mapping[str, str],
-        seat: Seat,
-        keep: Callable[[Seat], None],
+        status: PersistedStatus,
+        persist: Callable[[PersistedStatus], None],
         clock: Clock,
         formation_wait_s: float,
     ) -> None:
@@ -98,7 +98,7 @@ class Roll:
         status durable.
         """
         self.own = own
-        self.seat = seat
+        self.status = status
         self.table = VoterTable({}, "", 0)
         self.index = 0
         """The applied index as of which ``table`` is current."""
@@ -107,13 +107,13 @@ class Roll:
         self._counted: dict[str, bool] = {}
         """Caches ``counts`` until the table, the own status or an introduction changes."""
         self._contacts = dict(contacts)
-        self._keep = keep
+        self._persist = persist
         self._clock = clock
         self._formation_wait_s = formation_wait_s
         self._introduced: dict[str, Introduce] = {}
         self._listed_index = 0
         """The latest index at which this node's own table listed this directory; 0 if it never did."""
-        self._vouched_index = 0
+        self._peer_listed_index = 0
         """The latest applied index at which a peer's table listed this node."""
         self._unknown_index = 0
         """The latest applied index at which a peer's table lacked this node or listed another directory for it.
@@ -155,20 +155,20 @@ class Roll:
         return counted
 
     def _is_counted(self, peer_id: str) -> bool:
-        said = self._introduced.get(peer_id)
-        if said is None or said.standing != Standing.MEMBER or self.is_foreign(peer_id):
+        intro = self._introduced.get(peer_id)
+        if intro is None or intro.standing != VoterState.MEMBER or self.is_foreign(peer_id):
             return False
         if not self.is_formed:
             return peer_id in self._configured
         record = self.table.voters.get(peer_id)
         # A founder may have no data id on record yet. Its own status shows that it has not been wiped.
-        return record is not None and record.is_voter and record.data_id in ("", said.data_id)
+        return record is not None and record.is_voter and record.data_id in ("", intro.data_id)
 
     def may_vote(self) -> bool:
         """Whether this node's own vote and copy of the log count."""
-        return self.seat.standing == Standing.MEMBER
+        return self.status.standing == VoterState.MEMBER
 
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """Whether this node may become a candidate."""
         return self.may_vote() and self.own.node_id in self.voters()
 
@@ -183,13 +183,13 @@ class Roll:
         """Build this node's introduction for ``to``. ``has_log`` means that it has entries or has seen a term."""
         own, record = self.own, self.table.voters.get(to)
         return Introduce(
-            standing=int(self.seat.standing),
-            has_met_log=has_log or self.seat.standing in (Standing.LEARNER, Standing.REMOVED),
+            standing=int(self.status.standing),
+            has_met_log=has_log or self.status.standing in (VoterState.LEARNER, VoterState.REMOVED),
             data_id=own.data_id,
             incarnation=own.incarnation,
             command_version=own.command_version,
             address=own.address,
-            formation_id=self.seat.formation_id,
+            formation_id=self.status.formation_id,
             your_data_id=record.data_id if record is not None else "",
             your_incarnation=record.incarnation if record is not None else 0,
             you_vote=record is not None and record.is_voter,
@@ -198,14 +198,14 @@ class Roll:
             asks=asks,
         )
 
-    def said(self, peer_id: str) -> Introduce | None:
+    def introduction_from(self, peer_id: str) -> Introduce | None:
         """The peer's latest introduction."""
         return self._introduced.get(peer_id)
 
-    def heard(self, peer_id: str, said: Introduce) -> bool:
+    def on_introduction(self, peer_id: str, intro: Introduce) -> bool:
         """Handle an introduction. Returns True if the peer's earlier acknowledgements are no longer valid."""
         before = self._introduced.get(peer_id)
-        self._introduced[peer_id] = said
+        self._introduced[peer_id] = intro
         self._counted.clear()
         if self.is_foreign(peer_id):
             if peer_id not in self._foreign:
@@ -213,69 +213,75 @@ class Roll:
                 logger.error(
                     "peer belongs to another cluster action=foreign_voter node=%s peer=%s formation=%s "
                     "theirs=%s: one of the two data directories is in the wrong place",
-                    self.own.node_id, peer_id, self.seat.formation_id, said.formation_id,
+                    self.own.node_id, peer_id, self.status.formation_id, intro.formation_id,
                 )  # fmt: skip
             return True
         self._foreign.discard(peer_id)
-        if said.has_met_log and self.seat.standing == Standing.FRESH:
-            self._sit(Seat(Standing.LEARNER, since_start=self.own.incarnation), f"{peer_id} has a log already")
-        self._compare_with(peer_id, said)
-        self._take_up_admission(peer_id, said)
-        return before is None or (before.data_id, before.standing) != (said.data_id, said.standing)
+        if intro.has_met_log and self.status.standing == VoterState.FRESH:
+            self._set_status(
+                PersistedStatus(VoterState.LEARNER, since_start=self.own.incarnation), f"{peer_id} has a log already"
+            )
+        self._compare_with(peer_id, intro)
+        self._accept_promotion(peer_id, intro)
+        return before is None or (before.data_id, before.standing) != (intro.data_id, intro.standing)
 
     def is_foreign(self, peer_id: str) -> bool:
         """Whether the peer belongs to another cluster with the same node names. Its messages are ignored."""
-        said = self._introduced.get(peer_id)
-        return said is not None and said.formation_id not in ("", self.seat.formation_id or said.formation_id)
+        intro = self._introduced.get(peer_id)
+        return intro is not None and intro.formation_id not in ("", self.status.formation_id or intro.formation_id)
 
-    def _compare_with(self, peer_id: str, said: Introduce) -> None:
+    def _compare_with(self, peer_id: str, intro: Introduce) -> None:
         """Demote or remove this node if the peer's table shows that its data directory is stale or was removed."""
         own = self.own
-        is_anothers = said.you_vote and said.your_data_id != own.data_id and own.node_id not in self._configured
-        if not self._listed_index and (is_anothers or not said.knows_you):
-            self._unknown_index = max(self._unknown_index, said.applied_index)
-        if said.knows_you:
-            self._vouched_index = max(self._vouched_index, said.applied_index)
-        elif self.seat.standing == Standing.LEARNER and self._listed_index:
+        is_anothers = intro.you_vote and intro.your_data_id != own.data_id and own.node_id not in self._configured
+        if not self._listed_index and (is_anothers or not intro.knows_you):
+            self._unknown_index = max(self._unknown_index, intro.applied_index)
+        if intro.knows_you:
+            self._peer_listed_index = max(self._peer_listed_index, intro.applied_index)
+        elif self.status.standing == VoterState.LEARNER and self._listed_index:
             # This learner was removed, unless this node or another peer has seen it listed at a later index.
-            if said.applied_index > max(self._listed_index, self._vouched_index):
-                seat = self.seat._replace(standing=Standing.REMOVED, since_index=said.applied_index)
-                self._sit(seat, f"{peer_id} knows that this node was removed before it was admitted")
+            if intro.applied_index > max(self._listed_index, self._peer_listed_index):
+                status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
+                self._set_status(status, f"{peer_id} knows that this node was removed before it was admitted")
             return
-        if self.seat.standing != Standing.MEMBER or said.applied_index <= self.seat.since_index:
+        if self.status.standing != VoterState.MEMBER or intro.applied_index <= self.status.since_index:
             return
-        if not said.knows_you:
-            seat = self.seat._replace(standing=Standing.REMOVED, since_index=said.applied_index)
-            self._sit(seat, f"{peer_id} knows that this node was removed")
-        elif not said.your_data_id:
+        if not intro.knows_you:
+            status = self.status._replace(standing=VoterState.REMOVED, since_index=intro.applied_index)
+            self._set_status(status, f"{peer_id} knows that this node was removed")
+        elif not intro.your_data_id:
             return
-        elif said.your_data_id != own.data_id:
-            self._learn(own.incarnation, f"{peer_id} knows this node by another directory")
-        elif said.your_incarnation > own.incarnation:
-            known = f"{peer_id} knows incarnation {said.your_incarnation}, this is {own.incarnation}"
-            self._learn(said.your_incarnation, f"the directory is an old copy: {known}")
+        elif intro.your_data_id != own.data_id:
+            self._demote(own.incarnation, f"{peer_id} knows this node by another directory")
+        elif intro.your_incarnation > own.incarnation:
+            known = f"{peer_id} knows incarnation {intro.your_incarnation}, this is {own.incarnation}"
+            self._demote(intro.your_incarnation, f"the directory is an old copy: {known}")
 
-    def _learn(self, known: int, reason: str) -> None:
+    def _demote(self, known: int, reason: str) -> None:
         """Demote this directory to a learner until an incarnation later than ``known`` is promoted."""
-        self._sit(self.seat._replace(standing=Standing.LEARNER, since_start=known + 1), reason)
+        self._set_status(self.status._replace(standing=VoterState.LEARNER, since_start=known + 1), reason)
 
-    def _take_up_admission(self, peer_id: str, said: Introduce) -> None:
+    def _accept_promotion(self, peer_id: str, intro: Introduce) -> None:
         """Accept a promotion that was committed before an earlier incarnation of this directory could apply it.
 
         The peer has applied the promotion, so a majority without this directory has it. Waiting for the log could take
         forever, because the first of two voters needs the other's vote to become the leader.
         """
-        seat, own = self.seat, self.own
-        if seat.standing != Standing.LEARNER or not said.you_vote or said.your_data_id != own.data_id:
+        status, own = self.status, self.own
+        if status.standing != VoterState.LEARNER or not intro.you_vote or intro.your_data_id != own.data_id:
             return
-        if seat.since_start <= said.your_incarnation <= own.incarnation:
-            formation_id = seat.formation_id or said.formation_id
-            seat = seat._replace(standing=Standing.MEMBER, since_index=said.applied_index, formation_id=formation_id)
-            self._sit(seat, f"{peer_id} knows that incarnation {said.your_incarnation} of this directory was admitted")
+        if status.since_start <= intro.your_incarnation <= own.incarnation:
+            formation_id = status.formation_id or intro.formation_id
+            status = status._replace(
+                standing=VoterState.MEMBER, since_index=intro.applied_index, formation_id=formation_id
+            )
+            self._set_status(
+                status, f"{peer_id} knows that incarnation {intro.your_incarnation} of this directory was admitted"
+            )
 
     # The voter table
 
-    def take_table(self, table: VoterTable, index: int) -> None:
+    def adopt_table(self, table: VoterTable, index: int) -> None:
         """Adopt the voter table as of applied entry ``index``. Raises ProgramTooOld."""
         if table.version > self.own.command_version:
             raise ProgramTooOld(
@@ -288,27 +294,36 @@ class Roll:
             self._voters = sorted(self._configured)
             return
         self._voters = sorted(record.node_id for record in table.voters.values() if record.is_voter)
-        seat, reason = self.seat._replace(formation_id=table.formation_id), f"entry {index} names the voters"
+        status, reason = self.status._replace(formation_id=table.formation_id), f"entry {index} names the voters"
         record = table.voters.get(self.own.node_id)
         if record is not None:
-            self._listed_index = index if index > self._unknown_index and self._may_mean_this_life(record) else 0
+            self._listed_index = index if index > self._unknown_index and self._may_be_this_node(record) else 0
         if record is not None and self._is_for_this_start(record):
-            if seat.standing in (Standing.FRESH, Standing.LEARNER):
-                seat, reason = seat._replace(standing=Standing.MEMBER, since_index=index), f"entry {index} admitted it"
-        elif record is not None and not record.is_voter and seat.standing == Standing.MEMBER:
-            if index > seat.since_index:
+            if status.standing in (VoterState.FRESH, VoterState.LEARNER):
+                status, reason = (
+                    status._replace(standing=VoterState.MEMBER, since_index=index),
+                    f"entry {index} admitted it",
+                )
+        elif record is not None and not record.is_voter and status.standing == VoterState.MEMBER:
+            if index > status.since_index:
                 # The node was removed and added again as a learner, and may have missed the entry that removed it.
-                told = f"entry {index} finds it removed and added again"
-                seat, reason = seat._replace(standing=Standing.LEARNER, since_start=self.own.incarnation + 1), told
+                detail = f"entry {index} finds it removed and added again"
+                status, reason = (
+                    status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation + 1),
+                    detail,
+                )
         elif record is None and before is not None and before.data_id == self.own.data_id:
-            if index > seat.since_index:
-                seat, reason = seat._replace(standing=Standing.REMOVED, since_index=index), f"entry {index} removed it"
-        if seat.standing == Standing.FRESH:
-            seat = seat._replace(standing=Standing.LEARNER, since_start=self.own.incarnation)
-        if seat != self.seat:
-            self._sit(seat, reason)
+            if index > status.since_index:
+                status, reason = (
+                    status._replace(standing=VoterState.REMOVED, since_index=index),
+                    f"entry {index} removed it",
+                )
+        if status.standing == VoterState.FRESH:
+            status = status._replace(standing=VoterState.LEARNER, since_start=self.own.incarnation)
+        if status != self.status:
+            self._set_status(status, reason)
 
-    def _may_mean_this_life(self, record: VoterRecord) -> bool:
+    def _may_be_this_node(self, record: VoterRecord) -> bool:
         # A joining node is added as a learner first. A voter record with its name and another data id is from a removed
         # node, and a leader that has not applied that removal again may send this node the log.
         own = self.own
@@ -325,15 +340,15 @@ class Roll:
 
     # Bootstrap
 
-    def form_if_due(self, linked: Callable[[str], bool]) -> bool:
+    def bootstrap_if_due(self, linked: Callable[[str], bool]) -> bool:
         """Bootstrap the cluster if the conditions are met. Returns True if this directory has just become a voter."""
-        if self.seat.standing != Standing.FRESH or self.own.node_id not in self._configured or self.is_formed:
+        if self.status.standing != VoterState.FRESH or self.own.node_id not in self._configured or self.is_formed:
             return False
         fresh = [
             peer_id
             for peer_id in self._configured
             if peer_id == self.own.node_id
-            or (linked(peer_id) and (said := self._introduced.get(peer_id)) is not None and not said.has_met_log)
+            or (linked(peer_id) and (intro := self._introduced.get(peer_id)) is not None and not intro.has_met_log)
         ]
         now_s = self._clock.monotonic_s()
         if len(fresh) < quorum_size(self._configured):
@@ -343,12 +358,14 @@ class Roll:
             self._majority_since_s = now_s
         if len(fresh) < len(self._configured) and now_s < self._majority_since_s + self._formation_wait_s:
             return False
-        self._sit(Seat(Standing.MEMBER), f"formed a cluster of {', '.join(sorted(self._configured))}")
+        self._set_status(
+            PersistedStatus(VoterState.MEMBER), f"formed a cluster of {', '.join(sorted(self._configured))}"
+        )
         return True
 
-    def forms_at_s(self) -> float | None:
+    def bootstrap_at_s(self) -> float | None:
         """The time at which a majority stops waiting for the other founders."""
-        if self.seat.standing != Standing.FRESH or self._majority_since_s is None:
+        if self.status.standing != VoterState.FRESH or self._majority_since_s is None:
             return None
         return self._majority_since_s + self._formation_wait_s
 
@@ -357,17 +374,17 @@ class Roll:
         return tuple(self._founder(peer_id, address, linked) for peer_id, address in sorted(self._configured.items()))
 
     def _founder(self, peer_id: str, address: str, linked: Callable[[str], bool]) -> VoterRecord:
-        said: Introduce | Self | None = self.own if peer_id == self.own.node_id else self._introduced.get(peer_id)
-        if said is None or (said is not self.own and not (self.counts(peer_id) and linked(peer_id))):
+        intro: Introduce | LocalNode | None = self.own if peer_id == self.own.node_id else self._introduced.get(peer_id)
+        if intro is None or (intro is not self.own and not (self.counts(peer_id) and linked(peer_id))):
             return VoterRecord(peer_id, address, is_voter=True)
-        parts = (said.address, said.data_id, said.incarnation, True, said.command_version)
+        parts = (intro.address, intro.data_id, intro.incarnation, True, intro.command_version)
         return VoterRecord(peer_id, *parts)
 
-    def _sit(self, seat: Seat, reason: str) -> None:
-        self._keep(seat)
+    def _set_status(self, status: PersistedStatus, reason: str) -> None:
+        self._persist(status)
         logger.info(
             "voter status changed action=seat node=%s standing=%s since=%d: %s",
-            self.own.node_id, seat.standing.name.lower(), seat.since_index, reason,
+            self.own.node_id, status.standing.name.lower(), status.since_index, reason,
         )  # fmt: skip
-        self.seat = seat
+        self.status = status
         self._counted.clear()

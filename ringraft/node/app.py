@@ -22,8 +22,8 @@ from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import DataDirectory, Identity, StartRefused, propose_cluster_id
 from ringraft.base.loops import Loops
 from ringraft.client import Client
-from ringraft.consensus.modes.switch import LedLog
-from ringraft.consensus.voters import Self
+from ringraft.consensus.raft import RaftConsensus
+from ringraft.consensus.voters import LocalNode
 from ringraft.data.announcer import Announcer
 from ringraft.data.checkpoints import SWEEP_S, CheckpointSweeper
 from ringraft.data.files import Files
@@ -121,7 +121,7 @@ class Node:
         return self.voter.replica if self.voter else None
 
     @property
-    def consensus(self) -> LedLog | None:
+    def consensus(self) -> RaftConsensus | None:
         return self.voter.consensus if self.voter else None
 
     @property
@@ -398,7 +398,7 @@ class Node:
             replica = self.voter.replica
             self.metrics.follow_items(lambda work_id: replica.machine.tables.item(work_id))
             replica.listen(self.metrics.applied)
-            self.voter.consensus.meter.tell(self.metrics)
+            self.voter.consensus.meter.report_to(self.metrics)
             self.voter.replica.listen(self._rates.applied)
             begin_loops(self._app, self.loops)
         if self.outgoing is not None:
@@ -419,7 +419,7 @@ class Node:
         assert self.identity.cluster_id is not None
         voter = Voter(
             settings=self.settings,
-            own=Self(self.identity.node_id, self._address, self.identity.data_id, self.identity.incarnation),
+            own=LocalNode(self.identity.node_id, self._address, self.identity.data_id, self.identity.incarnation),
             founders=self._founders(),
             contacts=self._contacts,
             cluster_id=self.identity.cluster_id,

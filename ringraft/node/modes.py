@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.hybrid import Hybrid
-from ringraft.consensus.modes.policy import ByTerm, Found
-from ringraft.consensus.modes.switch import LedLog
+from ringraft.consensus.modes.policy import PolicyFactory, RaftPolicy
+from ringraft.consensus.raft import RaftConsensus
 from ringraft.node.leader_lease import VoterLease
 from ringraft.settings.tree import Settings
 
@@ -25,16 +25,16 @@ def times_of(settings: Settings) -> Times:
     )
 
 
-def lease_of(consensus: LedLog) -> VoterLease | None:
+def lease_of(consensus: RaftConsensus) -> VoterLease | None:
     """Return this voter's part in the leader lease, or None if the mode has no lease."""
-    mandate = consensus.mandate
-    return VoterLease(mandate, consensus.log.node_id) if isinstance(mandate, Bully) else None
+    policy = consensus.policy
+    return VoterLease(policy, consensus.node_id) if isinstance(policy, Bully) else None
 
 
-def modes(*, priority: int, times: Times) -> Mapping[str, Found]:
+def modes(*, priority: int, times: Times) -> Mapping[str, PolicyFactory]:
     """Return the factory of each mode's leadership policy, by mode name."""
     return {
-        "raft": ByTerm,
-        "bully": lambda footing: Bully(footing, priority=priority, times=times),
-        "hybrid": lambda footing: Hybrid(footing, priority=priority, times=times),
+        "raft": RaftPolicy,
+        "bully": lambda access: Bully(access, priority=priority, times=times),
+        "hybrid": lambda access: Hybrid(access, priority=priority, times=times),
     }

@@ -19,13 +19,13 @@ from ringraft.base.loops import Loops
 from ringraft.config import failpoint
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.modes.switch import LedLog
+from ringraft.consensus.modes.switch import Modes
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.consensus.snapshot.store import SnapshotDamaged
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
-from ringraft.consensus.storage.recovery import JournalDamaged
-from ringraft.consensus.voters import ProgramTooOld, Self
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
+from ringraft.consensus.voters import LocalNode, ProgramTooOld
 from ringraft.duties.autoscaler import DEADLINE_S as SCALING_S
 from ringraft.duties.autoscaler import Scaler
 from ringraft.duties.drain import Rest
@@ -88,7 +88,7 @@ class Voter:
         self,
         *,
         settings: Settings,
-        own: Self,
+        own: LocalNode,
         founders: Mapping[str, str],
         contacts: Mapping[str, str],
         cluster_id: str,
@@ -136,13 +136,7 @@ class Voter:
             waiters_max=settings.http.waiters_max,
         )
         self.local_adds = LocalAdds(data_dir / LOCAL_ADDS_DIRECTORY, clock)
-        log_itself = self._make_log(settings, own, founders, contacts, cluster_id, data_dir, on_failure, on_removed)
-        self.consensus = LedLog(
-            log_itself,
-            modes=modes(priority=settings.node.priority, times=times_of(settings)),
-            configured=str(settings.consensus.mode),
-            on_mode=self._compare_mode,
-        )
+        self.consensus = self._make_log(settings, own, founders, contacts, cluster_id, data_dir, on_failure, on_removed)
         self.replica.attach(self.consensus)
         self.elections = Elections(clock)
         self.replica.listen(self.elections.applied)
@@ -181,7 +175,7 @@ class Voter:
     def _make_log(
         self,
         settings: Settings,
-        own: Self,
+        own: LocalNode,
         founders: Mapping[str, str],
         contacts: Mapping[str, str],
         cluster_id: str,
@@ -211,6 +205,11 @@ class Voter:
             clock=self._clock,
             # Used only for election jitter, so it need not be repeatable or secret.
             rng=random.Random(),
+            modes=Modes(
+                modes(priority=settings.node.priority, times=times_of(settings)),
+                configured=str(settings.consensus.mode),
+                on_mode=self._compare_mode,
+            ),
             on_failure=on_failure,
             on_removed=on_removed,
             channel=self._channel,
@@ -361,7 +360,7 @@ class Voter:
     async def _replay(self) -> None:
         try:
             await self.consensus.start()
-        except (JournalDamaged, SnapshotDamaged, DiskFailed, VoterRemoved, ProgramTooOld, CodecError) as fault:
+        except (WalDamaged, SnapshotDamaged, DiskFailed, VoterRemoved, ProgramTooOld, CodecError) as fault:
             raise StartRefused(str(fault)) from fault
 
     async def _follow_leadership(self) -> None:

@@ -15,11 +15,17 @@ from typing import Final
 
 from ringraft.base.datadir import DataDirectory
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.snapshot.store import SnapshotDamaged
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.lease_grant import read_grant
-from ringraft.consensus.storage.voter_status import SEAT_NAME, Seat, Standing, read_seat, write_seat
-from ringraft.consensus.storage.wal import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
+from ringraft.consensus.storage.voter_status import (
+    VOTER_STATUS_NAME,
+    PersistedStatus,
+    VoterState,
+    read_voter_status,
+    write_voter_status,
+)
 from ringraft.rescue.founding import RescueRefused
 from ringraft.rescue.recover import Stopped
 
@@ -44,8 +50,8 @@ def find_damage(data_dir: Path) -> Damage:
     try:
         Stopped(data_dir).close()
         read_grant(LOCAL_DISK, data_dir / LOG_DIRECTORY)
-        read_seat(LOCAL_DISK, data_dir / LOG_DIRECTORY)
-    except (JournalDamaged, SnapshotDamaged) as fault:
+        read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
+    except (WalDamaged, SnapshotDamaged) as fault:
         node_id, cluster_id = _belongs_to(data_dir)
         return Damage(node_id, cluster_id, str(fault))
     raise RescueRefused(f"{data_dir}: nothing in its log and snapshots is damaged; start the node")
@@ -75,15 +81,17 @@ def empty_log(data_dir: Path) -> Path:
         assert identity is not None, "find_damage has read it"
         # From here on nobody takes this directory for the copy that counted.
         directory.save(replace(identity, data_id=secrets.token_hex(16)))
-        seat = Seat(Standing.LEARNER, formation_id=_formation_id(log), since_start=identity.incarnation + 1)
+        seat = PersistedStatus(
+            VoterState.LEARNER, formation_id=_formation_id(log), since_start=identity.incarnation + 1
+        )
         kept = data_dir / f"{KEPT_PREFIX}{datetime.now(UTC).strftime('%Y%m%dT%H%M%S%fZ')}"
         for name in (LOG_DIRECTORY, SNAPSHOT_DIRECTORY):
             disk.make_directory(kept / name)
-        write_seat(disk, log, seat)
+        write_voter_status(disk, log, seat)
         for name in (SNAPSHOT_DIRECTORY, LOG_DIRECTORY):
             source = data_dir / name
             for path in sorted(source.iterdir()) if source.is_dir() else ():
-                if path != log / SEAT_NAME:
+                if path != log / VOTER_STATUS_NAME:
                     path.rename(kept / name / path.name)
                     disk.sync_directory(kept / name)
                     disk.sync_directory(source)
@@ -95,6 +103,6 @@ def empty_log(data_dir: Path) -> Path:
 def _formation_id(log: Path) -> str:
     """Whose log it was, so that no other cluster of the same names is taken for it; empty when that is damaged too."""
     try:
-        return read_seat(LOCAL_DISK, log).formation_id
-    except JournalDamaged:
+        return read_voter_status(LOCAL_DISK, log).formation_id
+    except WalDamaged:
         return ""

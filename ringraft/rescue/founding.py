@@ -20,10 +20,11 @@ from typing import Final
 
 from ringraft.base.datadir import StartRefused
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
 from ringraft.consensus.storage.disk import LOCAL_DISK, DiskFailed
-from ringraft.consensus.storage.voter_status import Seat, Standing, write_seat
-from ringraft.consensus.storage.wal import STAND_IN, Journal, JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, write_voter_status
+from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 from ringraft.state.commands import Refound
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command, Done, Entry, Epoch
@@ -35,7 +36,7 @@ INDEX_MAX: Final = 1 << 33
 """Events are numbered by index; beyond it their numbers would not be exact in JSON."""
 
 
-DIRECTORY_FAULTS: Final = (JournalDamaged, SnapshotDamaged, DiskFailed, StartRefused)
+DIRECTORY_FAULTS: Final = (WalDamaged, SnapshotDamaged, DiskFailed, StartRefused)
 """Why a data directory cannot be read or written, each in one sentence."""
 
 
@@ -60,16 +61,18 @@ def lay(directory: Path, machine: StateMachine, *, term: int) -> int:
 
     ``term`` is the newest that this state's nodes have known. Raises DiskFailed.
     """
-    journal = Journal.open(directory / LOG_DIRECTORY)
+    journal = WriteAheadLog.open(directory / LOG_DIRECTORY)
     try:
         journal.setCurrentTerm(term, None)
-        writer = SnapshotStore(directory / SNAPSHOT_DIRECTORY).begin(machine.index, term, term, b"", command=STAND_IN)
+        writer = SnapshotStore(directory / SNAPSHOT_DIRECTORY).begin(
+            machine.index, term, term, b"", command=PLACEHOLDER
+        )
         for chunk in machine.snapshot():
             writer.write(chunk)
         snapshot = writer.commit()
         journal.install(snapshot.base)
     finally:
         journal.close()
-    seat = Seat(Standing.MEMBER, machine.index, machine.tables.formation_id)
-    write_seat(LOCAL_DISK, directory / LOG_DIRECTORY, seat)
+    seat = PersistedStatus(VoterState.MEMBER, machine.index, machine.tables.formation_id)
+    write_voter_status(LOCAL_DISK, directory / LOG_DIRECTORY, seat)
     return snapshot.chunks_bytes

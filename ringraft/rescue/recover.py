@@ -19,11 +19,11 @@ from typing import Final, NoReturn
 from ringraft.base.datadir import IDENTITY_FILE, DataDirectory, Identity
 from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.snapshot.store import SnapshotStore
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.recovery import JournalDamaged, oldest_index
+from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
 from ringraft.consensus.storage.recovery import recover as read_journal
-from ringraft.consensus.storage.voter_status import read_seat
+from ringraft.consensus.storage.snapshot_store import SnapshotStore
+from ringraft.consensus.storage.voter_status import read_voter_status
 from ringraft.rescue.founding import RescueRefused, lay, refound
 from ringraft.state.commands import refounded
 from ringraft.state.encoding.codec import decode_entry
@@ -151,7 +151,7 @@ class Stopped:
         snapshot = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY).latest(reach=oldest_index(log, disk=disk))
         journal = read_journal(log, disk)
         if snapshot is None and journal.first_index > 1:
-            raise JournalDamaged(log, 0, f"the journal begins at entry {journal.first_index}, but there is no snapshot")
+            raise WalDamaged(log, 0, f"the journal begins at entry {journal.first_index}, but there is no snapshot")
         snapshot_index = snapshot.index if snapshot is not None else 0
         try:
             if snapshot is not None:
@@ -185,7 +185,7 @@ class Stopped:
             term=max(journal.vote.term if journal.vote is not None else 0, snapshot_term),
             generation=tables.epoch.generation,
             formation_id=tables.formation_id,
-            standing=read_seat(disk, log).standing.name.lower(),
+            standing=read_voter_status(disk, log).standing.name.lower(),
             voters=tuple(record.node_id for record in tables.voters.values() if record.is_voter),
             uncertain=dict(uncertain),
             newest_wall_ms=tables.wall_ms,

@@ -29,7 +29,16 @@ from ringraft.auth.principals import Credentials
 from ringraft.base.clock import TurnableClock
 from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
-from ringraft.consensus.base import Indeterminate, Logged, Made, NotLeader, Role, Status, Unavailable, VoterStatus
+from ringraft.consensus.base import (
+    Indeterminate,
+    LoggedEntry,
+    NotLeader,
+    Role,
+    SnapshotInfo,
+    Status,
+    Unavailable,
+    VoterStatus,
+)
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import Store
@@ -92,12 +101,12 @@ class FakeLog:
     def first_index(self) -> int:
         return 1
 
-    async def read_log(self, first: int, limit: int) -> list[Logged]:
+    async def read_log(self, first: int, limit: int) -> list[LoggedEntry]:
         found = self.cluster.entries[first - 1 : first - 1 + limit]
-        return [Logged(first + i, self.cluster.term, 100, entry) for i, entry in enumerate(found)]
+        return [LoggedEntry(first + i, self.cluster.term, 100, entry) for i, entry in enumerate(found)]
 
-    async def snapshot(self) -> Made:
-        return Made(self.cluster.index, 4096, 1)
+    async def snapshot(self) -> SnapshotInfo:
+        return SnapshotInfo(self.cluster.index, 4096, 1)
 
     def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
         future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()

@@ -17,8 +17,8 @@ from chaos.disk.trials import Seen, copied, seen
 from chaos.live.volume import missing
 from chaos.nemesis.older import OlderFile, replaced
 from ringraft.consensus.storage.hard_state import Vote
-from ringraft.consensus.storage.voter_status import Seat, Standing
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState
+from ringraft.consensus.storage.wal import WriteAheadLog
 
 needs_volumes = pytest.mark.skipif(missing() is not None, reason=f"{missing()}")
 
@@ -26,7 +26,7 @@ needs_volumes = pytest.mark.skipif(missing() is not None, reason=f"{missing()}")
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     """A log of 30 entries, all synced and marked."""
-    journal = Journal.open(tmp_path / "log", snapshot=None, segment_bytes=1024)
+    journal = WriteAheadLog.open(tmp_path / "log", snapshot=None, segment_bytes=1024)
     journal.setCurrentTerm(3, "n2")
     for index in range(1, 31):
         journal.add(b"command %d" % index * 5, index, 3)
@@ -51,18 +51,18 @@ def test_damage_to_what_is_known_to_be_kept_is_refused_or_changes_nothing(direct
 
 
 def test_a_log_that_lost_or_made_up_something_is_found() -> None:
-    whole = Seen(Seat(Standing.MEMBER, 0, "f1"), Vote(3, "n2"), {1: (1, b"a"), 2: (3, b"b")}, 0)
+    whole = Seen(PersistedStatus(VoterState.MEMBER, 0, "f1"), Vote(3, "n2"), {1: (1, b"a"), 2: (3, b"b")}, 0)
     assert whole.faults(whole) == []
-    assert whole.faults(Seen(Seat(), whole.vote, whole.entries, 0)) == [], "without a seat it has no vote"
+    assert whole.faults(Seen(PersistedStatus(), whole.vote, whole.entries, 0)) == [], "without a seat it has no vote"
     for other in (
-        Seen(Seat(Standing.MEMBER, 0, "f2"), whole.vote, whole.entries, 0),
+        Seen(PersistedStatus(VoterState.MEMBER, 0, "f2"), whole.vote, whole.entries, 0),
         Seen(whole.seat, Vote(3, None), whole.entries, 0),
         Seen(whole.seat, whole.vote, {1: (1, b"a")}, 0),
         Seen(whole.seat, whole.vote, {1: (1, b"a"), 2: (3, b"c")}, 0),
     ):
         assert len(whole.faults(other)) == 1, other
-    learner = Seen(Seat(Standing.LEARNER), whole.vote, whole.entries, 0)
-    assert len(learner.faults(Seen(Seat(Standing.MEMBER), whole.vote, whole.entries, 0))) == 1
+    learner = Seen(PersistedStatus(VoterState.LEARNER), whole.vote, whole.entries, 0)
+    assert len(learner.faults(Seen(PersistedStatus(VoterState.MEMBER), whole.vote, whole.entries, 0))) == 1
 
 
 def test_the_end_that_nothing_states_as_synced_is_left_alone(directory: Path) -> None:
@@ -73,7 +73,7 @@ def test_the_end_that_nothing_states_as_synced_is_left_alone(directory: Path) ->
 
 
 def test_an_older_journal_is_put_back_only_where_the_mark_tells_of_it(tmp_path: Path) -> None:
-    journal = Journal.open(tmp_path / "log", snapshot=None, segment_bytes=65_536)
+    journal = WriteAheadLog.open(tmp_path / "log", snapshot=None, segment_bytes=65_536)
     journal.setCurrentTerm(3, "n2")
     journal.add(b"first", 1, 3)
     journal.sync()

@@ -42,7 +42,7 @@ def test_they_have_names_and_sentences_of_their_own() -> None:
 def test_a_mutant_that_does_not_fit_says_so() -> None:
     where = "ringraft.state.decide.item:held"
     for edit in (Edit(where, "what was never there", ""), Edit(where.replace("held", "holden"), "", "")):
-        with pytest.raises(Misfit, match="write the mutant anew"), Mutant("m", "", "", (edit,)).planted():
+        with pytest.raises(Misfit, match="update the mutant"), Mutant("m", "", "", (edit,)).planted():
             pass
 
 

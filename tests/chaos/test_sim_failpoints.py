@@ -13,7 +13,7 @@ from chaos.sim.world import World
 from ringraft.base import failpoints
 from ringraft.base.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.wal import WriteAheadLog
 from tests.breadth import sampled
 
 
@@ -78,7 +78,7 @@ def test_the_count_says_which_time(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(failpoints.os, "kill", kill)
     disk = FailpointDisk(LOCAL_DISK, Failpoint.parse("segment.append.after:3:kill"))
-    journal = Journal.open(tmp_path / "log", disk=disk)
+    journal = WriteAheadLog.open(tmp_path / "log", disk=disk)
     journal.setCurrentTerm(1, None)
     for index, command in enumerate((b"a", b"b"), 1):
         journal.add(command, index, 1)
@@ -86,4 +86,4 @@ def test_the_count_says_which_time(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     journal.add(b"c", 3, 1)
     with pytest.raises(Killed):
         journal.sync()
-    assert Journal.open(tmp_path / "log").last_index == 3
+    assert WriteAheadLog.open(tmp_path / "log").last_index == 3

@@ -16,9 +16,8 @@ from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
 from chaos.sim.plan import MODES, Fault, Plan, draw
 from chaos.sim.voterbook import VoterBook
 from chaos.sim.world import World
-from ringraft.consensus.modes.lease_voter import Ground
-from ringraft.consensus.modes.messages import Granted, Victory
-from ringraft.consensus.modes.wire import encode
+from ringraft.consensus.modes.lease_voter import GrantReason
+from ringraft.consensus.modes.messages import Granted, Victory, encode
 from ringraft.consensus.storage.lease_grant import GRANT, GRANT_NAME
 from tests.breadth import sampled
 
@@ -71,17 +70,17 @@ def holding(voters: set[str]) -> Monitors:
 
 def test_a_grant_by_expiry_on_which_another_still_counts_is_found() -> None:
     watch = holding({"n1", "n3"})
-    watch.grants("n3", "n1", Ground.NONE)
-    watch.grants("n3", "n1", Ground.HOLDER)
+    watch.grants("n3", "n1", GrantReason.NONE)
+    watch.grants("n3", "n1", GrantReason.HOLDER)
     with pytest.raises(Broken, match="grant_cut_short"):
-        watch.grants("n3", "n2", Ground.EXPIRED)
+        watch.grants("n3", "n2", GrantReason.EXPIRED)
 
 
 def test_a_grant_that_went_to_a_higher_one_meanwhile_may_end_by_itself() -> None:
     watch = holding({"n1", "n3"})
-    watch.grants("n3", "n1", Ground.NONE)
-    watch.grants("n3", "n2", Ground.HIGHER)
-    watch.grants("n3", "n4", Ground.NONE)
+    watch.grants("n3", "n1", GrantReason.NONE)
+    watch.grants("n3", "n2", GrantReason.HIGHER)
+    watch.grants("n3", "n4", GrantReason.NONE)
     watch.elects("n2", "n3", encode(Victory(4, 0)))
 
 

@@ -18,10 +18,11 @@ from ringraft.consensus.base import NotLeader, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.messages import Message, decode_all
 from ringraft.consensus.modes.candidate import Times
-from ringraft.consensus.modes.switch import LedLog
+from ringraft.consensus.modes.switch import RAFT_ONLY, Modes
+from ringraft.consensus.node import RaftNode
 from ringraft.consensus.raft import RaftConsensus
 from ringraft.consensus.transport.peers import LinkListener
-from ringraft.consensus.voters import Self
+from ringraft.consensus.voters import LocalNode
 from ringraft.node.modes import modes
 from ringraft.state.commands import Cancel
 from ringraft.state.machine import StateMachine
@@ -361,7 +362,7 @@ class Cluster:
         self.mode = mode
         self.priorities = dict(priorities or {})
         self.times = times or Times()
-        self.led: dict[str, LedLog] = {}
+        self.consensus: dict[str, RaftConsensus] = {}
         self.modes_told: dict[str, list[str]] = {}
         """What each node was told of the log's mode, in this start."""
         self.loop: VirtualLoop = asyncio.get_running_loop()  # type: ignore[assignment]
@@ -370,7 +371,7 @@ class Cluster:
         self.names = [f"n{number}" for number in range(1, count + 1)]
         self.config = config or RaftConfig()
         self.disks = {name: MemoryDisk() for name in self.names}
-        self.nodes: dict[str, RaftConsensus] = {}
+        self.nodes: dict[str, RaftNode] = {}
         self.states: dict[str, Notes] = {}
         self.founders = list(self.names)
         """The configured voters; others join."""
@@ -401,8 +402,10 @@ class Cluster:
             self.states[name] = state = Notes()
             self.incarnations[name] += 1
             version = self.versions.get(name, COMMAND_VERSION)
-            self.nodes[name] = node = RaftConsensus(
-                own=Self(name, f"{name}:1", self.data_ids[name], self.incarnations[name], version),
+            self.modes_told[name] = told = []
+            policies = modes(priority=self.priorities.get(name, 0), times=self.times)
+            self.consensus[name] = consensus = RaftConsensus(
+                own=LocalNode(name, f"{name}:1", self.data_ids[name], self.incarnations[name], version),
                 voters={voter: f"{voter}:1" for voter in self.founders} if name in self.founders else {},
                 contacts={} if name in self.founders else {voter: f"{voter}:1" for voter in self.founders},
                 data_dir=DIRECTORY,
@@ -416,16 +419,10 @@ class Cluster:
                 on_removed=lambda name=name: self.removed.add(name),  # type: ignore[misc]
                 links=MemoryLinks(self.network, name, []),
                 disk=self.disks[name],
+                modes=RAFT_ONLY if self.mode is None else Modes(policies, self.mode, told.append),
             )
-            if self.mode is None:
-                await node.start()
-                continue
-            priority = self.priorities.get(name, 0)
-            self.modes_told[name] = told = []
-            self.led[name] = led = LedLog(
-                node, modes=modes(priority=priority, times=self.times), configured=self.mode, on_mode=told.append
-            )
-            await led.start()
+            await consensus.start()
+            self.nodes[name] = consensus.node
 
     def wipe(self, name: str) -> None:
         """Somebody emptied the directory of a node that does not run."""
@@ -441,12 +438,12 @@ class Cluster:
     def kill(self, name: str, *, refuses: bool = True) -> None:
         """As kill -9: nothing is said, nothing more is written."""
         node = self.nodes.pop(name)
-        links = node._links
+        links = node.links
         assert isinstance(links, MemoryLinks)
         links.vanish(refuses=refuses)
         node._halt()
-        if name in self.led and (mandate := self.led.pop(name).mandate) is not None:
-            mandate.end()
+        del self.consensus[name]
+        node.modes.policy.end()
         self.states.pop(name)
         disk = self.disks[name]
         for work in [
@@ -472,8 +469,8 @@ class Cluster:
             self.disks[name] = self.disks[name].after_power_cut(self.rng)
 
     async def stop(self) -> None:
-        for name, node in self.nodes.items():
-            await (self.led[name] if name in self.led else node).stop()
+        for node in self.nodes.values():
+            await node.stop()
         assert self.expected_failures or not self.failures, self.failures
 
     async def until(self, holds: Callable[[], Any], limit_s: float = 10.0, *, look_s: float = 0.001) -> Any:
@@ -487,16 +484,16 @@ class Cluster:
     def describe(self) -> str:
         return "\n" + "\n".join(str(node.status()) for node in self.nodes.values())
 
-    def door(self, name: str) -> RaftConsensus | LedLog:
-        """What a node proposes to and reads from."""
-        return self.led[name] if self.mode is not None else self.nodes[name]
-
     def leader_now(self) -> str | None:
         """The leader of the newest term that a majority follows, once the log names the voters and enters nothing."""
         for name, node in self.nodes.items():
-            if not node.status().role == "leader" or not node._roll.is_formed or node._enrolment._under_way is not None:
+            if (
+                not node.status().role == "leader"
+                or not node.voter_set.is_formed
+                or node._membership._pending_change is not None
+            ):
                 continue
-            if self.mode is not None and self.led[name].status().role != "leader":
+            if self.mode is not None and self.consensus[name].status().role != "leader":
                 continue
             followers = [other for other, its in self.nodes.items() if its.status().leader_id == name]
             voters = [voter.node_id for voter in node.status().voters]
@@ -516,7 +513,7 @@ class Cluster:
         while True:
             name = await self.leader()
             try:
-                outcome = await self.door(name).propose(Command(Cancel(work_id=note)), deadline_s=deadline_s)
+                outcome = await self.consensus[name].propose(Command(Cancel(work_id=note)), deadline_s=deadline_s)
                 assert isinstance(outcome, Done)
                 return int(outcome.value["count"])
             except (NotLeader, Unavailable):
@@ -527,7 +524,7 @@ class Cluster:
 
         def same() -> bool:
             states = [state.notes for state in self.states.values()]
-            indexes = {node.applied_index for node in self.nodes.values()}
+            indexes = {node.log.applied_index() for node in self.nodes.values()}
             return len(indexes) == 1 and all(notes == states[0] for notes in states)
 
         await self.until(same, limit_s)

@@ -6,7 +6,7 @@ import pytest
 
 from ringraft.consensus import proposals as proposals_module
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.consensus.proposals import WEIGHT_MAX, Made, Proposals
+from ringraft.consensus.proposals import WEIGHT_MAX, PendingEntry, Proposals
 from ringraft.state.commands import AddBatch, Cancel, Claim, weight
 from ringraft.state.model import Command, Done, Entry, Epoch, NewItem
 from tests.consensus.raft_kit import note, run
@@ -19,10 +19,10 @@ async def waiting(count: int, deadline_s: float = 10.0) -> tuple[Proposals, list
     return proposals, [proposals.add(note(str(number)), deadline_s) for number in range(count)]
 
 
-def make(proposals: Proposals, index: int, term: int = 3, own: int = 0) -> Made:
+def make(proposals: Proposals, index: int, term: int = 3, own: int = 0) -> PendingEntry:
     taken = proposals.take(100)
-    made = Made(term, Entry(0, 0, EPOCH, tuple(p.command for p in taken)), tuple(taken), own)
-    proposals.made(index, made)
+    made = PendingEntry(term, Entry(0, 0, EPOCH, tuple(p.command for p in taken)), tuple(taken), own)
+    proposals.appended(index, made)
     return made
 
 
@@ -140,7 +140,7 @@ def test_too_many_waiting_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def scenario() -> None:
         proposals, futures = await waiting(3)
-        with pytest.raises(Unavailable, match="2 proposals wait already"):
+        with pytest.raises(Unavailable, match="2 proposals are waiting"):
             await futures[2]
         assert len(proposals) == 2
         proposals.give_up()
@@ -170,8 +170,8 @@ def test_an_entry_touches_a_bounded_number_of_items_and_keeps_the_order() -> Non
         while len(proposals):
             taken = proposals.take(100)
             sizes.append([one.command.op for one in taken])
-            made = Made(3, Entry(0, 0, EPOCH, ()), tuple(taken), 0)
-            proposals.made(5 + len(sizes), made)
+            made = PendingEntry(3, Entry(0, 0, EPOCH, ()), tuple(taken), 0)
+            proposals.appended(5 + len(sizes), made)
         assert sizes == [[ops[0], ops[2], ops[3]], [ops[4]], [ops[5]]]
         assert all(sum(weight(op) for op in entry) <= WEIGHT_MAX for entry in sizes)
         proposals.give_up()

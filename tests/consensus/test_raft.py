@@ -2,29 +2,17 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Coroutine
-from typing import Any
 
 import pytest
 
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, Role, Unavailable
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.leader import APPEND_BYTES_MAX, APPEND_BYTES_ON_WAY_MAX
+from ringraft.consensus.core.leader import APPEND_BYTES_IN_FLIGHT_MAX, APPEND_BYTES_MAX
 from ringraft.consensus.core.messages import Append, Appended, Message, RequestVote, Vote
 from ringraft.state.commands import Begin
 from ringraft.state.model import Done, Rejected
 from tests.consensus.raft_kit import cluster, note, run
-
-
-def virtual(scenario: Any) -> Any:
-    """A test on virtual time; what is awaited costs no real time."""
-
-    def test(*args: Any, **kwargs: Any) -> None:
-        coroutine: Coroutine[Any, Any, None] = scenario(*args, **kwargs)
-        run(coroutine)
-
-    test.__name__, test.__doc__ = scenario.__name__, scenario.__doc__
-    return test
+from tests.consensus.support import virtual
 
 
 @virtual
@@ -292,7 +280,7 @@ async def test_a_follower_far_behind_is_sent_only_so_much_before_it_answers() ->
         c.network.tamper = watch
         await c.start(away)
         await c.converged()
-        assert most < APPEND_BYTES_ON_WAY_MAX + 2 * APPEND_BYTES_MAX
+        assert most < APPEND_BYTES_IN_FLIGHT_MAX + 2 * APPEND_BYTES_MAX
 
 
 @virtual
@@ -352,7 +340,7 @@ async def test_messages_of_an_old_term_are_answered_with_the_new_one_and_ignored
         leader = await c.leader()
         await c.write("a")
         c.network.keep_sent = True
-        links = c.nodes[leader]._links
+        links = c.nodes[leader].links
         follower = next(name for name in c.names if name != leader)
         node = c.nodes[follower]
         before = node.status()
@@ -390,7 +378,7 @@ async def test_a_commit_is_told_by_the_entry_that_follows() -> None:
         appends = [m for _, _, m in c.network.sent if isinstance(m, Append)]
         assert len(appends) <= 2 * 30 + 8
         await asyncio.sleep(0.01)
-        assert len({node.applied_index for node in c.nodes.values()}) == 1
+        assert len({node.log.applied_index() for node in c.nodes.values()}) == 1
 
 
 @virtual
@@ -400,7 +388,7 @@ async def test_a_read_at_a_follower_sees_what_was_acknowledged() -> None:
             await c.write(f"w{number}")
             follower = next(name for name in c.names if name != c.leader_now())
             index = await c.nodes[follower].read_barrier(deadline_s=1)
-            assert c.nodes[follower].applied_index >= index
+            assert c.nodes[follower].log.applied_index() >= index
             assert f"w{number}" in c.states[follower].notes
 
 
@@ -495,7 +483,7 @@ async def test_watch_tells_each_change_beginning_with_the_present() -> None:
         seen: list[Leadership] = []
 
         async def watch() -> None:
-            async for change in c.nodes[watcher].watch():
+            async for change in c.consensus[watcher].watch():
                 seen.append(change)
 
         task = asyncio.create_task(watch())
@@ -519,11 +507,11 @@ async def test_a_paused_follower_does_not_depose_the_leader_on_resume() -> None:
         node, term = c.nodes[paused], c.nodes[leader].status().epoch.number
         for _ in range(5):
             # Its timer comes late by two seconds, and heartbeats wait in the socket meanwhile.
-            pace = node._pace
+            pace = node._timer
             assert pace._timer is not None
             pace._timer.cancel()
             pace._timer_s -= 2.0
-            node._log._SyncObj__raftElectionDeadline = c.loop.time() - 2.0
+            node.log._SyncObj__raftElectionDeadline = c.loop.time() - 2.0
             pace._on_timer()
             await asyncio.sleep(0.2)
         assert c.nodes[leader].status().epoch.number == term
@@ -566,7 +554,7 @@ async def test_a_failed_disk_ends_the_node_and_the_others_go_on() -> None:
         c.states.pop(leader)
         await c.write("c")
         assert "a" in await c.converged()
-        with pytest.raises(Unavailable, match="does not take part"):
+        with pytest.raises(Unavailable, match="Raft log is not running"):
             await dead.propose(note("d"), deadline_s=1)
 
 
@@ -621,8 +609,8 @@ async def test_a_heartbeat_that_tells_nothing_new_costs_no_step() -> None:
         await asyncio.sleep(0.5)
         steps: Counter[str] = Counter()
         for name, node in c.nodes.items():
-            step = node._pace._do_step
-            node._pace._do_step = lambda late_s, name=name, step=step: (steps.update([name]), step(late_s))  # type: ignore[misc]
+            step = node._timer._do_step
+            node._timer._do_step = lambda late_s, name=name, step=step: (steps.update([name]), step(late_s))  # type: ignore[misc]
         await asyncio.sleep(3.0)
         heartbeats = 3000 / c.config.heartbeat_ms
         assert steps.pop(leader) <= heartbeats + 2, "one for each heartbeat, none for its answers"

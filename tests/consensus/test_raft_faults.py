@@ -5,37 +5,14 @@ import random
 
 import pytest
 
-from ringraft.consensus.base import Indeterminate, NotLeader, Role, Unavailable
+from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.config import RaftConfig
 from ringraft.state.model import Done
 from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, cluster, note, run
+from tests.consensus.support import Watchdog
 
 RUN_S = 20.0
-
-
-class Watchdog:
-    """Looks at every node all the time."""
-
-    def __init__(self, c: Cluster) -> None:
-        self.c = c
-        self.leaders: dict[int, str] = {}
-        self.terms: dict[str, int] = {}
-
-    async def watch(self) -> None:
-        while True:
-            for name, node in self.c.nodes.items():
-                status = node.status()
-                term = status.epoch.number
-                assert term >= self.terms.get(name, 0), f"the term of {name} went back"
-                journal = node._log._journal
-                if journal.synced == journal.written:
-                    # Until then nobody has heard of it, and a node that dies may forget it.
-                    self.terms[name] = term
-                if status.role is Role.LEADER:
-                    assert self.leaders.setdefault(term, name) == name, f"two leaders in term {term}"
-                assert status.applied_index <= status.commit_index <= status.last_index
-            await asyncio.sleep(0.002)
 
 
 async def write_all_the_time(c: Cluster, acknowledged: list[str], ended: list[str], rng: random.Random) -> None:

@@ -11,16 +11,15 @@ from ringraft.consensus.base import Role
 from ringraft.consensus.core.messages import Append, AskLogEnd, LogEnd, RequestVote, Vote
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.storage.hard_state import MARK_NAME
+from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.segment import SEGMENT_HEADER, decode_header, scan
 from ringraft.consensus.storage.vote_floor import END_OF_TERM, FLOOR_NAME, HIGH_WATER_NAME
-from ringraft.consensus.storage.wal import Journal, JournalDamaged
+from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.state.commands import AddLearner
 from ringraft.state.model import Done
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note, run
-from tests.consensus.test_raft import virtual
-from tests.consensus.test_raft_elections import terms
-from tests.consensus.test_voters import add, admitted, change, standing
+from tests.consensus.support import add, admitted, change, standing, terms, virtual
 
 LOG = DIRECTORY / LOG_DIRECTORY
 DAMAGES = ("overwritten", "zeroed", "cut inside", "cut off")
@@ -88,7 +87,7 @@ async def held_by_two_of_three(c: Cluster) -> tuple[str, str, str]:
 
 def three_entries() -> MemoryDisk:
     disk = MemoryDisk()
-    journal = Journal.open(LOG, disk=disk)
+    journal = WriteAheadLog.open(LOG, disk=disk)
     journal.setCurrentTerm(2, "n2")
     for index in (1, 2, 3):
         journal.add(b"entry %d, with some more bytes" % index, index, 2)
@@ -102,21 +101,21 @@ def three_entries() -> MemoryDisk:
 )
 def test_a_start_sets_the_floor_wherever_the_start_before_it_died(how: str, index: int) -> None:
     counted = damaged(three_entries(), how)
-    assert Journal.open(LOG, disk=counted).vote_floor == (2, index)
-    assert Journal.open(LOG, disk=counted.after_power_cut()).vote_floor == (2, index)
+    assert WriteAheadLog.open(LOG, disk=counted).vote_floor == (2, index)
+    assert WriteAheadLog.open(LOG, disk=counted.after_power_cut()).vote_floor == (2, index)
     for operation in range(1, counted.operations + 1):
         for death in DEATHS:
             disk = damaged(three_entries(), how)
             disk.die_at, disk.death = operation, death
             with pytest.raises(Died):
-                Journal.open(LOG, disk=disk)
+                WriteAheadLog.open(LOG, disk=disk)
             for left in (disk.after_kill(), disk.after_power_cut()):
-                assert Journal.open(LOG, disk=left).vote_floor in ((2, index), (2, END_OF_TERM))
+                assert WriteAheadLog.open(LOG, disk=left).vote_floor in ((2, index), (2, END_OF_TERM))
 
 
 @pytest.mark.parametrize("how", ["overwritten", "zeroed", "cut inside"])
 def test_damage_sets_the_floor_when_a_power_cut_has_lost_the_high_water_mark(how: str) -> None:
-    assert Journal.open(LOG, disk=damaged(three_entries().after_power_cut(), how)).vote_floor == (2, END_OF_TERM)
+    assert WriteAheadLog.open(LOG, disk=damaged(three_entries().after_power_cut(), how)).vote_floor == (2, END_OF_TERM)
 
 
 def test_a_journal_cut_at_any_length_has_a_floor() -> None:
@@ -124,26 +123,26 @@ def test_a_journal_cut_at_any_length_has_a_floor() -> None:
     path = newest_segment(whole)
     for size in range(SEGMENT_HEADER.size, len(whole[path])):
         disk = MemoryDisk.holding({**whole, path: whole[path][:size]})
-        assert Journal.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
+        assert WriteAheadLog.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
 
 
 def test_a_whole_journal_has_no_floor_whatever_became_of_its_high_water_mark() -> None:
     whole = three_entries().contents()
     without = {path: data for path, data in whole.items() if path.name != HIGH_WATER_NAME}
     for contents in (whole, without, {**whole, LOG / HIGH_WATER_NAME: b"\xff" * 44}):
-        assert Journal.open(LOG, disk=MemoryDisk.holding(contents)).vote_floor is None
-    assert Journal.open(LOG, disk=three_entries().after_power_cut()).vote_floor is None
+        assert WriteAheadLog.open(LOG, disk=MemoryDisk.holding(contents)).vote_floor is None
+    assert WriteAheadLog.open(LOG, disk=three_entries().after_power_cut()).vote_floor is None
 
 
 def test_an_unreadable_floor_is_the_end_of_the_term() -> None:
     disk = MemoryDisk.holding({**three_entries().contents(), LOG / FLOOR_NAME: b"ringfl"})
-    assert Journal.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
+    assert WriteAheadLog.open(LOG, disk=disk).vote_floor == (2, END_OF_TERM)
 
 
 def test_the_floor_stays_on_disk_until_the_entries_that_reach_it_are_durable() -> None:
     for operation in range(1, 10):
         disk = damaged(three_entries(), "zeroed")
-        journal = Journal.open(LOG, disk=disk)
+        journal = WriteAheadLog.open(LOG, disk=disk)
         journal.add(b"sent again", 3, 2)
         journal.lower_vote_floor(None)
         assert journal.vote_floor is None
@@ -151,15 +150,15 @@ def test_the_floor_stays_on_disk_until_the_entries_that_reach_it_are_durable() -
         try:
             journal.sync()
         except Died:
-            again = Journal.open(LOG, disk=disk.after_power_cut())
+            again = WriteAheadLog.open(LOG, disk=disk.after_power_cut())
             assert again.last_index == 3 or again.vote_floor == (2, 3)
         else:
-            assert Journal.open(LOG, disk=disk.after_power_cut()).vote_floor is None
+            assert WriteAheadLog.open(LOG, disk=disk.after_power_cut()).vote_floor is None
 
 
 def test_a_write_costs_one_sync() -> None:
     disk = three_entries()
-    journal = Journal.open(LOG, disk=disk)
+    journal = WriteAheadLog.open(LOG, disk=disk)
     disk.log.clear()
     journal.add(b"one more", 4, 2)
     journal.sync()
@@ -168,11 +167,11 @@ def test_a_write_costs_one_sync() -> None:
 
 def test_a_journal_that_ends_before_a_committed_change_of_the_voters_is_refused() -> None:
     disk = three_entries()
-    journal = Journal.open(LOG, disk=disk)
-    journal.keep_change(3)
+    journal = WriteAheadLog.open(LOG, disk=disk)
+    journal.persist_change_commit(3)
     journal.sync()
-    with pytest.raises(JournalDamaged, match="though it was synced up to"):
-        Journal.open(LOG, disk=damaged(disk, "cut off"))
+    with pytest.raises(WalDamaged, match="though it was synced up to"):
+        WriteAheadLog.open(LOG, disk=damaged(disk, "cut off"))
 
 
 # The cluster
@@ -210,7 +209,7 @@ async def test_a_request_for_a_vote_below_the_floor_is_refused_without_a_pre_vot
         await c.start(victim, lagging)
         await asyncio.sleep(0.1)
         c.network.keep_sent = True
-        term, index = c.nodes[lagging]._log.last_entry()
+        term, index = c.nodes[lagging].log.last_entry()
         c.nodes[victim].inbox.on_messages(lagging, [RequestVote(term + 1, index, term, True)])
         await asyncio.sleep(0.1)
         assert c.nodes[victim].status().epoch.number == term + 1
@@ -383,7 +382,7 @@ async def test_a_voter_whose_admission_the_others_have_not_applied_is_waited_for
         await c.until(lambda: standing(c, "n3") == "member")
         await asyncio.sleep(0.05)
         assert isinstance(await c.nodes[leader].propose(note("b"), deadline_s=1), Done)
-        assert c.nodes[other].footing.roll.voters() == ["n1", "n2"]
+        assert c.nodes[other].voter_set.voters() == ["n1", "n2"]
         c.kill("n3")
         c.kill(other)
         strike(c, leader, "cut off")
@@ -391,6 +390,6 @@ async def test_a_voter_whose_admission_the_others_have_not_applied_is_waited_for
         c.network.tamper = None
         await c.start(leader, other)
         await stays_leaderless(c)
-        assert c.nodes[leader].footing.roll.voters() == ["n1", "n2"]
+        assert c.nodes[leader].voter_set.voters() == ["n1", "n2"]
         await c.start("n3")
         await recovers(c, "a", "b")

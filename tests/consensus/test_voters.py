@@ -4,73 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.config_changes import Changes
-from ringraft.consensus.core.messages import Append, Chunk, ChunkTaken, Introduce, Message, Vote
+from ringraft.consensus.core.config_changes import ConfigChanges
+from ringraft.consensus.core.messages import Append, Chunk, ChunkAck, Introduce, Message, Vote
 from ringraft.consensus.opening import VoterRemoved
-from ringraft.consensus.snapshot.send import PATIENCE_S
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.snapshot.send import STALL_TIMEOUT_S
+from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.voter_changes import CatchUp
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.encoding.versions import SINCE
-from ringraft.state.model import COMMAND_VERSION, Command, Done, Outcome, Rejected
+from ringraft.state.model import COMMAND_VERSION, Command, Done, Rejected
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
-
-Scenario = Callable[..., Coroutine[Any, Any, None]]
-
-
-def virtual(scenario: Scenario) -> Callable[..., None]:
-    def test(*args: Any, **kwargs: Any) -> None:
-        run(scenario(*args, **kwargs))
-
-    test.__name__ = scenario.__name__
-    test.__doc__ = scenario.__doc__
-    test.pytestmark = getattr(scenario, "pytestmark", [])  # type: ignore[attr-defined]
-    return test
-
-
-def standing(c: Cluster, name: str) -> str:
-    return c.nodes[name].status().standing
-
-
-async def change(c: Cluster, make: Callable[[int], Any], *, limit_s: float = 10.0) -> Outcome:
-    """Have the leader enter a change decided on its present table, until it is applied or refused for good."""
-    end_s = c.loop.time() + limit_s
-    while True:
-        assert c.loop.time() < end_s, "the change was not entered in time"
-        leader = await c.leader()
-        op = make(c.states[leader].voter_table.changed_index)
-        try:
-            outcome = await c.nodes[leader].propose(Command(op), deadline_s=2.0)
-        except ProposalError:
-            continue
-        if isinstance(outcome, Done) or "try again" not in outcome.detail:
-            return outcome
-        await asyncio.sleep(0.05)
-
-
-async def admitted(c: Cluster, name: str, limit_s: float = 10.0) -> None:
-    def is_in() -> bool:
-        if name not in c.nodes or standing(c, name) != "member":
-            return False
-        return all(
-            (record := state.voter_table.voters.get(name)) is not None
-            and record.is_voter
-            and record.data_id == c.data_ids[name]
-            for state in c.states.values()
-        )
-
-    await c.until(is_in, limit_s)
-
+from tests.consensus.support import add, admitted, change, standing, virtual
 
 # Founding
 
@@ -276,9 +228,9 @@ async def test_an_unreadable_seat_refuses_the_directory() -> None:
         c.kill("n3")
         file = c.disks["n3"].open(DIRECTORY / "log" / "seat")
         file.pwrite(b"\xff", 9)
-        with pytest.raises(JournalDamaged, match="seat"):
+        with pytest.raises(WalDamaged, match="seat"):
             await c.start("n3")
-        del c.nodes["n3"], c.states["n3"]
+        del c.consensus["n3"], c.states["n3"]
 
 
 @virtual
@@ -312,12 +264,6 @@ async def join(c: Cluster, name: str) -> None:
     await admitted(c, name)
 
 
-def add(c: Cluster, name: str) -> None:
-    """A machine with an empty directory; nobody configured it."""
-    c.names.append(name)
-    c.wipe_new(name)
-
-
 async def leave(c: Cluster, name: str) -> None:
     if await c.leader() == name:
         await c.nodes[name].transfer(None, deadline_s=2.0)
@@ -345,7 +291,7 @@ async def test_a_voter_joins_a_running_cluster_and_another_leaves() -> None:
         await c.write("two of three")
         with pytest.raises(VoterRemoved, match="removed"):
             await c.start("n1")
-        del c.nodes["n1"], c.states["n1"]
+        del c.consensus["n1"], c.states["n1"]
 
 
 @virtual
@@ -487,7 +433,7 @@ def test_a_round_is_the_way_to_where_the_log_ended_when_it_began() -> None:
 
 
 def test_of_two_changes_in_a_log_the_older_one_is_committed() -> None:
-    changes = Changes()
+    changes = ConfigChanges()
     assert changes.add(5) == 0
     changes.cut(5)
     assert (changes.newest, changes.before) == (0, 0)
@@ -517,8 +463,8 @@ async def test_a_change_that_a_snapshot_wiped_out_proves_nothing() -> None:
         await c.converged()
         assert c.states[old].restored == 1
         assert "n9" not in c.states[old].voter_table.voters
-        log = c.nodes[old]._log
-        assert not log.has_change_under_way()
+        log = c.nodes[old].log
+        assert not log.has_pending_change()
         assert log._changes.newest <= log.applied_index()
         with pytest.raises(ProposalError):
             await lost
@@ -532,7 +478,7 @@ async def test_a_learner_removed_while_it_takes_a_snapshot_does_not_stop_the_lea
         late: list[Message] = []
 
         def hold(source: str, _target: str, message: Message) -> bool:
-            if source == "n4" and isinstance(message, ChunkTaken) and message.installed:
+            if source == "n4" and isinstance(message, ChunkAck) and message.installed:
                 late.append(message)
                 return False
             return True
@@ -556,8 +502,8 @@ async def test_a_snapshot_from_whom_this_node_neither_knows_nor_reaches_stops_no
     async with cluster(3) as c:
         await c.write("a")
         node = c.nodes[next(name for name in c.names if name != c.leader_now())]
-        node.inbox.on_messages("n9", [node._roll.introduction("n9", has_log=True)])
-        node.inbox.on_messages("n9", [Chunk(node._log.term() + 1, 100, 1, 1, 0, False, b"x")])
+        node.inbox.on_messages("n9", [node.voter_set.introduction("n9", has_log=True)])
+        node.inbox.on_messages("n9", [Chunk(node.log.term() + 1, 100, 1, 1, 0, False, b"x")])
         await c.write("b")
         assert not c.failures and await c.converged() == ["a", "b"]
 
@@ -568,13 +514,13 @@ async def test_who_is_removed_just_when_the_log_has_forgotten_what_it_lacks_is_t
         for number in range(100):
             await c.write(f"w{number}")
         leader = await c.leader()
-        log = c.nodes[leader]._log
+        log = c.nodes[leader].log
         behind = next(name for name in c.names if name != leader)
         assert log.first_index() > 40
         # As it is from the moment that the log forgets until the next heartbeat.
         log.progress[behind].next_index = log.first_index() - 20
         c.network.keep_sent = True
-        log._followers.part_with(behind)
+        log._followers.remove_follower(behind)
         assert not [message for _, target, message in c.network.sent if target == behind]
 
 
@@ -618,8 +564,8 @@ async def test_a_snapshot_is_sent_no_more_to_whom_the_cluster_removed() -> None:
         await c.until(lambda: firsts)
         assert isinstance(await change(c, lambda basis: RemoveVoter("n4", basis)), Done)
         sent = len(firsts)
-        assert c.nodes[await c.leader()]._log.is_linked("n4")
-        await asyncio.sleep(3 * PATIENCE_S)
+        assert c.nodes[await c.leader()].log.is_linked("n4")
+        await asyncio.sleep(3 * STALL_TIMEOUT_S)
         assert len(firsts) == sent
 
 
@@ -631,7 +577,7 @@ async def test_a_learner_that_is_removed_before_its_admission_ends() -> None:
         add(c, "n4")
         await c.start("n4")
         for node in c.nodes.values():
-            node._enrolment._catch_up.has_caught_up = lambda *_: False  # type: ignore[method-assign]
+            node._membership._catch_up.has_caught_up = lambda *_: False  # type: ignore[method-assign]
         assert isinstance(await change(c, lambda basis: AddLearner("n4", "n4:1", basis)), Done)
         await c.until(lambda: "n4" in c.states["n4"].voter_table.voters)
         assert standing(c, "n4") == "learner"
@@ -649,11 +595,11 @@ async def test_the_removal_of_an_earlier_life_ends_no_directory_that_joins() -> 
         await c.write("a")
         add(c, "n4")
         await c.start("n4")
-        roll, other = c.nodes["n4"]._roll, c.nodes["n1"]._roll
+        voter_set, other = c.nodes["n4"].voter_set, c.nodes["n1"].voter_set
         earlier = replace(other.table.voters["n1"], node_id="n4", data_id="earlier")
-        roll.take_table(other.table._replace(voters={**other.table.voters, "n4": earlier}), 5)
+        voter_set.adopt_table(other.table._replace(voters={**other.table.voters, "n4": earlier}), 5)
         assert standing(c, "n4") == "learner"
-        roll.heard("n1", other.introduction("n4", has_log=True)._replace(applied_index=9))
+        voter_set.on_introduction("n1", other.introduction("n4", has_log=True)._replace(applied_index=9))
         assert standing(c, "n4") == "learner"
 
 
@@ -665,13 +611,13 @@ async def test_a_candidate_whose_voters_change_stands_no_more() -> None:
         await c.converged()
         name = next(name for name in c.names if name != c.leader_now())
         node = c.nodes[name]
-        log, roll = node._log, node._roll
+        log, voter_set = node.log, node.voter_set
         log._election.take_over(log.term() + 1)
-        log.stand_now()
+        log.campaign_now()
         log.tick()
         assert log.role() is Role.CANDIDATE
-        others = {other: record for other, record in roll.table.voters.items() if other != c.leader_now()}
-        roll.take_table(roll.table._replace(voters=others, changed_index=roll.index), roll.index)
+        others = {other: record for other, record in voter_set.table.voters.items() if other != c.leader_now()}
+        voter_set.adopt_table(voter_set.table._replace(voters=others, changed_index=voter_set.index), voter_set.index)
         log.follow()
         assert log.role() is Role.FOLLOWER
         for other in others.keys() - {name}:

@@ -10,8 +10,8 @@ from ringraft.base.datadir import DataDirectory, Identity
 from ringraft.consensus.core.log import CHANGE, ENTRY
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.voter_status import Seat, Standing, write_seat
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, write_voter_status
+from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.state.commands import Add, Begin, FormVoters
 from ringraft.state.encoding.codec import encode_entry
 from ringraft.state.model import Command, Entry, Epoch, NewItem
@@ -30,7 +30,7 @@ def data_dir(tmp_path: Path) -> Path:
     path = tmp_path / "n1"
     directory = DataDirectory.open(path)
     directory.save(Identity("c-1", "n1", "d" * 32, 4))
-    journal = Journal.open(path / LOG_DIRECTORY)
+    journal = WriteAheadLog.open(path / LOG_DIRECTORY)
     journal.setCurrentTerm(5, "n2")
     founders = tuple(VoterRecord(name, f"{name}:1", is_voter=True) for name in ("n1", "n2", "n3"))
     commands = [
@@ -44,7 +44,7 @@ def data_dir(tmp_path: Path) -> Path:
         journal.add(command, index, 3)
     journal.setRaftCommitIndex(3)
     journal.close()
-    write_seat(LOCAL_DISK, path / LOG_DIRECTORY, Seat(Standing.MEMBER, 0, "f"))
+    write_voter_status(LOCAL_DISK, path / LOG_DIRECTORY, PersistedStatus(VoterState.MEMBER, 0, "f"))
     (path / "state.db").write_bytes(b"the archive")
     directory.close()
     return path

@@ -9,8 +9,8 @@ import pytest
 from ringraft.base.datadir import DataDirectory, Identity
 from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status
+from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.rescue.emptying import empty_log, find_damage
 from ringraft.rescue.founding import RescueRefused
 from tests.rescue.deaths import dying_after
@@ -47,13 +47,13 @@ def test_the_damaged_log_goes_aside_and_the_rest_stays(data_dir: Path) -> None:
     assert {path.name: path.read_bytes() for path in (kept / LOG_DIRECTORY).iterdir()} | {
         "seat": before["seat"]
     } == before
-    assert read_seat(LOCAL_DISK, data_dir / LOG_DIRECTORY) == Seat(Standing.LEARNER, 0, "f", 5)
+    assert read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY) == PersistedStatus(VoterState.LEARNER, 0, "f", 5)
     assert (data_dir / "state.db").read_bytes() == b"the archive"
     now = identity_in(data_dir)
     assert now is not None
     assert (now.cluster_id, now.node_id, now.incarnation) == ("c-1", "n1", 4)
     assert now.data_id != "d" * 32
-    empty = Journal.open(data_dir / LOG_DIRECTORY)
+    empty = WriteAheadLog.open(data_dir / LOG_DIRECTORY)
     assert len(empty) == 0
     empty.close()
 
@@ -66,4 +66,4 @@ def test_after_a_death_half_way_it_does_not_vote_and_can_be_ended(data_dir: Path
     assert find_damage(data_dir).told, "no node starts on it"
     empty_log(data_dir)
     assert [path.name for path in (data_dir / LOG_DIRECTORY).iterdir()] == ["seat"]
-    assert read_seat(LOCAL_DISK, data_dir / LOG_DIRECTORY).standing == Standing.LEARNER
+    assert read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY).standing == VoterState.LEARNER

@@ -9,9 +9,9 @@ import pytest
 
 from ringraft.base.datadir import DataDirectory, StartRefused
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.snapshot.store import SnapshotStore
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.voter_status import Seat, Standing, read_seat
+from ringraft.consensus.storage.snapshot_store import SnapshotStore
+from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status
 from ringraft.rescue.founding import RescueRefused
 from ringraft.rescue.recover import Found, Stopped
 from ringraft.state.commands import founding_id
@@ -46,8 +46,8 @@ def test_everything_on_the_disk_is_kept_and_the_node_is_alone(data_dir: Path) ->
     identity = json.loads((data_dir / "cluster.json").read_text())
     assert (identity["cluster_id"], identity["incarnation"]) == ("c-1", 5)
     assert identity["data_id"] == machine.tables.voters["n1"].data_id != "d" * 32
-    seat = read_seat(LOCAL_DISK, data_dir / LOG_DIRECTORY)
-    assert seat == Seat(Standing.MEMBER, 1005, machine.tables.formation_id)
+    seat = read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
+    assert seat == PersistedStatus(VoterState.MEMBER, 1005, machine.tables.formation_id)
     before = found_before.formation_id
     assert machine.tables.formation_id != before
     assert founding_id(machine.tables.formation_id) == founding_id(before), "workers know it by this"

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
-from ringraft.consensus.snapshot.store import SnapshotStore
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.snapshot_store import SnapshotStore
+from ringraft.consensus.storage.wal import WriteAheadLog
 from ringraft.rescue.file import FORMAT_VERSION, BackupDamaged, Head, Writer
 from ringraft.rescue.founding import INDEX_MAX, RescueRefused, refound
 from ringraft.rescue.restore import Restored, restore
@@ -60,7 +60,7 @@ def restored(path: Path, data_dir: Path, node_id: str = "n1", **options: object)
 def state_in(data_dir: Path) -> StateMachine:
     snapshot = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY).latest()
     assert snapshot is not None
-    journal = Journal.open(data_dir / LOG_DIRECTORY, snapshot=snapshot.base)
+    journal = WriteAheadLog.open(data_dir / LOG_DIRECTORY, snapshot=snapshot.base)
     assert (journal.first_index, journal.last_index) == (snapshot.index - 1, snapshot.index)
     journal.close()
     return StateMachine.restore(snapshot.chunks(), strict=True)

@@ -18,7 +18,7 @@ import pytest
 from cryptography import x509
 
 from ringraft.client import Client
-from ringraft.consensus.transport.handshake import OWN
+from ringraft.consensus.transport.handshake import SUPPORTED_VERSIONS
 from ringraft.consensus.transport.peers import PATH
 from ringraft.tls.channel import TlsChannel, trusting
 from ringraft.tls.contexts import Contexts, Files
@@ -177,7 +177,7 @@ async def greet(secured: Secured, channel: TlsChannel, says: str) -> object:
         connecting = session.ws_connect(url, **channel.towards("n1"))
         async with asyncio.timeout(10), connecting as connection:
             status = secured.cluster.get("n1", "/status").ok()
-            hello = {**OWN.greeting(), "cluster": status["cluster_id"], "from": says, "to": "n1"}
+            hello = {**SUPPORTED_VERSIONS.greeting(), "cluster": status["cluster_id"], "from": says, "to": "n1"}
             await connection.send_bytes(msgpack.packb({**hello, "address": "127.0.0.1:1", "nonce": b"n" * 16}))
             answer = msgpack.unpackb(await connection.receive_bytes())
             if "refused" in answer:

@@ -16,7 +16,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Field, Integer
-from ringraft.consensus.base import Logged, Made, Unavailable
+from ringraft.consensus.base import LoggedEntry, SnapshotInfo, Unavailable
 from ringraft.replica.replica import WaitersFull
 from ringraft.state.commands import Add
 from ringraft.state.encoding.versions import TAGS
@@ -118,7 +118,7 @@ async def raft_log(call: Call) -> Reply:
     )
 
 
-def entry_view(logged: Logged) -> dict[str, Any]:
+def entry_view(logged: LoggedEntry) -> dict[str, Any]:
     """An entry as people read it: what was asked and of which item or node, not the data itself."""
     entry = logged.entry
     view: dict[str, Any] = {"index": logged.index, "term": logged.term, "bytes": logged.size_bytes}
@@ -163,12 +163,12 @@ async def raft_snapshot(call: Call) -> Reply:
     return Reply({"node_id": call.service.node_id, "index": made.index, "bytes": made.size_bytes, "ms": made.took_ms})
 
 
-async def _make_snapshot(consensus: Any) -> Made:
-    made: Made = await consensus.snapshot()
+async def _make_snapshot(consensus: Any) -> SnapshotInfo:
+    made: SnapshotInfo = await consensus.snapshot()
     return made
 
 
-async def _snapshot_once(call: Call) -> Made:
+async def _snapshot_once(call: Call) -> SnapshotInfo:
     known = call.service.snapshots
     name = (call.principal.name, call.key or "")
     making = known.get(name) if call.key is not None else None

@@ -20,7 +20,7 @@ from ringraft.api.server.verbs import Submission
 from ringraft.auth.node_signature import NodeSigner, ReplayGuard
 from ringraft.auth.principals import ADMIN, Credentials, HostRule, Principal, host_names
 from ringraft.auth.problems import LeaderHint, Problem
-from ringraft.consensus.base import Made, Status
+from ringraft.consensus.base import SnapshotInfo, Status
 from ringraft.state.model import Limits
 from ringraft.state.records import TokenRecord
 from ringraft.state.tables import Tables
@@ -56,7 +56,7 @@ class Service:
             host_names([*own, socket.gethostname(), *settings.cluster.voters.values(), *settings.cluster.join])
         )
         self.event_readers = 0
-        self.snapshots: dict[tuple[str, str], asyncio.Future[Made]] = {}
+        self.snapshots: dict[tuple[str, str], asyncio.Future[SnapshotInfo]] = {}
         """Those that were asked for with a key, by principal and key."""
         self.is_backing_up = False
         """Somebody reads a backup: it keeps what changes meanwhile in memory, so one at a time."""

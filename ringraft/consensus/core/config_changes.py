@@ -15,12 +15,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost, LogStore, Timing
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, LogStore, Timing
 from ringraft.consensus.core.safety import LogRecord, Progress
 
 
 @dataclass(slots=True)
-class Changes:
+class ConfigChanges:
     """The indexes of the last two membership changes in the log. Older ones are always committed."""
 
     newest: int = 0
@@ -48,24 +48,30 @@ class Leader(Protocol):
     def commit_index(self) -> int: ...
     def is_alone(self) -> bool: ...
     def commit_to(self, index: int) -> None: ...
-    def when_kept(self, act: Callable[[], None]) -> None: ...
-    def hand_over(self, peer_id: str) -> None: ...
+    def when_durable(self, act: Callable[[], None]) -> None: ...
+    def transfer_to(self, peer_id: str) -> None: ...
 
 
 class CommitGate:
     """Holds the commit index before a membership change until a remaining voter has recorded the commit durably."""
 
     def __init__(
-        self, log: Leader, changes: Changes, journal: LogStore, electorate: Electorate, host: LogHost, timing: Timing
+        self,
+        log: Leader,
+        changes: ConfigChanges,
+        wal: LogStore,
+        configuration: Configuration,
+        host: LogHost,
+        timing: Timing,
     ) -> None:
         self._log = log
         self._changes = changes
-        self._journal = journal
-        self._electorate = electorate
+        self._wal = wal
+        self._configuration = configuration
         self._host = host
         self._timing = timing
         self._noted_index = 0
-        self._hands_over_at_s = 0.0
+        self._next_transfer_s = 0.0
 
     def passable(self, held_index: int, now_s: float) -> int:
         """The highest index that the leader may commit now, given that a majority has the log up to ``held_index``."""
@@ -75,24 +81,24 @@ class CommitGate:
         # Entries of an earlier term are never committed by counting replicas.
         if self._noted_index < change and self._record(held_index)[2] == log.term():
             if not log.is_alone() and self._host.is_own_removal(self._record(change)[0]):
-                self._hand_over(now_s)
+                self._transfer_to(now_s)
             else:
                 self._noted_index = held_index
-                self._journal.keep_change(held_index)
-                log.when_kept(lambda: log.commit_to(held_index))
+                self._wal.persist_change_commit(held_index)
+                log.when_durable(lambda: log.commit_to(held_index))
         return change - 1
 
     def _record(self, index: int) -> LogRecord:
-        record: LogRecord = self._journal[index - self._journal[0][1]]
+        record: LogRecord = self._wal[index - self._wal[0][1]]
         return record
 
-    def _hand_over(self, now_s: float) -> None:
+    def _transfer_to(self, now_s: float) -> None:
         """Transfer leadership to at most one voter per election timeout. Two targets would split the vote."""
         heard_s = {
             peer_id: progress.last_contact_s or 0.0
             for peer_id, progress in self._log.progress.items()
-            if self._electorate.counts(peer_id) and progress.match_index == self._log.last_index()
+            if self._configuration.counts(peer_id) and progress.match_index == self._log.last_index()
         }
-        if heard_s and now_s >= self._hands_over_at_s:
-            self._hands_over_at_s = now_s + self._timing.election_min_s
-            self._log.hand_over(max(heard_s, key=heard_s.__getitem__))
+        if heard_s and now_s >= self._next_transfer_s:
+            self._next_transfer_s = now_s + self._timing.election_min_s
+            self._log.transfer_to(max(heard_s, key=heard_s.__getitem__))

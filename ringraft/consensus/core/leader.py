@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from ringraft.consensus.core.messages import Append, Appended, encode
-from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost, LogStore
-from ringraft.consensus.core.safety import LogRecord, Mode, Progress, Value, agreed, quorum_size
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost, LogStore
+from ringraft.consensus.core.safety import LogRecord, Mode, Progress, Value, quorum_size, quorum_value
 
 APPEND_BYTES_MAX = 1024 * 1024
 """The target size of an AppendEntries message. A larger entry is sent alone."""
-APPEND_BYTES_ON_WAY_MAX = 8 * APPEND_BYTES_MAX
+APPEND_BYTES_IN_FLIGHT_MAX = 8 * APPEND_BYTES_MAX
 """The limit on unacknowledged bytes per follower. More would overflow the link's send queue."""
 COMMIT_NOTICE_S = 0.005
 """The delay before a new commit index is sent by itself. An entry that follows sooner carries it instead."""
@@ -41,16 +41,16 @@ class Leader(Protocol):
 class Followers:
     """The replication state of all followers. Meaningful only while this node is the leader."""
 
-    def __init__(self, *, leader: Leader, electorate: Electorate, journal: LogStore, host: LogHost) -> None:
+    def __init__(self, *, leader: Leader, configuration: Configuration, wal: LogStore, host: LogHost) -> None:
         self.progress: dict[str, Progress] = {}
         self.round = 0
         """The number of read-index rounds that the leader has started in this term."""
         self.notice_s = math.inf
         """When to send a commit index that no entry has carried yet."""
         self._leader = leader
-        self._electorate = electorate
-        self._quorum = quorum_size(electorate.voters())
-        self._journal = journal
+        self._configuration = configuration
+        self._quorum = quorum_size(configuration.voters())
+        self._wal = wal
         self._host = host
         self._frames: dict[tuple[int, int, int, int, int], bytes] = {}
 
@@ -67,10 +67,10 @@ class Followers:
 
     def follow(self, peer_ids: Iterable[str], *, leads: bool) -> None:
         """Adopt a new configuration: replicate to ``peer_ids`` and recompute the quorum."""
-        self._quorum = quorum_size(self._electorate.voters())
+        self._quorum = quorum_size(self._configuration.voters())
         for peer_id in sorted(self.progress.keys() - set(peer_ids)):
             if leads:
-                self.part_with(peer_id)
+                self.remove_follower(peer_id)
             else:
                 # Left over from an earlier term as leader. This node must not send as the leader of this term.
                 del self.progress[peer_id]
@@ -80,13 +80,13 @@ class Followers:
 
     def reached(self, own: Value, of: Callable[[Progress], Value]) -> Value:
         """The highest value that a majority of voters has reached, given this node's ``own`` and each follower's."""
-        counts = self._electorate.counts
+        counts = self._configuration.counts
         values = [of(progress) for peer_id, progress in self.progress.items() if counts(peer_id)]
-        if self._electorate.may_stand():
+        if self._configuration.may_campaign():
             values.append(own)
-        return agreed(values, self._quorum)
+        return quorum_value(values, self._quorum)
 
-    def part_with(self, peer_id: str) -> None:
+    def remove_follower(self, peer_id: str) -> None:
         """Stop replicating to a removed follower, after sending it the commit index that covers its removal."""
         progress = self.progress.pop(peer_id, None)
         if progress is None or progress.next_index <= self._leader.first_index():
@@ -107,7 +107,7 @@ class Followers:
         progress = self.progress[peer_id]
         progress.round = max(progress.round, answer.round)
         was_probe = progress.mode is Mode.PROBE
-        progress.answered(answer, self._journal)
+        progress.answered(answer, self._wal)
         if was_probe or progress.mode is not Mode.STREAM or progress.next_index <= self._leader.last_index():
             self._send_to(peer_id, heartbeat=False)
 
@@ -123,8 +123,8 @@ class Followers:
     def note_commit(self, now_s: float) -> None:
         """Schedule a commit notice if a follower has not been sent the current commit index."""
         if self.notice_s > now_s + COMMIT_NOTICE_S:
-            told = min((p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM), default=math.inf)
-            if self._leader.commit_index() > told:
+            sent_index = min((p.commit_sent for p in self.progress.values() if p.mode is Mode.STREAM), default=math.inf)
+            if self._leader.commit_index() > sent_index:
                 self.notice_s = now_s + COMMIT_NOTICE_S
 
     def send(self, *, heartbeat: bool) -> None:
@@ -152,7 +152,7 @@ class Followers:
                 self._send_entries(peer_id, progress, progress.next_index, limit=0)
             return
         sent = False
-        while progress.next_index <= leader.last_index() and progress.bytes_on_way < APPEND_BYTES_ON_WAY_MAX:
+        while progress.next_index <= leader.last_index() and progress.bytes_in_flight < APPEND_BYTES_IN_FLIGHT_MAX:
             progress.next_index += self._send_entries(peer_id, progress, progress.next_index, limit=APPEND_BYTES_MAX)
             sent = True
         if not sent and (heartbeat or progress.commit_sent < min(leader.commit_index(), progress.next_index - 1)):
@@ -165,8 +165,8 @@ class Followers:
         count = 0
         if limit:
             size, position = 0, next_index - first
-            while position + count < len(self._journal):
-                size += len(self._journal[position + count][0]) + ENTRY_OVERHEAD_BYTES
+            while position + count < len(self._wal):
+                size += len(self._wal[position + count][0]) + ENTRY_OVERHEAD_BYTES
                 if count and size > limit:
                     break
                 count += 1
@@ -175,9 +175,9 @@ class Followers:
         frame = self._frames.get(key)
         if frame is None:
             position = next_index - first
-            records: list[LogRecord] = self._journal[position : position + count]
+            records: list[LogRecord] = self._wal[position : position + count]
             entries = tuple((entry_term, command) for command, _, entry_term in records)
-            prev_term = self._journal[position - 1][2]
+            prev_term = self._wal[position - 1][2]
             frame = encode(Append(term, next_index - 1, prev_term, commit_index, entries, self.round))
             self._frames[key] = frame
         progress.commit_sent = commit_index

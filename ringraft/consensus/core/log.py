@@ -29,9 +29,8 @@ from pysyncobj.node import Node
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Role
-from ringraft.consensus.core.config_changes import Changes, CommitGate
-from ringraft.consensus.core.follower import Intake
-from ringraft.consensus.core.held_acks import Promises
+from ringraft.consensus.core.config_changes import CommitGate, ConfigChanges
+from ringraft.consensus.core.follower import AppendHandler, HeldAcks
 from ringraft.consensus.core.leader import Followers
 from ringraft.consensus.core.messages import (
     Append,
@@ -44,11 +43,18 @@ from ringraft.consensus.core.messages import (
     Vote,
     encode,
 )
-from ringraft.consensus.core.prevote import Election
-from ringraft.consensus.core.pysyncobj_adapter import Ambient, BareSyncObj, Electorate, LogHost, LogStore, Peer, Timing
+from ringraft.consensus.core.prevote import Election, TransferCheck
+from ringraft.consensus.core.pysyncobj_adapter import (
+    BareSyncObj,
+    Configuration,
+    LibraryClock,
+    LogHost,
+    LogStore,
+    Peer,
+    Timing,
+)
 from ringraft.consensus.core.safety import LogRecord, Progress, SafetyViolation
-from ringraft.consensus.core.takeover import Takeover
-from ringraft.consensus.snapshot.store import Base
+from ringraft.consensus.storage.snapshot_store import Base
 
 logger = logging.getLogger(__name__)
 
@@ -72,8 +78,8 @@ class RaftLog(BareSyncObj):
         self,
         *,
         node_id: str,
-        electorate: Electorate,
-        journal: LogStore,
+        configuration: Configuration,
+        wal: LogStore,
         timing: Timing,
         clock: Clock,
         rng: random.Random,
@@ -86,31 +92,33 @@ class RaftLog(BareSyncObj):
         self._rng = rng
         self._host = host
         self._timing = timing
-        self._election = Election(log=self, electorate=electorate, host=host, clock=clock, live_s=timing.election_min_s)
-        self._takeover = Takeover(
-            node_id=node_id, electorate=electorate, host=host, clock=clock, patience_s=timing.election_min_s
+        self._election = Election(
+            log=self, configuration=configuration, host=host, clock=clock, live_s=timing.election_min_s
         )
-        self._intake = Intake(log=self, journal=journal, host=host)
-        self._electorate = electorate
-        self._nodes = {peer_id: Peer(peer_id) for peer_id in electorate.addresses()}
-        self._promises = Promises(journal, host)
-        self._agreed_index = 0
+        self._transfer_check = TransferCheck(
+            node_id=node_id, configuration=configuration, host=host, clock=clock, patience_s=timing.election_min_s
+        )
+        self._appends = AppendHandler(log=self, wal=wal, host=host)
+        self._configuration = configuration
+        self._nodes = {peer_id: Peer(peer_id) for peer_id in configuration.addresses()}
+        self._held_acks = HeldAcks(wal, host)
+        self._quorum_index = 0
         """A majority of voters has the log durably up to this index."""
         self._is_slice_over = False
         """The current step has used up its time for applying entries."""
-        self._followers = Followers(leader=self, electorate=electorate, journal=journal, host=host)
+        self._followers = Followers(leader=self, configuration=configuration, wal=wal, host=host)
         self._enter()
-        super().__init__(self_node=Peer(node_id), others=self._others(), timing=timing, journal=journal)
+        super().__init__(self_node=Peer(node_id), others=self._others(), timing=timing, wal=wal)
         # A crash may have lost an unsynced tail that the stored commit index still covers.
-        self._SyncObj__raftCommitIndex: int = min(journal.getRaftCommitIndex(), self.last_index())
+        self._SyncObj__raftCommitIndex: int = min(wal.getRaftCommitIndex(), self.last_index())
         if self.is_alone():
             self._SyncObj__raftElectionDeadline = 0.0
-        self._changes = Changes()
-        self._gate = CommitGate(self, self._changes, journal, electorate, host, timing)
-        self.note_changes(self._journal[:])
+        self._changes = ConfigChanges()
+        self._gate = CommitGate(self, self._changes, wal, configuration, host, timing)
+        self.note_changes(self._wal[:])
 
     def _enter(self) -> None:
-        Ambient.monotonic_s = self._clock.monotonic_s
+        LibraryClock.monotonic_s = self._clock.monotonic_s
 
     # State
 
@@ -122,14 +130,14 @@ class RaftLog(BareSyncObj):
     @property
     def leader_last_index(self) -> int:
         """The leader's last log index, as of its last message."""
-        return self._intake.leader_last_index
+        return self._appends.leader_last_index
 
     @property
     def last_heard_leader_s(self) -> float | None:
         """The monotonic time of the last message from a leader."""
         return self._election.heard_s
 
-    def hears_majority(self) -> bool:
+    def has_quorum(self) -> bool:
         """Whether a majority has responded to this leader within an election timeout."""
         now_s = self._clock.monotonic_s()
         heard_s = self._followers.reached(now_s, lambda progress: progress.last_contact_s or 0.0)
@@ -145,26 +153,26 @@ class RaftLog(BareSyncObj):
 
     def is_alone(self) -> bool:
         """Whether this node is the only voter."""
-        return self._electorate.voters() == [self.node_id]
+        return self._configuration.voters() == [self.node_id]
 
-    def has_change_under_way(self) -> bool:
+    def has_pending_change(self) -> bool:
         """Whether the log holds a membership change that is not applied yet."""
         return self._changes.newest > self.applied_index()
 
     def unapplied_change(self) -> bytes | None:
         """The command of the membership change that is not applied yet, if there is one."""
-        return self.entries(self._changes.newest, 1)[0][0] if self.has_change_under_way() else None
+        return self.entries(self._changes.newest, 1)[0][0] if self.has_pending_change() else None
 
-    def keep_commit_index(self) -> None:
+    def persist_commit_index(self) -> None:
         """Persist the commit index with the next sync, so that a restart applies at least that much."""
-        self._journal.keep_commit_index()
+        self._wal.persist_commit_index()
 
     # Membership
 
     def follow(self) -> None:
         """Adopt a changed voter configuration, for both replication and quorums."""
         self._enter()
-        peer_ids = self._electorate.addresses().keys()
+        peer_ids = self._configuration.addresses().keys()
         # Removed followers are notified before their links close.
         self._followers.follow(peer_ids, leads=self.is_leader())
         for peer_id in sorted(self._nodes.keys() - peer_ids):
@@ -172,17 +180,17 @@ class RaftLog(BareSyncObj):
                 del self._nodes[peer_id]
         for peer_id in peer_ids:
             self._nodes.setdefault(peer_id, Peer(peer_id))
-        if self.vote_with(self._others()) and self.role() is Role.CANDIDATE:
+        if self.set_other_voters(self._others()) and self.role() is Role.CANDIDATE:
             # A snapshot arrived during the election. Votes counted under one configuration are void in another.
             self.resign()
-        self._journal.keep_commit_index()
-        if self.is_leader() and not self._electorate.may_stand():
+        self._wal.persist_commit_index()
+        if self.is_leader() and not self._configuration.may_campaign():
             self.resign()
 
     def _others(self) -> list[Node]:
-        return [self._nodes[voter] for voter in self._electorate.voters() if voter != self.node_id]
+        return [self._nodes[voter] for voter in self._configuration.voters() if voter != self.node_id]
 
-    def begin_anew_with(self, peer_id: str) -> None:
+    def reset_progress(self, peer_id: str) -> None:
         """Forget what a peer has acknowledged, because its data directory or voter state has changed."""
         if self.is_leader() and peer_id in self.progress:
             self._SyncObj__raftMatchIndex[self._nodes[peer_id]] = 0
@@ -191,8 +199,8 @@ class RaftLog(BareSyncObj):
 
     def resign(self) -> None:
         """Become a follower without a leader, because this node was removed or the configuration has changed."""
-        self.follow_nobody()
-        self.wait_anew()
+        self.become_follower()
+        self.reset_election_timer()
 
     def note_changes(self, records: Iterable[LogRecord]) -> None:
         """Record membership changes. A leader proposes one only after the last is applied, so that one is committed."""
@@ -200,9 +208,9 @@ class RaftLog(BareSyncObj):
             if command[:1] == CHANGE:
                 self.commit_to(self._changes.add(index))
 
-    def cut_from(self, index: int) -> None:
+    def truncate_from(self, index: int) -> None:
         """Delete the entries from ``index`` on. None of them may be committed."""
-        self._journal.deleteEntriesFrom(index - self.first_index())
+        self._wal.deleteEntriesFrom(index - self.first_index())
         self._changes.cut(index)
 
     # Inputs
@@ -211,7 +219,7 @@ class RaftLog(BareSyncObj):
         """Fire due timeouts, commit what a majority has, and apply one slice of committed entries."""
         now = self._clock.monotonic_s()
         # Freeze the library's clock. If the deadline passed between two reads, it would campaign without a pre-vote.
-        Ambient.monotonic_s = lambda: now
+        LibraryClock.monotonic_s = lambda: now
         self._is_slice_over = False
         if not self.is_leader() and self._SyncObj__raftElectionDeadline <= now:
             if self.is_behind():
@@ -234,7 +242,7 @@ class RaftLog(BareSyncObj):
         if now - self._SyncObj__startTime > self._SyncObj__numOneSecondDumps:
             return True
         if self.is_leader():
-            return self.may_commit() or self._SyncObj__newAppendEntriesTime <= now or not self.hears_majority()
+            return self.may_commit() or self._SyncObj__newAppendEntriesTime <= now or not self.has_quorum()
         return bool(self._SyncObj__raftElectionDeadline <= now)
 
     def apply_some(self) -> None:
@@ -251,17 +259,17 @@ class RaftLog(BareSyncObj):
         self._enter()
         match message:
             case Append():
-                return self._take_entries(peer_id, message)
+                return self._handle_append(peer_id, message)
             case Appended():
-                return self._take_answer(node, message)
+                return self._handle_response(node, message)
             case _:
-                self._take_of_election(node, message)
+                self._handle_election(node, message)
                 return True
 
-    def _take_of_election(self, node: Node, message: Message) -> None:
+    def _handle_election(self, node: Node, message: Message) -> None:
         peer_id = node.id
         match message:
-            case RequestVote() | Vote() | PreVote() | TimeoutNow() if not self._electorate.may_vote():
+            case RequestVote() | Vote() | PreVote() | TimeoutNow() if not self._configuration.may_vote():
                 logger.info(
                     "ignoring an election message: this node is not a voter action=no_vote node=%s asked_by=%s",
                     self.node_id,
@@ -269,20 +277,20 @@ class RaftLog(BareSyncObj):
                 )
             case RequestVote(term, last_index, last_term, is_asked_to):
                 if is_asked_to or not self.has_live_leader():
-                    self.hear_request(node, term, last_index, last_term)
+                    self.on_vote_request(node, term, last_index, last_term)
             case Vote(term):
                 if self._election.is_new_vote(peer_id, term):
-                    self.hear_vote(node, term)
+                    self.on_vote(node, term)
             case PreVote():
                 self._election.asked(peer_id, message)
             case PreVoted():
                 self._election.answered(peer_id, message)
-                if self._takeover.completes_majority(peer_id, message):
+                if self._transfer_check.completes_majority(peer_id, message):
                     self._take_over(message.asked_term)
             case TimeoutNow(term):
                 if term == self.term() and self.leader_id() == peer_id:
                     last_term, last_index = self.last_entry()
-                    self._takeover.begin(PreVote(term + 1, last_index, last_term))
+                    self._transfer_check.begin(PreVote(term + 1, last_index, last_term))
             case _:
                 raise AssertionError(f"{type(message).__name__} is not a Raft log message")
 
@@ -291,7 +299,7 @@ class RaftLog(BareSyncObj):
         leader_id = self.leader_id()
         if term == self.term() + 1 and leader_id is not None and self.vote_floor() is None:
             self._election.take_over(term)
-            self.hear_timeout_now(Peer(leader_id), term - 1)
+            self.on_timeout_now(Peer(leader_id), term - 1)
 
     def link_up(self, peer_id: str) -> None:
         """The link to ``peer_id`` is up. Messages sent before may have been lost."""
@@ -305,7 +313,7 @@ class RaftLog(BareSyncObj):
         if peer_id not in self._nodes:
             return
         self.set_link(self._nodes[peer_id], is_up=False)
-        if peer_id not in self._electorate.addresses():
+        if peer_id not in self._configuration.addresses():
             del self._nodes[peer_id]
         elif self.is_leader():
             self._followers.link_down(peer_id)
@@ -314,7 +322,7 @@ class RaftLog(BareSyncObj):
         """Append a command on the leader and return its index. ``replicate`` sends it."""
         assert self.is_leader(), "only a leader appends"
         index = self.last_index() + 1
-        self._journal.add(command, index, self.term())
+        self._wal.add(command, index, self.term())
         self.note_changes([(command, index, self.term())])
         return index
 
@@ -336,33 +344,33 @@ class RaftLog(BareSyncObj):
 
     def campaign_within(self, delay_s: float) -> None:
         """Start an election within ``delay_s``, unless a leader is heard first."""
-        if not self.is_leader() and self._electorate.may_stand():
+        if not self.is_leader() and self._configuration.may_campaign():
             # The library compares with <, so an immediate deadline must be in the past.
             due = self._clock.monotonic_s() + delay_s if delay_s > 0 else 0.0
             self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
 
-    def wait_anew(self) -> None:
+    def reset_election_timer(self) -> None:
         """Restart the election timer."""
         if not self.is_leader():
             self._SyncObj__raftElectionDeadline = self._clock.monotonic_s() + self._SyncObj__generateRaftTimeout()
 
-    def hand_over(self, peer_id: str) -> None:
+    def transfer_to(self, peer_id: str) -> None:
         """Send TimeoutNow to ``peer_id``, which campaigns once it has reached a majority (``TransferCheck``)."""
         assert self.is_leader(), "only a leader transfers leadership"
         self._host.send(peer_id, encode(TimeoutNow(self.term())))
 
-    def stand_at(self, base: Base) -> None:
+    def install_snapshot(self, base: Base) -> None:
         """Move the log to a durable snapshot. Later entries are kept if the log matches the snapshot."""
-        self._journal.install(base)
+        self._wal.install(base)
         self._changes.cut(self.last_index() + 1)
         self._SyncObj__raftLastApplied = base.index
         self._SyncObj__raftCommitIndex = max(base.index, min(self.commit_index(), self.last_index()))
-        self._journal.setRaftCommitIndex(self.commit_index())
+        self._wal.setRaftCommitIndex(self.commit_index())
 
-    def forget_before(self, index: int) -> list[LogRecord]:
+    def compact_before(self, index: int) -> list[LogRecord]:
         """Compact the log for a durable snapshot at or after ``index``. Returns the entries before ``index`` - 1."""
         assert index <= self.applied_index(), f"entry {index} is not applied yet"
-        return self._journal.compact_to(index)
+        return self._wal.compact_to(index)
 
     # Leader tracking
 
@@ -373,9 +381,9 @@ class RaftLog(BareSyncObj):
 
     def has_live_leader(self) -> bool:
         """Whether the leader was heard recently. On the leader: whether a majority is responding."""
-        return self.hears_majority() if self.is_leader() else self._election.is_live(self.leader_id())
+        return self.has_quorum() if self.is_leader() else self._election.is_live(self.leader_id())
 
-    def hear_leader(self, peer_id: str, term: int) -> bool:
+    def accept_leader(self, peer_id: str, term: int) -> bool:
         """Accept ``peer_id`` as the leader of ``term``. Returns False if the term is stale."""
         self._enter()
         # A leader that is missing from this node's voter table is heard before the link to it is up.
@@ -385,38 +393,38 @@ class RaftLog(BareSyncObj):
         if self.is_leader() and term == self.term():
             raise SafetyViolation(f"{peer_id} and {self.node_id} both lead term {term}")
         # The library sees an empty heartbeat and updates the term, role, leader and election timer.
-        self.hear_heartbeat(node, term)
+        self.on_heartbeat(node, term)
         self._election.hear()
         return True
 
     # Durability
 
-    def promise(self, peer_id: str, message: Message) -> None:
+    def send_when_durable(self, peer_id: str, message: Message) -> None:
         """Send a vote, vote request or acknowledgement once all changes so far are durable."""
         if isinstance(message, RequestVote):
             message = message._replace(is_asked_to=self._election.is_asked_to(message.term))
-        self._promises.make(peer_id, message)
+        self._held_acks.make(peer_id, message)
 
-    def when_kept(self, act: Callable[[], None]) -> None:
+    def when_durable(self, act: Callable[[], None]) -> None:
         """Call ``act`` once all changes so far are durable, or at once if they already are."""
-        self._promises.when_kept(act)
+        self._held_acks.when_durable(act)
 
     def synced(self) -> None:
         """Release the messages that waited for the sync that has just finished."""
-        self._promises.release()
+        self._held_acks.release()
 
     # AppendEntries and its responses
 
-    def _take_entries(self, leader_id: str, message: Append) -> bool:
+    def _handle_append(self, leader_id: str, message: Append) -> bool:
         """Handle AppendEntries. Returns True if there are entries to apply or the leader is new."""
         was_led = message.term == self.term() and leader_id == self.leader_id() and self.has_live_leader()
-        if not self.hear_leader(leader_id, message.term):
-            self.promise(leader_id, Appended(self.term(), message.prev_index, False, 0, 0))
+        if not self.accept_leader(leader_id, message.term):
+            self.send_when_durable(leader_id, Appended(self.term(), message.prev_index, False, 0, 0))
             return False
-        self._intake.take(leader_id, message)
+        self._appends.take(leader_id, message)
         return self.is_behind() or not was_led
 
-    def _take_answer(self, node: Node, answer: Appended) -> bool:
+    def _handle_response(self, node: Node, answer: Appended) -> bool:
         """Handle a response. Returns True if the quorum advanced, the follower is back, or a newer term exists."""
         if answer.term > self.term():
             self.step_down(answer.term)
@@ -440,15 +448,15 @@ class RaftLog(BareSyncObj):
         now = self._clock.monotonic_s()
         if peer_id in self.progress:
             self.progress[peer_id].last_contact_s = now
-            if self._electorate.counts(peer_id):
+            if self._configuration.counts(peer_id):
                 self._SyncObj__lastResponseTime[self._nodes[peer_id]] = now
 
     def may_commit(self) -> bool:
         """Whether this node is the leader and a majority has entries beyond the commit index."""
         committed = self.commit_index()
-        return committed < self.last_index() and self.is_leader() and self._held_by_majority() > committed
+        return committed < self.last_index() and self.is_leader() and self._majority_index() > committed
 
-    def _held_by_majority(self) -> int:
+    def _majority_index(self) -> int:
         return self._followers.reached(self.durable_index(), lambda progress: progress.match_index)
 
     def _count(self) -> None:
@@ -459,9 +467,9 @@ class RaftLog(BareSyncObj):
         (``_SyncObj__getEntries``). A leader with a slow disk can thus commit with its followers alone. The library
         still enforces that the entry is of the current term.
         """
-        self._agreed_index = self._gate.passable(self._held_by_majority(), self._clock.monotonic_s())
+        self._quorum_index = self._gate.passable(self._majority_index(), self._clock.monotonic_s())
         for node in self._SyncObj__otherNodes:
-            self._SyncObj__raftMatchIndex[node] = self._agreed_index
+            self._SyncObj__raftMatchIndex[node] = self._quorum_index
 
     # Overrides of the library's private methods
 
@@ -472,16 +480,16 @@ class RaftLog(BareSyncObj):
 
     def _SyncObj__onBecomeLeader(self) -> None:
         self.led_term = self.term()
-        self._followers.begin(self._electorate.addresses())
-        self._agreed_index = 0
+        self._followers.begin(self._configuration.addresses())
+        self._quorum_index = 0
         super()._SyncObj__onBecomeLeader()
 
     def _SyncObj__getEntries(self, fromIDx: int, count: int | None = None, maxSizeBytes: int | None = None) -> Any:
         """Return the entry that the library is about to commit, if a majority has synced it."""
-        if fromIDx > self._agreed_index:
+        if fromIDx > self._quorum_index:
             return []
         position = fromIDx - self.first_index()
-        return self._journal[position : position + 1]
+        return self._wal[position : position + 1]
 
     def _SyncObj__applyLogEntries(self) -> bool:
         """Apply committed entries for one time slice. The caller repeats this while ``is_behind``.
@@ -494,7 +502,7 @@ class RaftLog(BareSyncObj):
         while self.is_behind() and not self._is_slice_over:
             position = self.applied_index() + 1 - self.first_index()
             count = min(self.commit_index() - self.applied_index(), APPLY_CHUNK)
-            for command, index, term in self._journal[position : position + count]:
+            for command, index, term in self._wal[position : position + count]:
                 assert index == self._SyncObj__raftLastApplied + 1, f"entry {index} is out of order"
                 self._host.apply(index, term, command)
                 self._SyncObj__raftLastApplied = index
@@ -510,7 +518,7 @@ class RaftLog(BareSyncObj):
         the whole range.
         """
         low_s, high_s = self._timing.election_min_s, self._timing.election_max_s
-        voters, leader_id = self._electorate.voters(), self.leader_id()
+        voters, leader_id = self._configuration.voters(), self.leader_id()
         if leader_id == self.node_id or leader_id not in voters or self.node_id not in voters:
             return self._rng.uniform(low_s, high_s)
         turn = (voters.index(self.node_id) - voters.index(leader_id) - 1) % len(voters)

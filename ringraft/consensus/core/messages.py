@@ -89,7 +89,7 @@ class Chunk(NamedTuple):
     data: bytes
 
 
-class ChunkTaken(NamedTuple):
+class ChunkAck(NamedTuple):
     """Acknowledges the chunks up to ``number``. With ``installed``, the receiver's state has reached ``end_index``."""
 
     term: int
@@ -139,7 +139,7 @@ class Introduce(NamedTuple):
     """The sender has no introduction from the receiver and requests one."""
 
 
-class Say(NamedTuple):
+class PolicyMessage(NamedTuple):
     """A message between leadership policies. The log does not interpret ``body``."""
 
     body: bytes
@@ -188,20 +188,20 @@ Message = (
     | Append
     | Appended
     | Chunk
-    | ChunkTaken
+    | ChunkAck
     | AskIndex
     | ReadIndex
     | Introduce
     | PreVote
     | PreVoted
-    | Say
+    | PolicyMessage
     | AskLogEnd
     | LogEnd
 )
 
 _KINDS: tuple[type[Message], ...] = (
-    RequestVote, Vote, TimeoutNow, Append, Appended, Chunk, ChunkTaken, AskIndex, ReadIndex, Introduce,
-    PreVote, PreVoted, Say, AskLogEnd, LogEnd,
+    RequestVote, Vote, TimeoutNow, Append, Appended, Chunk, ChunkAck, AskIndex, ReadIndex, Introduce,
+    PreVote, PreVoted, PolicyMessage, AskLogEnd, LogEnd,
 )  # fmt: skip
 """A kind's position in this tuple is its number on the wire, so positions never change."""
 

@@ -21,7 +21,7 @@ from typing import Protocol
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.core.messages import PreVote, PreVoted, encode
-from ringraft.consensus.core.pysyncobj_adapter import Electorate, LogHost
+from ringraft.consensus.core.pysyncobj_adapter import Configuration, LogHost
 from ringraft.consensus.core.safety import Votes, quorum_size
 from ringraft.consensus.storage.vote_floor import Position
 
@@ -49,13 +49,13 @@ class Candidate(Protocol):
 
     def is_linked_at_all(self) -> bool: ...
 
-    def is_vote_kept(self) -> bool: ...
+    def is_vote_durable(self) -> bool: ...
 
     def has_live_leader(self) -> bool: ...
 
-    def stand_now(self) -> None: ...
+    def campaign_now(self) -> None: ...
 
-    def wait_anew(self) -> None: ...
+    def reset_election_timer(self) -> None: ...
 
     def step_down(self, term: int) -> None: ...
 
@@ -63,12 +63,14 @@ class Candidate(Protocol):
 class Election:
     """Pre-vote and leader stickiness for one node. The vote itself is PySyncObj's."""
 
-    def __init__(self, *, log: Candidate, electorate: Electorate, host: LogHost, clock: Clock, live_s: float) -> None:
+    def __init__(
+        self, *, log: Candidate, configuration: Configuration, host: LogHost, clock: Clock, live_s: float
+    ) -> None:
         """The leader counts as alive for ``live_s`` seconds after its last message."""
         self.heard_s: float | None = None
         """The time of the last message from a leader."""
         self._log = log
-        self._electorate = electorate
+        self._configuration = configuration
         self._host = host
         self._clock = clock
         self._live_s = live_s
@@ -79,8 +81,8 @@ class Election:
         """The term of the pre-vote in progress."""
         self._granted: set[str] = set()
         self._votes = Votes()
-        self._may_stand_in = 0
-        self._asked_to_stand_in = 0
+        self._campaign_term = 0
+        self._transfer_term = 0
         """The term in which this node is the target of a leadership transfer."""
 
     # Leader liveness
@@ -91,7 +93,7 @@ class Election:
         self._gone = None
         self._term = 0
         # The target of a leadership transfer continues, even while the old leader still sends heartbeats.
-        self._may_stand_in = self._asked_to_stand_in
+        self._campaign_term = self._transfer_term
         self._refused.clear()
 
     def gone(self, leader_id: str) -> None:
@@ -111,28 +113,28 @@ class Election:
 
     # Campaigning
 
-    def may_stand(self, term: int) -> bool:
+    def may_campaign(self, term: int) -> bool:
         """Whether this node won the pre-vote for ``term``, or is the target of a transfer in it."""
-        return term == self._may_stand_in
+        return term == self._campaign_term
 
     def take_over(self, term: int) -> None:
         """Allow a campaign in ``term`` without a pre-vote, for a leadership transfer."""
-        self._may_stand_in = self._asked_to_stand_in = term
+        self._campaign_term = self._transfer_term = term
 
     def is_asked_to(self, term: int) -> bool:
         """Whether the election in ``term`` is a leadership transfer to this node."""
-        return term == self._asked_to_stand_in
+        return term == self._transfer_term
 
     def time_out(self) -> bool:
         """Handle an election timeout. Returns True if a new pre-vote was started."""
         log = self._log
-        if log.is_behind() or not self._electorate.may_stand() or not log.is_vote_kept():
+        if log.is_behind() or not self._configuration.may_campaign() or not log.is_vote_durable():
             # The voter table may be stale, this node is not a voter, or its last vote is not synced yet.
-            log.wait_anew()
+            log.reset_election_timer()
         elif log.vote_floor() is not None:
-            log.wait_anew()  # The log may lack entries that this node has acknowledged.
-        elif not self.may_stand(log.term() + 1) or not log.is_linked_at_all():
-            log.wait_anew()
+            log.reset_election_timer()  # The log may lack entries that this node has acknowledged.
+        elif not self.may_campaign(log.term() + 1) or not log.is_linked_at_all():
+            log.reset_election_timer()
             self.ask()
             return True
         return False
@@ -141,11 +143,11 @@ class Election:
         """Start a pre-vote."""
         log = self._log
         # Earlier pre-votes and transfer requests have expired.
-        self._may_stand_in = self._asked_to_stand_in = 0
+        self._campaign_term = self._transfer_term = 0
         self._term, self._granted = log.term() + 1, set()
         last_term, last_index = log.last_entry()
         frame = encode(PreVote(self._term, last_index, last_term))
-        for voter in self._electorate.voters():
+        for voter in self._configuration.voters():
             if voter != log.node_id:
                 self._host.send(voter, frame)
         self._count()
@@ -157,18 +159,18 @@ class Election:
             # Adopt the newer term. The others may need this node's log, so it must be able to win next time.
             log.step_down(answer.term)
         elif answer.granted and answer.asked_term == self._term == log.term() + 1 and not log.is_leader():
-            if self._electorate.counts(peer_id) and not log.has_live_leader():
+            if self._configuration.counts(peer_id) and not log.has_live_leader():
                 self._granted.add(peer_id)
                 self._count()
 
     def _count(self) -> None:
-        if len(self._granted) + 1 >= quorum_size(self._electorate.voters()):
-            self._may_stand_in = self._term
-            self._log.stand_now()
+        if len(self._granted) + 1 >= quorum_size(self._configuration.voters()):
+            self._campaign_term = self._term
+            self._log.campaign_now()
 
     def is_new_vote(self, peer_id: str, term: int) -> bool:
         """Record a vote. Returns True if it is of the current term, from a voter, and not a duplicate."""
-        return term == self._log.term() and self._electorate.counts(peer_id) and self._votes.is_new(peer_id, term)
+        return term == self._log.term() and self._configuration.counts(peer_id) and self._votes.is_new(peer_id, term)
 
     # Answering pre-votes
 
@@ -177,7 +179,7 @@ class Election:
         log = self._log
         granted = asked.term > log.term() and log.is_up_to_date(asked.last_term, asked.last_index)
         # An unsynced vote may still decide the current election, so do not encourage another one.
-        granted = granted and log.is_vote_kept()
+        granted = granted and log.is_vote_durable()
         if granted and log.has_live_leader():
             granted = False
             if not log.is_leader():
@@ -192,3 +194,43 @@ class Election:
         self._refused.clear()
         for peer_id, asked in refused:
             self.asked(peer_id, asked)
+
+
+class TransferCheck:
+    """Checks that the target of a leadership transfer can reach a majority before it campaigns.
+
+    The target raises its term without a pre-vote, which deposes the leader. If the target cannot reach a majority, the
+    cluster has no leader until the next election. So it first sends a pre-vote to every voter. They refuse it, because
+    they have a leader, but any response shows that the link works both ways. Voters of every version respond.
+    """
+
+    def __init__(
+        self, *, node_id: str, configuration: Configuration, host: LogHost, clock: Clock, patience_s: float
+    ) -> None:
+        """Responses later than ``patience_s`` are ignored, because the leader has abandoned the transfer by then."""
+        self._node_id = node_id
+        self._configuration = configuration
+        self._host = host
+        self._clock = clock
+        self._patience_s = patience_s
+        self._term = 0
+        self._until_s = 0.0
+        self._reached: set[str] = set()
+
+    def begin(self, request: PreVote) -> None:
+        """Send ``request`` to the other voters."""
+        self._term, self._until_s, self._reached = request.term, self._clock.monotonic_s() + self._patience_s, set()
+        for voter in self._configuration.voters():
+            if voter != self._node_id:
+                self._host.send(voter, encode(request))
+
+    def completes_majority(self, peer_id: str, answer: PreVoted) -> bool:
+        """Handle a response. Returns True once per check, when a majority has responded in time."""
+        if answer.asked_term != self._term or self._clock.monotonic_s() >= self._until_s:
+            return False
+        if self._configuration.counts(peer_id):
+            self._reached.add(peer_id)
+        if len(self._reached) + 1 < quorum_size(self._configuration.voters()):
+            return False
+        self._until_s = 0.0
+        return True

@@ -22,13 +22,13 @@ from pysyncobj.transport import Transport
 
 from ringraft.consensus.base import Role
 from ringraft.consensus.core.messages import Message, PlainValues, RequestVote, Vote
-from ringraft.consensus.snapshot.store import Base
 from ringraft.consensus.storage.recovery import LogEntry
+from ringraft.consensus.storage.snapshot_store import Base
 from ringraft.consensus.storage.vote_floor import Position
 
-STUDIED_SOURCE = "3c86047abda78b85a81e976ce6f23fd233d89c24c5372b8c65077eb79b5fc04f"
+REVIEWED_SOURCE = "3c86047abda78b85a81e976ce6f23fd233d89c24c5372b8c65077eb79b5fc04f"
 """The hash of PySyncObj 0.3.17's source. ``log.py`` overrides private methods, so another version needs a review."""
-LEADS: int = library._RAFT_STATE.LEADER
+LEADER_STATE: int = library._RAFT_STATE.LEADER
 
 
 class LogStore(Protocol):
@@ -43,7 +43,7 @@ class LogStore(Protocol):
     @property
     def synced_index(self) -> int: ...
     @property
-    def is_vote_kept(self) -> bool: ...
+    def is_vote_durable(self) -> bool: ...
     @property
     def vote_floor(self) -> Position | None: ...
     def lower_vote_floor(self, bound: Position | None) -> None: ...
@@ -59,8 +59,8 @@ class LogStore(Protocol):
     def getCurrentTerm(self) -> int: ...
     def getVotedForNodeId(self) -> str | None: ...
     def onOneSecondTimer(self) -> None: ...
-    def keep_commit_index(self) -> None: ...
-    def keep_change(self, commit_index: int) -> None: ...
+    def persist_commit_index(self) -> None: ...
+    def persist_change_commit(self, commit_index: int) -> None: ...
     def sync(self) -> int: ...
     def close(self) -> None: ...
 
@@ -85,7 +85,7 @@ class LogHost(Protocol):
         ...
 
 
-class Electorate(Protocol):
+class Configuration(Protocol):
     """The voter configuration as the log uses it. Implemented in ``consensus/voters.py``."""
 
     def voters(self) -> list[str]:
@@ -104,7 +104,7 @@ class Electorate(Protocol):
         """Whether this node's own vote and copy of the log count."""
         ...
 
-    def may_stand(self) -> bool:
+    def may_campaign(self) -> bool:
         """Whether this node may become a candidate."""
         ...
 
@@ -118,16 +118,16 @@ class Timing:
     election_max_s: float
 
 
-class Ambient:
+class LibraryClock:
     """Holds the clock that the library reads: the clock of the node being driven."""
 
     monotonic_s: Callable[[], float] = staticmethod(lambda: 0.0)
 
 
-library.monotonicTime = lambda: Ambient.monotonic_s()
+library.monotonicTime = lambda: LibraryClock.monotonic_s()
 library.pickle = PlainValues
 _library_serializer.pickle = PlainValues
-library.createJournal = lambda journal: journal
+library.createJournal = lambda wal: wal
 
 
 class Peer(Node):  # type: ignore[misc]
@@ -169,7 +169,7 @@ class NoPoller:
 class BareSyncObj(library.SyncObj):  # type: ignore[misc]
     """PySyncObj's roles, terms and elections, without its command queue, compaction and dump file."""
 
-    def __init__(self, *, self_node: Node, others: Iterable[Node], timing: Timing, journal: LogStore) -> None:
+    def __init__(self, *, self_node: Node, others: Iterable[Node], timing: Timing, wal: LogStore) -> None:
         conf = SyncObjConf(
             autoTick=False,
             # Affects only replaced code. True stops the library from opening a pipe.
@@ -181,12 +181,12 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
             leaderFallbackTimeout=timing.election_max_s,
             connectionTimeout=max(3.5, timing.election_max_s),
             commandsWaitLeader=False,
-            journalFile=journal,
+            journalFile=wal,
         )
-        self._journal = journal
+        self._wal = wal
         self.linked: frozenset[str] = frozenset()
         """The ids of the connected peers."""
-        super().__init__(self_node, list(others), conf, nodeClass=Peer, transport=Outbox(self.promise))
+        super().__init__(self_node, list(others), conf, nodeClass=Peer, transport=Outbox(self.send_when_durable))
         self._poller = NoPoller()
 
     # Accessors for the library's private state
@@ -195,7 +195,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)[self._SyncObj__raftState]
 
     def is_leader(self) -> bool:
-        return bool(self._SyncObj__raftState == LEADS)
+        return bool(self._SyncObj__raftState == LEADER_STATE)
 
     def term(self) -> int:
         term: int = self._SyncObj__raftCurrentTerm
@@ -219,29 +219,29 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
     def first_index(self) -> int:
         """The index of the oldest entry in memory. That entry is used for log matching and is never sent."""
-        index: int = self._journal[0][1]
+        index: int = self._wal[0][1]
         return index
 
     def entries(self, first: int, count: int) -> list[LogEntry]:
         """Up to ``count`` entries as (command, index, term), starting at ``first`` or at the oldest entry after it."""
         start = max(0, first - self.first_index())
-        return list(self._journal[start : start + count])
+        return list(self._wal[start : start + count])
 
     def log_bytes(self) -> int:
         """The size of the write-ahead log on disk."""
-        return self._journal.log_bytes
+        return self._wal.log_bytes
 
-    def is_vote_kept(self) -> bool:
+    def is_vote_durable(self) -> bool:
         """Whether the current term and vote are durable."""
-        return self._journal.is_vote_kept
+        return self._wal.is_vote_durable
 
     def vote_floor(self) -> Position | None:
         """The position up to which acknowledged entries may have been lost (``tail_recovery.py``)."""
-        return self._journal.vote_floor
+        return self._wal.vote_floor
 
     def lower_vote_floor(self, bound: Position | None) -> None:
         """Record that no lost entry after ``bound`` can be committed. The floor is removed once the log reaches it."""
-        self._journal.lower_vote_floor(bound)
+        self._wal.lower_vote_floor(bound)
 
     def is_up_to_date(self, last_term: int, last_index: int) -> bool:
         """Whether a candidate with this last entry has everything that this node may have acknowledged."""
@@ -249,21 +249,21 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
     def durable_index(self) -> int:
         """The index up to which this node's log is synced."""
-        return self._journal.synced_index
+        return self._wal.synced_index
 
     def last_index(self) -> int:
-        index: int = self._journal[-1][1]
+        index: int = self._wal[-1][1]
         return index
 
     def close(self) -> None:
-        self._journal.close()
+        self._wal.close()
 
     def last_entry(self) -> tuple[int, int]:
         """(term, index) of the last entry. The log with the larger pair is more up to date."""
-        _, index, term = self._journal[-1]
+        _, index, term = self._wal[-1]
         return (term, index)
 
-    def stand_now(self) -> None:
+    def campaign_now(self) -> None:
         """Make the library start an election on its next tick."""
         # The library compares with <, so an immediate deadline must be in the past.
         self._SyncObj__raftElectionDeadline = 0.0
@@ -272,9 +272,9 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """Adopt the newer ``term`` as a follower without a leader."""
         assert term > self.term(), f"term {term} is not newer than {self.term()}"
         self._SyncObj__setCurrentTerm(term, None)
-        self.follow_nobody()
+        self.become_follower()
 
-    def follow_nobody(self) -> None:
+    def become_follower(self) -> None:
         """Become a follower without a leader in the current term."""
         self._SyncObj__setState(library._RAFT_STATE.FOLLOWER)
         self._SyncObj__raftLeader = None
@@ -283,15 +283,15 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """Advance the commit index to ``index``. A lower index is ignored."""
         if index > self.commit_index():
             self._SyncObj__raftCommitIndex: int = index
-            self._journal.setRaftCommitIndex(index)
+            self._wal.setRaftCommitIndex(index)
 
-    def vote_with(self, others: Iterable[Node]) -> bool:
+    def set_other_voters(self, others: Iterable[Node]) -> bool:
         """Set the other voters, and return whether they changed. A new voter counts as heard just now."""
         before: set[Node] = self._SyncObj__otherNodes
         self._SyncObj__otherNodes: set[Node] = set(others)
         for node in self._SyncObj__otherNodes - before:
             self._SyncObj__raftMatchIndex[node] = 0
-            self._SyncObj__lastResponseTime[node] = Ambient.monotonic_s()
+            self._SyncObj__lastResponseTime[node] = LibraryClock.monotonic_s()
         return self._SyncObj__otherNodes != before
 
     def is_linked(self, peer_id: str) -> bool:
@@ -313,7 +313,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         """Whether this node is the leader and has applied all entries of earlier terms."""
         return self.is_leader() and self.applied_index() >= self._SyncObj__noopIDx
 
-    def is_level(self) -> bool:
+    def is_fully_applied(self) -> bool:
         """Whether this node is the leader and has applied its whole log, except possibly the term's no-op entry."""
         last_index = self.last_index()
         return self.is_leader() and self.applied_index() >= last_index - (last_index == self._SyncObj__noopIDx)
@@ -321,34 +321,34 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
     def base_at_applied(self) -> Base:
         """The log position for a snapshot of the current state."""
         position = self.applied_index() - self.first_index()
-        command, index, term = self._journal[position]
-        return Base(index, term, self._journal[position - 1][2], command)
+        command, index, term = self._wal[position]
+        return Base(index, term, self._wal[position - 1][2], command)
 
     # Messages for the library
 
-    def hear_request(self, node: Node, term: int, last_index: int, last_term: int) -> None:
+    def on_vote_request(self, node: Node, term: int, last_index: int, last_term: int) -> None:
         """Pass a vote request to the library."""
         if not self.is_up_to_date(last_term, last_index):
             # The library compares only the logs. It does not know about the vote floor.
             if term > self.term():
                 self.step_down(term)
             return
-        said = {"type": "request_vote", "term": term, "last_log_index": last_index, "last_log_term": last_term}
-        self._SyncObj__onMessageReceived(node, said)
+        request = {"type": "request_vote", "term": term, "last_log_index": last_index, "last_log_term": last_term}
+        self._SyncObj__onMessageReceived(node, request)
 
-    def hear_vote(self, node: Node, term: int) -> None:
+    def on_vote(self, node: Node, term: int) -> None:
         """Pass a vote to the library, which checks neither the sender nor duplicates."""
         self._SyncObj__onMessageReceived(node, {"type": "response_vote", "term": term})
 
-    def hear_heartbeat(self, node: Node, term: int) -> None:
+    def on_heartbeat(self, node: Node, term: int) -> None:
         """Tell the library that ``node`` is the leader of ``term``."""
         self._SyncObj__onMessageReceived(node, {"type": "append_entries", "term": term, "commit_index": 0})
 
-    def hear_timeout_now(self, node: Node, term: int) -> None:
+    def on_timeout_now(self, node: Node, term: int) -> None:
         """Pass a TimeoutNow from the leader of ``term`` to the library."""
         self._SyncObj__onMessageReceived(node, {"type": "timeout_now", "term": term})
 
-    def promise(self, peer_id: str, message: Message) -> None:
+    def send_when_durable(self, peer_id: str, message: Message) -> None:
         """Send a message once all changes so far are durable. Implemented by ``RaftLog``."""
         raise NotImplementedError("implemented by RaftLog")
 
@@ -368,5 +368,5 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 def installed_source() -> str:
     """The SHA-256 of the installed library's modules, for comparison with ``REVIEWED_SOURCE``."""
     modules = sorted(Path(library.__file__).parent.glob("*.py"))
-    told = (f"{module.name} {hashlib.sha256(module.read_bytes()).hexdigest()}\n" for module in modules)
-    return hashlib.sha256("".join(told).encode()).hexdigest()
+    lines = (f"{module.name} {hashlib.sha256(module.read_bytes()).hexdigest()}\n" for module in modules)
+    return hashlib.sha256("".join(lines).encode()).hexdigest()

@@ -42,7 +42,7 @@ class Log(Protocol):
 class Placement(NamedTuple):
     """The changes that an accepted Append makes to the follower's log."""
 
-    cut_from: int | None
+    truncate_from: int | None
     """First delete the entries from this index on. None if there is no conflict."""
     entries: Sequence[LogRecord]
     """Then append these entries."""
@@ -140,26 +140,26 @@ class Progress:
     last_contact_s: float | None = None
     round: int = 0
     """The latest read-index round that the follower has answered."""
-    bytes_on_way: int = 0
+    bytes_in_flight: int = 0
     """The size of the unacknowledged messages with entries."""
-    _on_way: deque[tuple[int, int]] = field(default_factory=deque)
+    _in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, bytes) of each unacknowledged message, oldest first."""
 
     def sent(self, last_index: int, size: int) -> None:
         """Record a sent message of ``size`` bytes with entries up to ``last_index``."""
-        self._on_way.append((last_index, size))
-        self.bytes_on_way += size
+        self._in_flight.append((last_index, size))
+        self.bytes_in_flight += size
 
     def answered(self, answer: Appended, log: Log) -> None:
         """Handle a response of the current term. Stale responses are ignored."""
         if answer.matched:
             if answer.log_index > self.match_index:
                 self.match_index = answer.log_index
-                while self._on_way and self._on_way[0][0] <= self.match_index:
-                    self.bytes_on_way -= self._on_way.popleft()[1]
+                while self._in_flight and self._in_flight[0][0] <= self.match_index:
+                    self.bytes_in_flight -= self._in_flight.popleft()[1]
             if self.mode is Mode.PROBE or (self.mode is Mode.SNAPSHOT and answer.log_index >= log[0][1]):
                 self.mode = Mode.STREAM
-                self._go_on_from(self.match_index + 1)
+                self._continue_from(self.match_index + 1)
             self.is_asked = False
             self.next_index = max(self.next_index, self.match_index + 1)
             return
@@ -189,12 +189,12 @@ class Progress:
         """Switch to PROBE mode, starting before ``next_index``."""
         self.mode = Mode.PROBE
         self.is_asked = False
-        self._go_on_from(next_index)
+        self._continue_from(next_index)
 
-    def _go_on_from(self, next_index: int) -> None:
+    def _continue_from(self, next_index: int) -> None:
         self.next_index = next_index
-        self.bytes_on_way = 0
-        self._on_way.clear()
+        self.bytes_in_flight = 0
+        self._in_flight.clear()
 
 
 @dataclass(slots=True)
@@ -219,7 +219,7 @@ def quorum_size(voters: Iterable[str]) -> int:
     return len(set(voters)) // 2 + 1
 
 
-def agreed(values: Iterable[Value], quorum: int) -> Value:
+def quorum_value(values: Iterable[Value], quorum: int) -> Value:
     """The highest value that at least ``quorum`` of ``values`` reach; 0 if there are too few values."""
     ranked = sorted(values, reverse=True)
     return ranked[quorum - 1] if len(ranked) >= quorum else 0

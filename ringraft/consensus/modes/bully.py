@@ -27,12 +27,11 @@ from dataclasses import dataclass, replace
 from ringraft.consensus.base import Leadership, NotLeader, ProposalError, Role, Status, Unavailable
 from ringraft.consensus.modes.candidate import Stage, Times
 from ringraft.consensus.modes.lease import Effects, ElectionCore, Lease
-from ringraft.consensus.modes.lease_voter import Kept, LogView
-from ringraft.consensus.modes.log_access import Footing
-from ringraft.consensus.modes.messages import Ask, Granted, Message, Rank, Victory
-from ringraft.consensus.modes.wire import decode, encode
+from ringraft.consensus.modes.lease_voter import LogView
+from ringraft.consensus.modes.messages import Ask, Granted, Message, Rank, Victory, decode, encode
+from ringraft.consensus.modes.policy import LogAccess
 from ringraft.consensus.storage.disk import DiskFailed
-from ringraft.consensus.storage.lease_grant import read_grant, write_grant
+from ringraft.consensus.storage.lease_grant import StoredGrant, read_grant, write_grant
 
 logger = logging.getLogger(__name__)
 
@@ -53,28 +52,28 @@ class Grant:
 class Bully:
     """The leadership policy based on a leader lease. All methods are called on the event loop."""
 
-    def __init__(self, footing: Footing, *, priority: int, times: Times) -> None:
+    def __init__(self, access: LogAccess, *, priority: int, times: Times) -> None:
         """Raises WalDamaged or DiskFailed if the stored grant cannot be read."""
-        self._footing = footing
+        self._access = access
         self._times = times
         self._priority = priority
-        kept = read_grant(footing.disk, footing.directory)
+        stored = read_grant(access.disk, access.directory)
         self._core = ElectionCore(
-            footing.node_id,
+            access.node_id,
             priority=priority,
             times=times,
-            kept=kept,
-            now_ms=footing.clock.monotonic_ms(),
-            first_number=footing.roll.own.incarnation * ASKS_PER_START,
+            stored=stored,
+            now_ms=access.clock.monotonic_ms(),
+            first_number=access.incarnation * ASKS_PER_START,
         )
         self._to_do: deque[Effects] = deque()
-        self._is_keeping = False
-        self._kept = asyncio.Event()
+        self._is_persisting = False
+        self._stored = asyncio.Event()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="grant")
-        self._handing: asyncio.Future[str] | None = None
+        self._transfer: asyncio.Future[str] | None = None
         self._is_leading = False
         self._stage = Stage.IDLE
-        self._epoch = footing.replicated.epoch
+        self._epoch = access.replicated.epoch
         """The epoch as of the last step."""
         self._has_ended = False
         self._waiting: list[asyncio.Future[str]] = []
@@ -100,32 +99,31 @@ class Bully:
     def _grant_at(self, now_ms: int) -> Grant:
         voter = self._core.voter
         left_ms = voter.left_ms(now_ms)
-        return Grant(bool(left_ms), voter.kept.holder if left_ms else "", voter.kept.epoch, left_ms)
+        return Grant(bool(left_ms), voter.stored.holder if left_ms else "", voter.stored.epoch, left_ms)
 
     def counts_on(self, voter: str) -> bool:
         """Whether this node, as the holder, considers the grant of ``voter`` still valid."""
-        return self._core.contender.counts_on(self._now_ms(), voter)
+        return self._core.candidate.counts_on(self._now_ms(), voter)
 
     def leads(self) -> bool:
         """Whether this node holds the lease, is the Raft leader, and has begun its epoch."""
-        log, entries = self._footing.log, self._footing.entries
-        return log.is_leader() and self._held_epoch() is not None and entries.has_begun()
+        return self._access.log.is_leader() and self._held_epoch() is not None and self._access.has_begun()
 
     def number(self, term: int) -> int | None:
         return self._held_epoch()
 
     def _held_epoch(self) -> int | None:
-        return None if self._has_ended else self._core.contender.epoch(self._now_ms())
+        return None if self._has_ended else self._core.candidate.epoch(self._now_ms())
 
     def may_read(self) -> bool:
         return self.leads()
 
     def leader_id(self) -> str | None:
         """The Raft leader, if it began the latest epoch."""
-        log_leader_id = self._footing.log.leader_id()
-        if log_leader_id == self._footing.node_id:
+        log_leader_id = self._access.log.leader_id()
+        if log_leader_id == self._access.node_id:
             return log_leader_id if self.leads() else None
-        return log_leader_id if log_leader_id == self._footing.replicated.begun_by else None
+        return log_leader_id if log_leader_id == self._access.replicated.begun_by else None
 
     def refusal(self) -> ProposalError | None:
         if self.leads():
@@ -136,29 +134,29 @@ class Bully:
         return Unavailable("no_leader", "no node is both the Raft leader and the holder of the leader lease")
 
     def leadership(self) -> Leadership:
-        return Leadership(self.leader_id(), self._footing.replicated.epoch)
+        return Leadership(self.leader_id(), self._access.replicated.epoch)
 
-    def shown(self, status: Status) -> Status:
+    def adjust_status(self, status: Status) -> Status:
         role = status.role
         if role is Role.LEADER and not self.leads():
             role = Role.FOLLOWER
         if role is Role.FOLLOWER and self._core.stage is not Stage.IDLE:
             role = Role.CANDIDATE
-        return replace(status, role=role, leader_id=self.leader_id(), epoch=self._footing.replicated.epoch)
+        return replace(status, role=role, leader_id=self.leader_id(), epoch=self._access.replicated.epoch)
 
     def _now_ms(self) -> int:
-        return self._footing.clock.monotonic_ms()
+        return self._access.clock.monotonic_ms()
 
     def _view(self) -> LogView:
-        footing = self._footing
-        leader_id = footing.live_leader_id()
+        access = self._access
+        leader_id = access.live_leader_id()
         return LogView(
-            voters=footing.voters(),
-            linked=footing.linked(),
+            voters=access.voters(),
+            linked=access.linked(),
             leader_id=leader_id,
-            may_vote=footing.roll.may_vote(),
-            is_able=leader_id is not None and footing.roll.may_stand() and footing.has_caught_up(),
-            begun=footing.replicated.epoch.number,
+            may_vote=access.configuration.may_vote(),
+            is_eligible=leader_id is not None and access.configuration.may_campaign() and access.has_caught_up(),
+            begun=access.replicated.epoch.number,
         )
 
     # Inputs
@@ -171,24 +169,24 @@ class Bully:
             self._do(self._core.receive(self._now_ms(), self._view(), peer_id, message))
 
     def drive(self) -> float:
-        self._core.rank_by(self._footing.priority(self._footing.node_id, self._priority))
+        self._core.rank_by(self._access.priority(self._access.node_id, self._priority))
         self._do(self._core.tick(self._now_ms(), self._view()))
-        if self._epoch != self._footing.replicated.epoch:
+        if self._epoch != self._access.replicated.epoch:
             # The epoch is reported as the term, so it must not decrease after a restart.
-            self._epoch = self._footing.replicated.epoch
-            self._footing.log.keep_commit_index()
+            self._epoch = self._access.replicated.epoch
+            self._access.log.persist_commit_index()
         is_leading = self.leads()
         if self._is_leading and not is_leading:
-            self._footing.refuse_waiting(
+            self._access.refuse_waiting(
                 Unavailable("no_leader", "this node has lost the leader lease or Raft leadership")
             )
         if is_leading != self._is_leading:
             logger.info(
                 "%s action=bully_lead node=%s epoch=%d why=%s", "became the leader" if is_leading else "stepped down",
-                self._footing.node_id, self._footing.replicated.epoch.number, self._core.contender.why or "-",
+                self._access.node_id, self._access.replicated.epoch.number, self._core.candidate.why or "-",
             )  # fmt: skip
         self._is_leading = is_leading
-        self._tell_waiting()
+        self._resolve_waiting()
         # One millisecond later, because the clock is read in whole milliseconds.
         return (self._core.next_ms() + 1) / 1000
 
@@ -198,75 +196,75 @@ class Bully:
         if self._core.stage is not self._stage:
             self._stage = self._core.stage
             logger.info(
-                "lease stage is now %s action=bully_stage node=%s epoch=%d why=%s", self._stage, self._footing.node_id,
-                self._core.voter.kept.epoch, self._core.contender.why or "-",
+                "lease stage is now %s action=bully_stage node=%s epoch=%d why=%s", self._stage, self._access.node_id,
+                self._core.voter.stored.epoch, self._core.candidate.why or "-",
             )  # fmt: skip
-        if effects.keep is not None or effects.send:
+        if effects.persist is not None or effects.send:
             self._to_do.append(effects)
             self._flush()
-        if effects.hand_over_to is not None and self._footing.log.is_leader():
-            self._hand_over(effects.hand_over_to)
+        if effects.transfer_to is not None and self._access.log.is_leader():
+            self._transfer_to(effects.transfer_to)
 
     def _flush(self) -> None:
-        while self._to_do and not self._is_keeping and not self._has_ended:
-            keep = self._to_do[0].keep
-            if keep is not None:
-                self._keep(keep)
+        while self._to_do and not self._is_persisting and not self._has_ended:
+            persist = self._to_do[0].persist
+            if persist is not None:
+                self._persist(persist)
                 return
             self._send(self._to_do.popleft())
 
     def _send(self, effects: Effects) -> None:
         loop = asyncio.get_running_loop()
         for to, message in effects.send:
-            if to == self._footing.node_id:
+            if to == self._access.node_id:
                 loop.call_soon(self._hear_own, message)
             else:
-                self._footing.say(to, encode(message))
+                self._access.send_message(to, encode(message))
 
     def _hear_own(self, message: Message) -> None:
-        self._receive(self._footing.node_id, message)
-        self._footing.soon()
+        self._receive(self._access.node_id, message)
+        self._access.soon()
 
-    def _keep(self, kept: Kept) -> None:
+    def _persist(self, stored: StoredGrant) -> None:
         """Persist the grant in a thread. Later messages wait until it is durable."""
-        self._is_keeping = True
-        footing = self._footing
+        self._is_persisting = True
+        access = self._access
         future = asyncio.get_running_loop().run_in_executor(
-            self._thread, write_grant, footing.disk, footing.directory, kept
+            self._thread, write_grant, access.disk, access.directory, stored
         )
-        future.add_done_callback(self._on_kept)
+        future.add_done_callback(self._on_durable)
 
-    def _on_kept(self, future: asyncio.Future[None]) -> None:
-        self._is_keeping = False
-        self._kept.set()
+    def _on_durable(self, future: asyncio.Future[None]) -> None:
+        self._is_persisting = False
+        self._stored.set()
         if future.cancelled() or self._has_ended:
             return
         error = future.exception()
         if error is not None:
             if not isinstance(error, DiskFailed):
                 raise error
-            self._footing.fail(error)
+            self._access.fail(error)
             self.end()
             return
         self._send(self._to_do.popleft())
         self._flush()
-        self._footing.soon()
+        self._access.soon()
 
-    def _hand_over(self, to: str) -> None:
+    def _transfer_to(self, to: str) -> None:
         """Transfer Raft leadership to the lease holder, one attempt at a time. The holder repeats its request."""
-        if self._handing is None:
-            self._handing = asyncio.ensure_future(self._footing.transfer(to, self._times.election_ms / 1000))
-            self._handing.add_done_callback(self._handed)
+        if self._transfer is None:
+            self._transfer = asyncio.ensure_future(self._access.transfer(to, self._times.election_ms / 1000))
+            self._transfer.add_done_callback(self._transfer_done)
 
-    def _handed(self, future: asyncio.Future[str]) -> None:
-        self._handing = None
+    def _transfer_done(self, future: asyncio.Future[str]) -> None:
+        self._transfer = None
         error = None if future.cancelled() else future.exception()
         if error is not None and not isinstance(error, ProposalError):
             raise error
         if error is not None:
             logger.info(
                 "leadership transfer to the lease holder failed action=bully_keeps_log node=%s: %s",
-                self._footing.node_id,
+                self._access.node_id,
                 error,
             )
 
@@ -278,37 +276,37 @@ class Bully:
         The eligible voter with the highest rank takes the lease, so any other ``to`` is refused. This node competes
         again after ``settle_ms``. Raises NotLeader, Unavailable.
         """
-        footing = self._footing
+        access = self._access
         if not self.leads():
             raise NotLeader(self.leader_id())
-        if to == footing.node_id:
+        if to == access.node_id:
             return to
         first = self._next_in_rank()
         if first is None or to not in (None, first):
             # Refuse before releasing anything. After a failed transfer the caller expects the same leader.
             why = f"{first} ranks higher and would lead" if first is not None else "no other voter has caught up"
             who = f"{to} cannot become the leader: " if to is not None else ""
-            raise Unavailable("conflict", f"leadership stays at {footing.node_id}, {who}{why}")
+            raise Unavailable("conflict", f"leadership stays at {access.node_id}, {who}{why}")
         to = first
         now_ms = self._now_ms()
         self._do(
-            self._core.give_back(
-                now_ms, self._view(), f"transferring leadership to {to}", rest_ms=self._times.settle_ms
+            self._core.release(
+                now_ms, self._view(), f"transferring leadership to {to}", backoff_ms=self._times.settle_ms
             )
         )
-        footing.refuse_waiting(Unavailable("no_leader", f"leadership is being transferred to {to}"))
-        until_s = footing.clock.monotonic_s() + deadline_s
+        access.refuse_waiting(Unavailable("no_leader", f"leadership is being transferred to {to}"))
+        until_s = access.clock.monotonic_s() + deadline_s
         try:
-            await footing.transfer(to, deadline_s)
+            await access.transfer(to, deadline_s)
         except ProposalError:
-            self._core.stand_again()
-            footing.soon()
+            self._core.end_backoff()
+            access.soon()
             raise
         waiting: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiting)
-        self._tell_waiting()
+        self._resolve_waiting()
         try:
-            async with asyncio.timeout(max(0.01, until_s - footing.clock.monotonic_s())):
+            async with asyncio.timeout(max(0.01, until_s - access.clock.monotonic_s())):
                 leader_id = await waiting
         except TimeoutError:
             raise Unavailable("conflict", "Raft leadership was transferred, but no node holds the lease yet") from None
@@ -318,13 +316,13 @@ class Bully:
 
     def _next_in_rank(self) -> str | None:
         """The highest-ranked other voter that has caught up."""
-        ready = [voter for voter in self._footing.linked() if self._footing.follows_closely(voter)]
-        told, priority = self.priorities, self._footing.priority
-        return max(ready, key=lambda voter: Rank.of(priority(voter, told.get(voter, 0)), voter), default=None)
+        ready = [voter for voter in self._access.linked() if self._access.follows_closely(voter)]
+        reported, priority = self.priorities, self._access.priority
+        return max(ready, key=lambda voter: Rank.of(priority(voter, reported.get(voter, 0)), voter), default=None)
 
-    def _tell_waiting(self) -> None:
+    def _resolve_waiting(self) -> None:
         leader_id = self.leader_id() if self._waiting else None
-        if leader_id in (None, self._footing.node_id):
+        if leader_id in (None, self._access.node_id):
             return
         waiting, self._waiting = self._waiting, []
         for future in waiting:
@@ -340,12 +338,12 @@ class Bully:
         if priority is None:
             priority = core.priorities.get(holder, 0)
         # Reuse the holder's latest request number, or 0, so that its own numbered requests stay valid.
-        number = core.voter.kept.number if core.voter.kept.holder == holder else 0
+        number = core.voter.stored.number if core.voter.stored.holder == holder else 0
         answer = core.ask(now_ms, self._view(), holder, Ask(number, priority, epoch, lease_ms, 0)).message
         # An existing grant is renewed for its original duration, whatever was requested.
         left_ms = core.voter.left_ms(now_ms)
         self._do(core.take_effects())
-        await self._all_kept()
+        await self._wait_durable()
         if isinstance(answer, Granted):
             return Grant(True, holder, answer.epoch, left_ms)
         return Grant(False, answer.holder, answer.epoch, answer.left_ms)
@@ -356,34 +354,34 @@ class Bully:
         is_renewed = self._core.voter.renewed(now_ms, self._view(), holder, epoch, lease_ms)
         grant = replace(self._grant_at(now_ms), is_granted=is_renewed)
         self._do(self._core.take_effects())
-        await self._all_kept()
+        await self._wait_durable()
         return grant
 
     def announced(self, holder: str, *, epoch: int, priority: int) -> bool:
         """Handle a leader announcement from the REST API. Returns False if it is stale or not from another voter."""
-        known = max(self._footing.replicated.epoch.number, self._core.voter.kept.epoch)
-        if holder not in self._footing.voters() or holder == self._footing.node_id or epoch < known:
+        known = max(self._access.replicated.epoch.number, self._core.voter.stored.epoch)
+        if holder not in self._access.voters() or holder == self._access.node_id or epoch < known:
             return False
         self._receive(holder, Victory(epoch, priority))
-        self._footing.soon()
+        self._access.soon()
         return True
 
     def greeted(self, node_id: str, *, priority: int) -> None:
         """Record a voter's priority from a heartbeat of the REST API."""
-        if node_id in self._footing.voters() and node_id != self._footing.node_id:
+        if node_id in self._access.voters() and node_id != self._access.node_id:
             self._core.priorities[node_id] = priority
 
     async def release(self, holder: str) -> Grant:
         """Release the grant of ``holder``. Raises Unavailable."""
-        self._core.voter.released(holder, self._core.voter.kept.number)
+        self._core.voter.released(holder, self._core.voter.stored.number)
         self._do(self._core.take_effects())
-        await self._all_kept()
+        await self._wait_durable()
         return self.grant
 
-    async def _all_kept(self) -> None:
-        while (self._is_keeping or self._to_do) and not self._has_ended:
-            self._kept.clear()
-            await self._kept.wait()
+    async def _wait_durable(self) -> None:
+        while (self._is_persisting or self._to_do) and not self._has_ended:
+            self._stored.clear()
+            await self._stored.wait()
         if self._has_ended:
             raise Unavailable(
                 "no_leader", "this voter cannot grant the lease: the mode changed or the node is stopping"
@@ -392,5 +390,5 @@ class Bully:
     def end(self) -> None:
         self._has_ended = True
         self._to_do.clear()
-        self._kept.set()
+        self._stored.set()
         self._thread.shutdown(wait=False)

@@ -22,8 +22,8 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from ringraft.consensus.core.safety import agreed, quorum_size
-from ringraft.consensus.modes.lease_voter import LogView, Voter
+from ringraft.consensus.core.safety import quorum_size, quorum_value
+from ringraft.consensus.modes.lease_voter import LeaseVoter, LogView
 from ringraft.consensus.modes.messages import (
     Ask,
     Granted,
@@ -95,17 +95,17 @@ class Grants:
         """The latest request time from which a majority has granted ``epoch``; None without a majority."""
         quorum = quorum_size(voters)
         agreeing = [ms + 1 for voter, (epoch, ms) in self.granted.items() if voter in voters and epoch == self.epoch]
-        return agreed(agreeing, quorum) - 1 if self.epoch and len(agreeing) >= quorum else None
+        return quorum_value(agreeing, quorum) - 1 if self.epoch and len(agreeing) >= quorum else None
 
     def is_refused_by(self, voters: tuple[str, ...]) -> bool:
         """Whether so many of ``voters`` refused the latest request that the rest are no majority."""
         return len(set(voters) - self.refused) < quorum_size(voters)
 
 
-class Contender:
+class LeaseCandidate:
     """One node's state as a lease candidate and holder. Times are local monotonic milliseconds."""
 
-    def __init__(self, node_id: str, *, priority: int, times: Times, voter: Voter, first_number: int) -> None:
+    def __init__(self, node_id: str, *, priority: int, times: Times, voter: LeaseVoter, first_number: int) -> None:
         """``first_number`` must exceed every request number of this node's earlier incarnations."""
         self.node_id = node_id
         self.rank = Rank.of(priority, node_id)
@@ -114,7 +114,7 @@ class Contender:
         """Outgoing messages in order. The caller drains the list."""
         self.rival: tuple[str, Victory] | None = None
         """The last other node that announced that it holds the lease."""
-        self.spoken: set[str] = set()
+        self.reported: set[str] = set()
         """The voters that have reported whether they hold the lease since this node became eligible."""
         self.why = ""
         """The reason for the last change of stage, for logging."""
@@ -126,11 +126,11 @@ class Contender:
         """While holding: the local time at which the lease expires."""
         self._until_ms = FOREVER
         """The timeout of the current stage."""
-        self._rests_until_ms = 0
+        self._backoff_until_ms = 0
         """The end of the backoff after releasing the lease or yielding to a higher-ranked node."""
-        self._is_given_back = False
+        self._has_released = False
         """The backoff follows a release, so other candidates need not wait for this node."""
-        self._able_since_ms: int | None = None
+        self._eligible_since_ms: int | None = None
         self._leads_log = False
         self._not_leading_since_ms: int | None = None
         self._renew_at_ms = 0
@@ -175,8 +175,8 @@ class Contender:
         return self._times.shortened(self._times.election_ms)
 
     def _is_ready(self, now_ms: int, view: LogView) -> bool:
-        is_rested = now_ms >= self._rests_until_ms or not self._is_given_back
-        return view.is_able and is_rested and self._may_win(now_ms, view, view.linked)
+        is_backoff_over = now_ms >= self._backoff_until_ms or not self._has_released
+        return view.is_eligible and is_backoff_over and self._may_win(now_ms, view, view.linked)
 
     def _may_win(self, now_ms: int, view: LogView, others: Set[str]) -> bool:
         """Whether ``others`` and this node are a majority.
@@ -189,18 +189,18 @@ class Contender:
     # Timers
 
     def tick(self, now_ms: int, view: LogView) -> None:
-        if not view.is_able:
-            self._able_since_ms = None
-            self.spoken.clear()
-        elif self._able_since_ms is None:
-            self._able_since_ms = now_ms
+        if not view.is_eligible:
+            self._eligible_since_ms = None
+            self.reported.clear()
+        elif self._eligible_since_ms is None:
+            self._eligible_since_ms = now_ms
         match self.stage:
-            case Stage.IDLE if self._should_stand(now_ms, view):
+            case Stage.IDLE if self._should_campaign(now_ms, view):
                 self._inquire(now_ms, view)
             case Stage.INQUIRING:
-                self._go_on_inquiring(now_ms, view)
+                self._continue_inquiry(now_ms, view)
             case Stage.ASKING if now_ms >= self._until_ms:
-                self._give_back(now_ms, view, "no majority granted the lease in time")
+                self._release(now_ms, view, "no majority granted the lease in time")
             case Stage.ASKING if now_ms >= self._ask_again_at_ms:
                 # Voters that refused may have learned of the new Raft leader since.
                 self._send_ask(now_ms, tuple(v for v in view.voters if v not in self._grants.granted), 0)
@@ -211,19 +211,19 @@ class Contender:
             # The other voters wait to hear whether a new Raft leader holds the lease.
             self._announce(now_ms, view)
 
-    def _should_stand(self, now_ms: int, view: LogView) -> bool:
-        if not view.is_able or now_ms < self._rests_until_ms:
+    def _should_campaign(self, now_ms: int, view: LogView) -> bool:
+        if not view.is_eligible or now_ms < self._backoff_until_ms:
             return False
-        assert self._able_since_ms is not None
-        able_ms = now_ms - self._able_since_ms
-        if view.leader_id not in (self.node_id, *self.spoken) and able_ms < 2 * self._times.heartbeat_ms:
+        assert self._eligible_since_ms is not None
+        eligible_ms = now_ms - self._eligible_since_ms
+        if view.leader_id not in (self.node_id, *self.reported) and eligible_ms < 2 * self._times.heartbeat_ms:
             return False  # The Raft leader may hold the lease and not have announced it yet.
         others = [Rank.of(message.priority, name) for name, message in self._leading_rival(view)]
-        if self._voter.kept.holder != self.node_id and self._voter.standing(now_ms, view) is None:
+        if self._voter.stored.holder != self.node_id and self._voter.standing(now_ms, view) is None:
             others.append(self._voter.rank)
         if not others:
             return True
-        return self.rank > max(others) and able_ms >= self._times.settle_ms
+        return self.rank > max(others) and eligible_ms >= self._times.settle_ms
 
     def _leading_rival(self, view: LogView) -> list[tuple[str, Victory]]:
         """The announced lease holder, if it is another node and also the Raft leader."""
@@ -242,7 +242,7 @@ class Contender:
         elif self._not_leading_since_ms is None:
             self._not_leading_since_ms = now_ms
         elif now_ms - self._not_leading_since_ms >= self._patience_ms:
-            self._give_back(now_ms, view, "did not become the Raft leader in time")
+            self._release(now_ms, view, "did not become the Raft leader in time")
             return
         if now_ms >= self._renew_at_ms:
             self._send_ask(now_ms, view.voters, self._grants.epoch)
@@ -258,16 +258,16 @@ class Contender:
         self._answered, self._inquired_ms = set(), now_ms
         for voter in sorted(self._unanswered):
             self._send(voter, Inquiry(self._number, self.rank.priority))
-        self._go_on_inquiring(now_ms, view)
+        self._continue_inquiry(now_ms, view)
 
-    def _go_on_inquiring(self, now_ms: int, view: LogView) -> None:
+    def _continue_inquiry(self, now_ms: int, view: LogView) -> None:
         """Wait ``answer_ms`` for all voters to respond, and up to ``election_ms`` for a majority."""
         may_win = self._may_win(now_ms, view, self._answered)
         self._until_ms = self._inquired_ms + (self._times.answer_ms if may_win else self._times.election_ms)
         if may_win and (not self._unanswered or now_ms >= self._until_ms):
             self._ask(now_ms, view)
         elif now_ms >= self._until_ms:
-            self._give_back(now_ms, view, "no majority answered the inquiry")
+            self._release(now_ms, view, "no majority answered the inquiry")
 
     def inquired(self, now_ms: int, view: LogView, peer_id: str, inquiry: Inquiry) -> None:
         """Answer another candidate's inquiry."""
@@ -285,12 +285,12 @@ class Contender:
         self._answered.add(peer_id)
         if response.stands:
             self._leave(f"{peer_id} ranks higher and is a candidate")
-            self._rests_until_ms, self._is_given_back = now_ms + self._times.election_ms, False
+            self._backoff_until_ms, self._has_released = now_ms + self._times.election_ms, False
         else:
-            self._go_on_inquiring(now_ms, view)
+            self._continue_inquiry(now_ms, view)
 
     def _ask(self, now_ms: int, view: LogView) -> None:
-        if not view.is_able:
+        if not view.is_eligible:
             self._leave("no longer eligible")
             return
         self.stage = Stage.ASKING
@@ -305,7 +305,7 @@ class Contender:
         asked = self._grants.asked_ms
         self._grants.asked_ms = {n: ms for n, ms in asked.items() if now_ms - ms < self._times.lease_ms}
         self._grants.asked_ms[self._number] = now_ms
-        ask = Ask(self._number, self.rank.priority, epoch, self._times.lease_ms, self._voter.kept.epoch)
+        ask = Ask(self._number, self.rank.priority, epoch, self._times.lease_ms, self._voter.stored.epoch)
         for voter in voters:
             self._send(voter, ask)
 
@@ -359,28 +359,28 @@ class Contender:
             return
         grants.refused.add(peer_id)
         if grants.is_refused_by(view.voters) and grants.is_refused_by(grants.voters):
-            self._give_back(now_ms, view, f"{', '.join(sorted(grants.refused))} refused to renew the lease")
+            self._release(now_ms, view, f"{', '.join(sorted(grants.refused))} refused to renew the lease")
 
     # Releasing
 
-    def give_back(self, now_ms: int, view: LogView, reason: str, rest_ms: int) -> None:
-        """Release the lease and back off for ``rest_ms``."""
-        self._give_back(now_ms, view, reason)
-        self._rests_until_ms = now_ms + rest_ms
+    def release(self, now_ms: int, view: LogView, reason: str, backoff_ms: int) -> None:
+        """Release the lease and back off for ``backoff_ms``."""
+        self._release(now_ms, view, reason)
+        self._backoff_until_ms = now_ms + backoff_ms
 
-    def stand_again(self) -> None:
+    def end_backoff(self) -> None:
         """End the backoff."""
-        self._rests_until_ms = 0
+        self._backoff_until_ms = 0
 
-    def _give_back(self, now_ms: int, view: LogView, reason: str) -> None:
+    def _release(self, now_ms: int, view: LogView, reason: str) -> None:
         for voter in view.voters:
             self._send(voter, Release(self._number))
         self._leave(reason)
         # Each voter backs off for a different time, so that two candidates do not keep splitting the grants.
         place = view.voters.index(self.node_id) if self.node_id in view.voters else 0
-        rest_ms = self._times.election_ms * (len(view.voters) + place) // max(1, len(view.voters))
-        self._rests_until_ms, self._is_given_back = now_ms + rest_ms, True
-        self._able_since_ms = now_ms if view.is_able else None
+        backoff_ms = self._times.election_ms * (len(view.voters) + place) // max(1, len(view.voters))
+        self._backoff_until_ms, self._has_released = now_ms + backoff_ms, True
+        self._eligible_since_ms = now_ms if view.is_eligible else None
 
     def _leave(self, reason: str) -> None:
         self.stage, self.why = Stage.IDLE, reason
@@ -389,30 +389,30 @@ class Contender:
 
     # Announcements
 
-    def lost_to(self, now_ms: int, view: LogView, peer_id: str, message: Victory) -> bool:
+    def note_victory(self, now_ms: int, view: LogView, peer_id: str, message: Victory) -> bool:
         """Handle another node's announcement that it holds the lease. Returns False if its epoch is stale."""
         own = self._grants.epoch if self.stage is Stage.HOLDING else 0
         if message.epoch < max(own, view.begun):
             return False
-        self.spoken.add(peer_id)
+        self.reported.add(peer_id)
         self.rival = (peer_id, message)
         if own:
             self._leave(f"{peer_id} holds a newer lease")
         return True
 
-    def heard_without(self, peer_id: str) -> None:
+    def note_no_lease(self, peer_id: str) -> None:
         """Record that ``peer_id`` does not hold the lease."""
-        self.spoken.add(peer_id)
+        self.reported.add(peer_id)
         if self.rival is not None and self.rival[0] == peer_id:
             self.rival = None
 
     def _announce(self, now_ms: int, view: LogView) -> None:
         self._announce_at_ms = now_ms + self._times.heartbeat_ms
         epoch = self.epoch(now_ms)
-        said = Heartbeat(self.rank.priority) if epoch is None else Victory(epoch, self.rank.priority)
+        announcement = Heartbeat(self.rank.priority) if epoch is None else Victory(epoch, self.rank.priority)
         for voter in view.voters:
             if voter != self.node_id:
-                self._send(voter, said)
+                self._send(voter, announcement)
 
     def _send(self, to: str, message: Message) -> None:
         self.sent.append((to, message))

@@ -15,9 +15,8 @@ from dataclasses import dataclass
 from ringraft.consensus.base import Leadership, ProposalError, Status
 from ringraft.consensus.core.safety import quorum_size
 from ringraft.consensus.modes.candidate import Times
-from ringraft.consensus.modes.log_access import Footing
-from ringraft.consensus.modes.messages import Heartbeat, Rank
-from ringraft.consensus.modes.wire import decode, encode
+from ringraft.consensus.modes.messages import Heartbeat, Rank, decode, encode
+from ringraft.consensus.modes.policy import LogAccess
 
 logger = logging.getLogger(__name__)
 
@@ -33,7 +32,7 @@ class Peer:
 
     priority: int = 0
     heard_ms: int = 0
-    fit_since_ms: int | None = None
+    eligible_since_ms: int | None = None
     failures: int = 0
     """The number of consecutive short leaderships and failed transfers."""
 
@@ -41,16 +40,16 @@ class Peer:
 class Hybrid:
     """The leadership policy that moves Raft leadership to the highest priority. Called on the event loop."""
 
-    def __init__(self, footing: Footing, *, priority: int, times: Times) -> None:
-        self._footing = footing
+    def __init__(self, access: LogAccess, *, priority: int, times: Times) -> None:
+        self._access = access
         self._times = times
         self._priority = priority
         self._peers: dict[str, Peer] = {}
-        self._said_ms = -times.heartbeat_ms
-        self._handing: asyncio.Future[str] | None = None
+        self._heartbeat_sent_ms = -times.heartbeat_ms
+        self._transfer: asyncio.Future[str] | None = None
         self._led_by: tuple[str, int] | None = None
         """The last known Raft leader and the time at which it was first seen."""
-        self.handovers = 0
+        self.transfers = 0
         """The number of successful transfers to a higher priority."""
 
     def number(self, term: int) -> int | None:
@@ -63,36 +62,36 @@ class Hybrid:
         return None
 
     def leadership(self) -> Leadership:
-        return self._footing.log_leadership()
+        return self._access.log_leadership()
 
-    def shown(self, status: Status) -> Status:
+    def adjust_status(self, status: Status) -> Status:
         return status
 
     def take(self, peer_id: str, body: bytes) -> None:
         message = decode(body)
         if isinstance(message, Heartbeat):
             peer = self._peers.setdefault(peer_id, Peer())
-            peer.priority, peer.heard_ms = message.priority, self._footing.clock.monotonic_ms()
+            peer.priority, peer.heard_ms = message.priority, self._access.clock.monotonic_ms()
 
     def drive(self) -> float:
-        footing, now_ms = self._footing, self._footing.clock.monotonic_ms()
-        if now_ms >= self._said_ms + self._times.heartbeat_ms:
-            self._said_ms = now_ms
+        access, now_ms = self._access, self._access.clock.monotonic_ms()
+        if now_ms >= self._heartbeat_sent_ms + self._times.heartbeat_ms:
+            self._heartbeat_sent_ms = now_ms
             self._beat(now_ms)
         self._watch_leader(now_ms)
-        if footing.leads_log() and footing.entries.has_begun():
+        if access.leads_log() and access.has_begun():
             self._steer(now_ms)
-        return (self._said_ms + self._times.heartbeat_ms + 1) / 1000
+        return (self._heartbeat_sent_ms + self._times.heartbeat_ms + 1) / 1000
 
     def _beat(self, now_ms: int) -> None:
         """Send heartbeats. The leader gets one only if this node could win an election."""
-        footing, body = self._footing, encode(Heartbeat(self._priority))
-        linked = sorted(footing.linked())
-        votes = 1 + sum(footing.roll.counts(voter) and self._hears(voter, now_ms) for voter in linked)
-        may_win = votes >= quorum_size(footing.voters())
+        access, body = self._access, encode(Heartbeat(self._priority))
+        linked = sorted(access.linked())
+        votes = 1 + sum(access.configuration.counts(voter) and self._hears(voter, now_ms) for voter in linked)
+        may_win = votes >= quorum_size(access.voters())
         for voter in linked:
-            if may_win or voter != footing.live_leader_id():
-                footing.say(voter, body)
+            if may_win or voter != access.live_leader_id():
+                access.send_message(voter, body)
 
     def _hears(self, voter: str, now_ms: int) -> bool:
         peer = self._peers.get(voter)
@@ -100,7 +99,7 @@ class Hybrid:
 
     def _watch_leader(self, now_ms: int) -> None:
         """Track how long each leader lasts. Every node does this, since any of them may become the leader."""
-        leader_id = self._footing.live_leader_id()
+        leader_id = self._access.live_leader_id()
         if leader_id is None or (self._led_by is not None and self._led_by[0] == leader_id):
             return
         if self._led_by is not None and self._led_by[0] in self._peers:
@@ -110,55 +109,55 @@ class Hybrid:
             peer.failures = 0 if is_long else min(peer.failures + 1, DOUBLINGS_MAX)
         self._led_by = leader_id, now_ms
         for peer in self._peers.values():
-            peer.fit_since_ms = None
+            peer.eligible_since_ms = None
 
     def _patience_ms(self, peer: Peer) -> int:
         """How long this voter must be eligible before it is given leadership."""
         return self._times.settle_ms << peer.failures
 
     def _steer(self, now_ms: int) -> None:
-        footing = self._footing
-        own = Rank.of(footing.priority(footing.node_id, self._priority), footing.node_id)
+        access = self._access
+        own = Rank.of(access.priority(access.node_id, self._priority), access.node_id)
         due_ms: dict[tuple[Rank, str], int] = {}
         for voter, peer in self._peers.items():
-            if not self._hears(voter, now_ms) or not footing.follows_closely(voter):
-                peer.fit_since_ms = None
+            if not self._hears(voter, now_ms) or not access.follows_closely(voter):
+                peer.eligible_since_ms = None
                 continue
-            if peer.fit_since_ms is None:
-                peer.fit_since_ms = now_ms
-            rank = Rank.of(footing.priority(voter, peer.priority), voter)
+            if peer.eligible_since_ms is None:
+                peer.eligible_since_ms = now_ms
+            rank = Rank.of(access.priority(voter, peer.priority), voter)
             if rank > own:
-                due_ms[rank, voter] = peer.fit_since_ms + self._patience_ms(peer)
-        if due_ms and self._handing is None:
+                due_ms[rank, voter] = peer.eligible_since_ms + self._patience_ms(peer)
+        if due_ms and self._transfer is None:
             # Wait for a higher-ranked voter that is almost due, because each transfer costs an election.
             last_ms = max(now_ms, min(due_ms.values()) + self._times.settle_ms)
             rank, to = max(one for one, at_ms in due_ms.items() if at_ms <= last_ms)
             if due_ms[rank, to] <= now_ms:
-                self._hand_over(to)
+                self._transfer_to(to)
 
-    def _hand_over(self, to: str) -> None:
+    def _transfer_to(self, to: str) -> None:
         peer = self._peers[to]
-        peer.fit_since_ms = None
+        peer.eligible_since_ms = None
         logger.info(
-            "transferring leadership to a higher priority action=hybrid_steer node=%s to=%s", self._footing.node_id, to
+            "transferring leadership to a higher priority action=hybrid_steer node=%s to=%s", self._access.node_id, to
         )
-        self._handing = asyncio.ensure_future(self._footing.transfer(to, self._times.election_ms / 1000))
-        self._handing.add_done_callback(lambda future: self._handed(peer, future))
+        self._transfer = asyncio.ensure_future(self._access.transfer(to, self._times.election_ms / 1000))
+        self._transfer.add_done_callback(lambda future: self._transfer_done(peer, future))
 
-    def _handed(self, peer: Peer, future: asyncio.Future[str]) -> None:
-        self._handing = None
+    def _transfer_done(self, peer: Peer, future: asyncio.Future[str]) -> None:
+        self._transfer = None
         error = None if future.cancelled() else future.exception()
         if error is not None and not isinstance(error, ProposalError):
             raise error
         if error is None:
-            self.handovers += 1
+            self.transfers += 1
             return
         peer.failures = min(peer.failures + 1, DOUBLINGS_MAX)
-        logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._footing.node_id, error)
+        logger.info("leadership transfer failed action=hybrid_stays node=%s: %s", self._access.node_id, error)
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
         """Transfer leadership. An eligible voter of higher priority takes it back after the settle time."""
-        return await self._footing.transfer(to, deadline_s)
+        return await self._access.transfer(to, deadline_s)
 
     def end(self) -> None:
         """This policy holds no resources."""

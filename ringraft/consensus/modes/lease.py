@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ringraft.consensus.modes.candidate import Contender, Stage, Times
-from ringraft.consensus.modes.lease_voter import Answer, Ground, Kept, LogView, Voter
+from ringraft.consensus.modes.candidate import LeaseCandidate, Stage, Times
+from ringraft.consensus.modes.lease_voter import Answer, GrantReason, LeaseVoter, LogView
 from ringraft.consensus.modes.messages import (
     Ask,
     Granted,
@@ -18,17 +18,18 @@ from ringraft.consensus.modes.messages import (
     Response,
     Victory,
 )
+from ringraft.consensus.storage.lease_grant import StoredGrant
 from ringraft.state.model import record
 
 
 @record
 class Effects:
-    """The result of one input. ``keep`` must be durable before ``send`` or any later effect is carried out."""
+    """The result of one input. ``persist`` must be durable before ``send`` or any later effect is carried out."""
 
-    keep: Kept | None
+    persist: StoredGrant | None
     send: tuple[tuple[str, Message], ...]
     """(recipient, message) in order. Messages to this node are delivered like any other."""
-    hand_over_to: str | None = None
+    transfer_to: str | None = None
     """This node is the Raft leader and must transfer leadership to this lease holder."""
 
 
@@ -43,101 +44,101 @@ class ElectionCore:
     """One node's state in the lease election. Times are local monotonic milliseconds."""
 
     def __init__(
-        self, node_id: str, *, priority: int, times: Times, kept: Kept, now_ms: int, first_number: int
+        self, node_id: str, *, priority: int, times: Times, stored: StoredGrant, now_ms: int, first_number: int
     ) -> None:
         self.node_id = node_id
         self.times = times
-        self.voter = Voter(kept, now_ms=now_ms, patience_ms=times.election_ms, lease_ms=times.lease_ms)
-        self.contender = Contender(
-            node_id, priority=priority, times=times, voter=self.voter, first_number=max(first_number, kept.number)
+        self.voter = LeaseVoter(stored, now_ms=now_ms, patience_ms=times.election_ms, lease_ms=times.lease_ms)
+        self.candidate = LeaseCandidate(
+            node_id, priority=priority, times=times, voter=self.voter, first_number=max(first_number, stored.number)
         )
         self.priorities: dict[str, int] = {node_id: priority}
         """Each voter's last reported priority."""
         self.heard_ms: dict[str, int] = {}
         """The time of the last message from each other voter."""
-        self.ground: Ground | None = None
+        self.ground: GrantReason | None = None
         """The reason for this voter's last grant."""
-        self._durable = kept
+        self._durable = stored
 
     def lease(self, now_ms: int) -> Lease | None:
         """The lease, if this node holds it."""
-        epoch = self.contender.epoch(now_ms)
-        return None if epoch is None else Lease(epoch, self.contender.left_ms(now_ms))
+        epoch = self.candidate.epoch(now_ms)
+        return None if epoch is None else Lease(epoch, self.candidate.left_ms(now_ms))
 
     @property
     def stage(self) -> Stage:
-        return self.contender.stage
+        return self.candidate.stage
 
     def rank_by(self, priority: int) -> None:
         """Set this node's priority."""
-        if priority != self.contender.rank.priority:
-            self.contender.rank = Rank.of(priority, self.node_id)
+        if priority != self.candidate.rank.priority:
+            self.candidate.rank = Rank.of(priority, self.node_id)
         self.priorities[self.node_id] = priority
 
     def next_ms(self) -> int:
         """The time at which ``tick`` must next be called."""
-        return self.contender.next_ms()
+        return self.candidate.next_ms()
 
     def tick(self, now_ms: int, view: LogView) -> Effects:
         """Advance the timers and observe the log."""
         self.voter.see(now_ms, view)
-        self.contender.tick(now_ms, view)
+        self.candidate.tick(now_ms, view)
         return self._effects()
 
     def receive(self, now_ms: int, view: LogView, peer_id: str, message: Message) -> Effects:
         """Handle a message from ``peer_id``, which may be this node."""
         self.voter.see(now_ms, view)
-        contender, hand_over_to = self.contender, None
+        candidate, transfer_to = self.candidate, None
         if peer_id != self.node_id:
             self.heard_ms[peer_id] = now_ms
         match message:
             case Inquiry(_, priority):
                 self.priorities[peer_id] = priority
-                contender.inquired(now_ms, view, peer_id, message)
+                candidate.inquired(now_ms, view, peer_id, message)
             case Response():
-                contender.responded(now_ms, view, peer_id, message)
+                candidate.responded(now_ms, view, peer_id, message)
             case Ask(_, priority):
                 self.priorities[peer_id] = priority
-                contender.sent.append((peer_id, self.ask(now_ms, view, peer_id, message).message))
+                candidate.sent.append((peer_id, self.ask(now_ms, view, peer_id, message).message))
             case Granted():
-                contender.granted(now_ms, view, peer_id, message)
+                candidate.granted(now_ms, view, peer_id, message)
             case Refused():
-                contender.refused(now_ms, view, peer_id, message)
+                candidate.refused(now_ms, view, peer_id, message)
             case Release(number):
                 self.voter.released(peer_id, number)
             case Victory(_, priority):
                 self.priorities[peer_id] = priority
-                if contender.lost_to(now_ms, view, peer_id, message) and view.leader_id == self.node_id:
-                    hand_over_to = peer_id
+                if candidate.note_victory(now_ms, view, peer_id, message) and view.leader_id == self.node_id:
+                    transfer_to = peer_id
             case Heartbeat(priority):
                 self.priorities[peer_id] = priority
-                contender.heard_without(peer_id)
-        contender.tick(now_ms, view)
-        return self._effects(hand_over_to)
+                candidate.note_no_lease(peer_id)
+        candidate.tick(now_ms, view)
+        return self._effects(transfer_to)
 
     def ask(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
-        """Answer a lease request. ``take_effects().keep`` must be durable before the answer is sent."""
+        """Answer a lease request. ``take_effects().persist`` must be durable before the answer is sent."""
         answer = self.voter.asked(now_ms, view, candidate, ask)
         if answer.ground is not None:
             self.ground = answer.ground
         return answer
 
-    def give_back(self, now_ms: int, view: LogView, reason: str, *, rest_ms: int) -> Effects:
-        """Release the lease and back off for ``rest_ms``."""
-        self.contender.give_back(now_ms, view, reason, rest_ms)
+    def release(self, now_ms: int, view: LogView, reason: str, *, backoff_ms: int) -> Effects:
+        """Release the lease and back off for ``backoff_ms``."""
+        self.candidate.release(now_ms, view, reason, backoff_ms)
         return self._effects()
 
-    def stand_again(self) -> None:
+    def end_backoff(self) -> None:
         """End the backoff."""
-        self.contender.stand_again()
+        self.candidate.end_backoff()
 
     def take_effects(self) -> Effects:
         """Return the pending effects of earlier inputs."""
         return self._effects()
 
-    def _effects(self, hand_over_to: str | None = None) -> Effects:
-        send, self.contender.sent = tuple(self.contender.sent), []
-        keep = None
-        if not self.voter.kept.is_renewal_of(self._durable):
-            keep = self._durable = self.voter.kept
-        return Effects(keep, send, hand_over_to)
+    def _effects(self, transfer_to: str | None = None) -> Effects:
+        send, self.candidate.sent = tuple(self.candidate.sent), []
+        persist = None
+        if not self.voter.stored.is_renewal_of(self._durable):
+            persist = self._durable = self.voter.stored
+        return Effects(persist, send, transfer_to)

@@ -13,26 +13,11 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from ringraft.consensus.modes.messages import Ask, Granted, Rank, Refused
+from ringraft.consensus.storage.lease_grant import StoredGrant
 from ringraft.state.model import record
 
 
-class Kept(NamedTuple):
-    """A voter's persistent lease grant. ``holder`` is empty if there is no grant."""
-
-    epoch: int = 0
-    """The highest epoch that the voter has granted."""
-    holder: str = ""
-    priority: int = 0
-    lease_ms: int = 0
-    number: int = 0
-    """The number of the last granted request. A renewal changes only this field and need not be durable."""
-
-    def is_renewal_of(self, other: Kept) -> bool:
-        """Whether the two grants differ at most in ``number``."""
-        return self[:-1] == other[:-1]
-
-
-class Ground(StrEnum):
+class GrantReason(StrEnum):
     """The reason for which a voter grants the lease."""
 
     NONE = "none"
@@ -50,7 +35,7 @@ class Answer(NamedTuple):
     """A voter's response to an Ask. ``ground`` is None for a refusal."""
 
     message: Granted | Refused
-    ground: Ground | None
+    ground: GrantReason | None
 
 
 @record
@@ -65,26 +50,26 @@ class LogView:
     """The Raft leader, if it is alive."""
     may_vote: bool
     """This node is a voting member."""
-    is_able: bool
+    is_eligible: bool
     """This node is eligible: Raft has a leader, and this node has caught up and may campaign."""
     begun: int
     """The latest epoch that has begun in this node's log."""
 
 
-class Voter:
+class LeaseVoter:
     """One voter's lease state. Times are local monotonic milliseconds."""
 
-    def __init__(self, kept: Kept, *, now_ms: int, patience_ms: int, lease_ms: int) -> None:
+    def __init__(self, stored: StoredGrant, *, now_ms: int, patience_ms: int, lease_ms: int) -> None:
         """``stored`` is the grant found at startup. It is honoured for its full duration from now.
 
         A holder that does not become the Raft leader releases its lease within ``patience_ms``. A voter that may have
         lost its grant refuses all requests for ``lease_ms``.
         """
-        self.kept = kept
+        self.stored = stored
         self._patience_ms = patience_ms
         self._lease_ms = lease_ms
         self._granted_ms = now_ms
-        self._until_ms = now_ms + kept.lease_ms
+        self._until_ms = now_ms + stored.lease_ms
         self._has_led = False
         """The holder has been the Raft leader since the grant, or since this process started."""
         self._may_vote = False
@@ -94,52 +79,52 @@ class Voter:
 
     def see(self, now_ms: int, view: LogView) -> None:
         """Observe the current state of the log."""
-        if view.may_vote and not self._may_vote and view.begun and (self._had_no_vote or not self.kept.epoch):
+        if view.may_vote and not self._may_vote and view.begun and (self._had_no_vote or not self.stored.epoch):
             # The data directory is new or an old copy, so this voter may have granted an epoch that it does not know.
             self._quiet_until_ms = now_ms + self._lease_ms
         self._may_vote = view.may_vote
         self._had_no_vote = self._had_no_vote or not view.may_vote
-        if self.kept.holder and view.leader_id == self.kept.holder:
+        if self.stored.holder and view.leader_id == self.stored.holder:
             self._has_led = True
 
-    def standing(self, now_ms: int, view: LogView) -> Ground | None:
+    def standing(self, now_ms: int, view: LogView) -> GrantReason | None:
         """The reason for which any candidate could get the grant now; None while the current grant is valid."""
-        if not self.kept.holder:
-            return Ground.NONE
+        if not self.stored.holder:
+            return GrantReason.NONE
         if now_ms >= self._until_ms:
-            return Ground.EXPIRED
-        if view.leader_id not in (None, self.kept.holder):
+            return GrantReason.EXPIRED
+        if view.leader_id not in (None, self.stored.holder):
             if self._has_led or now_ms - self._granted_ms >= self._patience_ms:
-                return Ground.DEPOSED
+                return GrantReason.DEPOSED
         return None
 
     def left_ms(self, now_ms: int) -> int:
         """The time until the current grant expires."""
-        return max(0, self._until_ms - now_ms) if self.kept.holder else 0
+        return max(0, self._until_ms - now_ms) if self.stored.holder else 0
 
     @property
     def rank(self) -> Rank:
         """The rank of the current holder."""
-        return Rank.of(self.kept.priority, self.kept.holder)
+        return Rank.of(self.stored.priority, self.stored.holder)
 
     def asked(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Answer:
         """Grant or refuse a request, and update ``stored``."""
         self.see(now_ms, view)
         ground = self._ground(now_ms, view, candidate, ask)
-        last = self.kept.epoch
-        if ground is Ground.HOLDER and ask.number == self.kept.number:
+        last = self.stored.epoch
+        if ground is GrantReason.HOLDER and ask.number == self.stored.number:
             # A duplicate must get the same answer, or the candidate would rely on a stale epoch. It may also be a new
             # request from a holder whose numbers restarted, so the grant is extended too.
-            self._until_ms = max(self._until_ms, now_ms + self.kept.lease_ms)
+            self._until_ms = max(self._until_ms, now_ms + self.stored.lease_ms)
             return Answer(Granted(ask.number, last), ground)
         epoch = ask.epoch or max(last, view.begun, ask.above) + 1
         # Each epoch is granted to one holder only: either it is new, or the same holder asks again.
-        if ground is None or epoch < last or (epoch == last and ground is not Ground.HOLDER):
+        if ground is None or epoch < last or (epoch == last and ground is not GrantReason.HOLDER):
             left_ms = max(self.left_ms(now_ms), self._quiet_until_ms - now_ms, 0)
-            return Answer(Refused(ask.number, self.kept.holder, last, left_ms), None)
-        if ground is not Ground.HOLDER:
+            return Answer(Refused(ask.number, self.stored.holder, last, left_ms), None)
+        if ground is not GrantReason.HOLDER:
             self._granted_ms, self._has_led = now_ms, view.leader_id == candidate
-        self.kept = Kept(epoch, candidate, ask.priority, ask.lease_ms, ask.number)
+        self.stored = StoredGrant(epoch, candidate, ask.priority, ask.lease_ms, ask.number)
         self._until_ms = now_ms + ask.lease_ms
         return Answer(Granted(ask.number, epoch), ground)
 
@@ -147,17 +132,17 @@ class Voter:
         """Whether this voter may grant to ``candidate`` at all, regardless of the current holder."""
         return view.may_vote and candidate in view.voters and now_ms >= self._quiet_until_ms
 
-    def _ground(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> Ground | None:
+    def _ground(self, now_ms: int, view: LogView, candidate: str, ask: Ask) -> GrantReason | None:
         if not self.may_grant(now_ms, view, candidate):
             return None
-        is_holder = self.kept.holder == candidate
-        if is_holder and ask.number >= self.kept.number:
-            return Ground.HOLDER
+        is_holder = self.stored.holder == candidate
+        if is_holder and ask.number >= self.stored.number:
+            return GrantReason.HOLDER
         # A lower number is a stale message, or the holder's data directory was wiped. In both cases it must wait for
         # the grant to end like any other candidate.
         ground = self.standing(now_ms, view)
         if ground is None and not is_holder and Rank.of(ask.priority, candidate) > self.rank:
-            ground = Ground.HIGHER
+            ground = GrantReason.HIGHER
         return ground
 
     def renewed(self, now_ms: int, view: LogView, holder: str, epoch: int, lease_ms: int | None) -> bool:
@@ -167,15 +152,15 @@ class Voter:
         requests are not affected.
         """
         self.see(now_ms, view)
-        is_own = (holder, epoch) == (self.kept.holder, self.kept.epoch)
+        is_own = (holder, epoch) == (self.stored.holder, self.stored.epoch)
         if not is_own or not self.left_ms(now_ms) or not view.may_vote or holder not in view.voters:
             return False
-        lease_ms = self.kept.lease_ms if lease_ms is None else lease_ms
+        lease_ms = self.stored.lease_ms if lease_ms is None else lease_ms
         self._until_ms = max(self._until_ms, now_ms + lease_ms)
-        self.kept = self.kept._replace(lease_ms=max(self.kept.lease_ms, lease_ms))
+        self.stored = self.stored._replace(lease_ms=max(self.stored.lease_ms, lease_ms))
         return True
 
     def released(self, candidate: str, number: int) -> None:
         """Clear the grant, unless it belongs to a request later than ``number``."""
-        if candidate == self.kept.holder and number >= self.kept.number:
-            self.kept = Kept(self.kept.epoch)
+        if candidate == self.stored.holder and number >= self.stored.number:
+            self.stored = StoredGrant(self.stored.epoch)

@@ -1,72 +1,154 @@
-"""What decides, beside the log's own election, who leads.
+"""The interface of a leadership policy, and the policy of ``raft`` mode.
 
-To lead means to stamp time, to make entries and to run the duties. Only the log's leader can make entries,
-and it does so only under an epoch that its mandate gives it.
+The leader stamps log time, appends entries and runs the duties. Only the Raft leader can append, and it does so only
+under an epoch that its policy gives it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol
 
-from ringraft.consensus.base import Leadership, ProposalError, Status
-from ringraft.consensus.modes.log_access import Footing
+from ringraft.base.clock import Clock
+from ringraft.consensus.base import Leadership, ProposalError, Replicated, Status, Unavailable
+from ringraft.consensus.core.log import RaftLog
+from ringraft.consensus.core.messages import PolicyMessage, encode
+from ringraft.consensus.core.pysyncobj_adapter import Configuration
+from ringraft.consensus.storage.disk import Disk
+from ringraft.state.model import Command, Epoch, Outcome
+
+NEAR_ENTRIES = 64
+"""A node within this many entries of the leader has caught up, since the next message brings the rest."""
+
+PRIORITY_DRAINED = -1
+"""Lower than any configurable priority."""
 
 
-class Leading(Protocol):
-    """What the log asks of whoever says who leads. Called on the event loop, while the log is open."""
+@dataclass(frozen=True, slots=True)
+class LogAccess:
+    """The part of the Raft log that a leadership policy may read and call."""
+
+    node_id: str
+    incarnation: int
+    configuration: Configuration
+    log: RaftLog
+    replicated: Replicated
+    clock: Clock
+    disk: Disk
+    directory: Path
+    """The directory of the write-ahead log."""
+    live_s: float
+    """The leader counts as alive for this long after its last message."""
+    has_begun: Callable[[], bool]
+    """Whether this node has applied the entry that begins its epoch."""
+    propose: Callable[[Command, float], asyncio.Future[Outcome]]
+    """Propose a command with a deadline in seconds."""
+    refuse_waiting: Callable[[Unavailable], None]
+    """Fail the proposals that are not in an entry yet."""
+    send: Callable[[str, bytes], None]
+    fail: Callable[[BaseException], None]
+    """Stop this node because of a fatal error."""
+    soon: Callable[[], None]
+    """Schedule a step of the node."""
+    transfer: Callable[[str | None, float], Awaitable[str]]
+    """Transfer Raft leadership to a voter within a deadline in seconds. Raises NotLeader, Unavailable."""
+
+    def voters(self) -> tuple[str, ...]:
+        return tuple(self.configuration.voters())
+
+    def linked(self) -> frozenset[str]:
+        """The other voters that are connected."""
+        return self.log.linked.intersection(self.configuration.voters()) - {self.node_id}
+
+    def leads_log(self) -> bool:
+        """Whether this node is the Raft leader and has a quorum."""
+        return self.log.is_leader() and self.log.has_quorum()
+
+    def log_leadership(self) -> Leadership:
+        """The Raft leader, with the term as its epoch."""
+        return Leadership(self.log.leader_id(), Epoch(self.replicated.generation, self.log.term()))
+
+    def live_leader_id(self) -> str | None:
+        """The Raft leader, if it is alive."""
+        log = self.log
+        if log.is_leader():
+            return self.node_id if log.has_quorum() else None
+        heard_s = log.last_heard_leader_s
+        is_live = heard_s is not None and self.clock.monotonic_s() - heard_s <= self.live_s
+        return log.leader_id() if is_live else None
+
+    def has_caught_up(self) -> bool:
+        """Whether this node has applied nearly all of the leader's log."""
+        return self.log.applied_index() + NEAR_ENTRIES >= max(self.log.leader_last_index, self.log.last_index())
+
+    def follows_closely(self, peer_id: str) -> bool:
+        """On the Raft leader: whether this voter counts toward the quorum and has nearly all of the log."""
+        progress = self.log.progress.get(peer_id)
+        if progress is None or not self.configuration.counts(peer_id) or not self.log.is_linked(peer_id):
+            return False
+        return progress.match_index + NEAR_ENTRIES >= self.log.last_index()
+
+    def priority(self, node_id: str, reported: int) -> int:
+        """The effective priority of a voter that reports ``reported``. A drained voter ranks below all others."""
+        return PRIORITY_DRAINED if self.replicated.is_drained(node_id) else reported
+
+    def send_message(self, peer_id: str, body: bytes) -> None:
+        """Send a message to a peer's leadership policy."""
+        self.send(peer_id, encode(PolicyMessage(body)))
+
+
+class LeadershipPolicy(Protocol):
+    """Decides which node is the leader in one consensus mode. Called on the event loop."""
 
     def number(self, term: int) -> int | None:
-        """The epoch under which this node may make entries while it leads the log in ``term``; None: it may not."""
+        """The epoch under which this node may append as the Raft leader of ``term``, or None if it may not."""
         ...
 
     def may_read(self) -> bool:
-        """Whether this node, which leads the log, may tell reads what they must have applied."""
+        """Whether this node, as the Raft leader, may confirm reads."""
         ...
-
-    def take(self, peer_id: str, body: bytes) -> None:
-        """This peer's mandate said something. Raises WireError."""
-        ...
-
-    def drive(self) -> float:
-        """The log has taken a step. Returns when to be driven again at the latest, on the monotonic clock."""
-        ...
-
-
-class Mandate(Leading, Protocol):
-    """Who leads, in one mode."""
 
     def refusal(self) -> ProposalError | None:
-        """Why this node takes no proposals and reads now; None: the log decides."""
+        """The reason to refuse proposals and reads now. None leaves the decision to Raft."""
         ...
 
     def leadership(self) -> Leadership:
-        """Who leads now, under which epoch."""
+        """The current leader and epoch."""
         ...
 
-    def shown(self, status: Status) -> Status:
-        """What the log says of itself, with who leads put in."""
+    def adjust_status(self, status: Status) -> Status:
+        """Replace the Raft role, leader and epoch in ``status`` with the policy's."""
+        ...
+
+    def take(self, peer_id: str, body: bytes) -> None:
+        """Handle a message from a peer's policy. Raises WireError."""
+        ...
+
+    def drive(self) -> float:
+        """Called in every step of the node. Returns the monotonic time by which it must be called again."""
         ...
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        """Let another lead; as ``Consensus.transfer``."""
+        """See ``Consensus.transfer``."""
         ...
 
     def end(self) -> None:
-        """Another mandate follows, or the node stops."""
+        """Release resources, because the mode has changed or the node is stopping."""
         ...
 
 
-Found = Callable[[Footing], Mandate]
-"""Makes the mandate of a mode on an open log."""
+PolicyFactory = Callable[[LogAccess], LeadershipPolicy]
 
 
-class ByTerm:
-    """The log's own leader leads: mode ``raft``."""
+class RaftPolicy:
+    """The ``raft`` mode: the Raft leader is the leader, and its term is the epoch."""
 
-    def __init__(self, footing: Footing) -> None:
-        self._footing = footing
+    def __init__(self, access: LogAccess) -> None:
+        self._access = access
 
     def number(self, term: int) -> int | None:
         return term
@@ -78,19 +160,32 @@ class ByTerm:
         return None
 
     def leadership(self) -> Leadership:
-        return self._footing.log_leadership()
+        return self._access.log_leadership()
 
-    def shown(self, status: Status) -> Status:
+    def adjust_status(self, status: Status) -> Status:
         return status
 
     def take(self, peer_id: str, body: bytes) -> None:
-        """Another that has not applied the change of mode yet: it will."""
+        """Ignore the message. It comes from a peer that has not applied the change of mode yet."""
 
     def drive(self) -> float:
         return math.inf
 
     async def transfer(self, to: str | None, *, deadline_s: float) -> str:
-        return await self._footing.transfer(to, deadline_s)
+        return await self._access.transfer(to, deadline_s)
 
     def end(self) -> None:
-        """It holds nothing."""
+        """This policy holds no resources."""
+
+
+class StartingPolicy(RaftPolicy):
+    """Refuses all requests while the node replays its log and the mode is not known yet."""
+
+    def number(self, term: int) -> int | None:
+        return None
+
+    def refusal(self) -> ProposalError:
+        return Unavailable("starting", "this node is starting")
+
+    async def transfer(self, to: str | None, *, deadline_s: float) -> str:
+        raise self.refusal()

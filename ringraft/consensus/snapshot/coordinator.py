@@ -16,11 +16,11 @@ from ringraft.base.clock import Clock
 from ringraft.base.timeslice import in_slices
 from ringraft.consensus.base import Replicated
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.messages import Chunk, ChunkTaken
+from ringraft.consensus.core.messages import Chunk, ChunkAck
 from ringraft.consensus.core.safety import trailing
-from ringraft.consensus.snapshot.receive import Taking
-from ringraft.consensus.snapshot.send import Senders
-from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore
+from ringraft.consensus.snapshot.receive import SnapshotReceiver
+from ringraft.consensus.snapshot.send import SnapshotSender
+from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore
 
 logger = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ LOG_BYTES_MAX = 64 * 1024 * 1024
 
 The log is held in memory and replayed at startup.
 """
-IMAGE_SHARE = 8
+SNAPSHOT_SHARE = 8
 """A snapshot also requires that the log has grown by an eighth of the last snapshot's size.
 
 A snapshot of a million items costs 5 s of CPU. Two snapshots and their logs stay below 2.5 snapshots' size on disk.
@@ -45,7 +45,7 @@ TRAILING_BYTES_MAX = 16 * 1024 * 1024
 """The limit on the size of the entries that compaction keeps."""
 
 
-class Images:
+class SnapshotCoordinator:
     """One node's snapshots. ``index`` is the index of the latest."""
 
     def __init__(
@@ -73,17 +73,17 @@ class Images:
         self._log_bytes_before = log.log_bytes()
         """The log's size on disk after the last snapshot, or at startup."""
         self._thread = thread
-        self._senders = Senders(
+        self._sender = SnapshotSender(
             log=log, clock=clock, thread=thread, heartbeat_s=heartbeat_s, send=send, on_failure=on_failure
         )
-        self._taking = Taking(
+        self._receiver = SnapshotReceiver(
             store=store,
             log=log,
             replicated=replicated,
             clock=clock,
             thread=thread,
-            log_kept=self._log_kept,
-            on_kept=self._kept,
+            wait_log_durable=self._wait_log_durable,
+            on_durable=self._stored,
             on_installed=on_installed,
             on_failure=on_failure,
         )
@@ -94,8 +94,8 @@ class Images:
 
     def halt(self) -> None:
         """Stop all transfers. A snapshot that is being created is cancelled by ``SnapshotScheduler``."""
-        self._senders.stop()
-        self._taking.stop()
+        self._sender.stop()
+        self._receiver.stop()
 
     # Creating
 
@@ -110,7 +110,7 @@ class Images:
         # Old segments are deleted some time after compaction.
         self._log_bytes_before = min(self._log_bytes_before, size)
         grown = size - self._log_bytes_before
-        if grown * IMAGE_SHARE < self.newest_bytes:
+        if grown * SNAPSHOT_SHARE < self.newest_bytes:
             return False
         return grown >= LOG_BYTES_MAX or self._log.applied_index() - self.index >= self._entries_between
 
@@ -137,9 +137,9 @@ class Images:
                 await in_thread(writer.abort)
                 return
             chunk = next(chunks, None)
-        await self._log_kept()
+        await self._wait_log_durable()
         snapshot = await in_thread(writer.commit)
-        self._kept(snapshot)
+        self._stored(snapshot)
         await self._forget()
         logger.info(
             "created a snapshot action=snapshot_made node=%s index=%d chunks=%d took_ms=%d",
@@ -147,24 +147,24 @@ class Images:
             round((self._clock.monotonic_s() - started_s) * 1000),
         )  # fmt: skip
 
-    async def _log_kept(self) -> None:
+    async def _wait_log_durable(self) -> None:
         """Wait until the local log is durable up to its current end.
 
         The state may include entries that a majority has synced and this node has not. If the snapshot became durable
         first, a power failure could leave it next to log entries that contradict it.
         """
-        kept = asyncio.get_running_loop().create_future()
-        self._log.when_kept(lambda: None if kept.done() else kept.set_result(None))
-        await kept
+        durable = asyncio.get_running_loop().create_future()
+        self._log.when_durable(lambda: None if durable.done() else durable.set_result(None))
+        await durable
 
     async def _forget(self) -> None:
         oldest = max(self._log.first_index(), self.index - self._entries_between // TRAILING_SHARE)
         keep_from = trailing(self._log.entries(oldest, self.index - oldest + 1), TRAILING_BYTES_MAX)
         # A follower that is receiving a snapshot needs the entries after it.
-        if self._senders.oldest_index is not None:
-            keep_from = min(keep_from, self._senders.oldest_index)
+        if self._sender.oldest_index is not None:
+            keep_from = min(keep_from, self._sender.oldest_index)
         if keep_from > self._log.first_index():
-            dropped = self._log.forget_before(keep_from)
+            dropped = self._log.compact_before(keep_from)
             self._log_bytes_before = self._log.log_bytes()
             # Free the memory in steps. Freeing 300 MiB at once takes 200 ms.
             while dropped:
@@ -179,37 +179,37 @@ class Images:
         """Start sending the latest snapshot. Returns False if there is none."""
         if self._newest is None:
             return False
-        self._senders.begin(peer_id, self._newest)
+        self._sender.begin(peer_id, self._newest)
         return True
 
-    def begin_stalled_again(self) -> None:
+    def restart_stalled(self) -> None:
         """Restart the transfers that have stalled."""
-        for peer_id in self._senders.stalled():
+        for peer_id in self._sender.stalled():
             self.send_to(peer_id)
 
     def stop_sending(self, peer_id: str | None = None) -> None:
         """Cancel the transfer to ``peer_id``, or all transfers."""
-        self._senders.stop(peer_id)
+        self._sender.stop(peer_id)
 
     def send_only_to(self, peer_ids: Collection[str]) -> None:
         """Cancel the transfers to all other peers. A removed peer may still be connected but no longer responds."""
-        self._senders.keep_to(peer_ids)
+        self._sender.cancel_except(peer_ids)
 
-    def taken(self, peer_id: str, answer: ChunkTaken) -> None:
+    def taken(self, peer_id: str, answer: ChunkAck) -> None:
         """Handle a follower's acknowledgement of chunks or of the installed snapshot."""
-        if self._senders.taken(peer_id, answer):
+        if self._sender.taken(peer_id, answer):
             self._log.installed(peer_id, answer.end_index)
 
     # Receiving, on a follower
 
     def take(self, peer_id: str, chunk: Chunk) -> None:
         """Handle a chunk from the leader."""
-        self._taking.take(peer_id, chunk)
+        self._receiver.take(peer_id, chunk)
 
     def link_up(self, peer_id: str) -> None:
         """Resend the last acknowledgement to ``peer_id``, since it may have been lost."""
-        self._taking.link_up(peer_id)
+        self._receiver.link_up(peer_id)
 
-    def _kept(self, snapshot: Snapshot) -> None:
+    def _stored(self, snapshot: Snapshot) -> None:
         if snapshot.index > self.index:
             self._newest = snapshot

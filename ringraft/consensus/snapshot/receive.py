@@ -26,9 +26,9 @@ from ringraft.base.clock import Clock
 from ringraft.base.timeslice import in_slices
 from ringraft.consensus.base import Rebuilding, Replicated
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.messages import Chunk, ChunkTaken
+from ringraft.consensus.core.messages import Chunk, ChunkAck
 from ringraft.consensus.snapshot.send import CHUNKS_IN_FLIGHT_MAX
-from ringraft.consensus.snapshot.store import Snapshot, SnapshotStore, SnapshotWriter
+from ringraft.consensus.storage.snapshot_store import Snapshot, SnapshotStore, SnapshotWriter
 
 logger = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ SLICE_MS = 8
 """How long building the state may block the event loop at a time."""
 CHUNKS_READ = 16
 """The chunks read per call to the thread. Each call costs the event loop as much as restoring ten items."""
-TELL_S = 1.0
+ACK_INTERVAL_S = 1.0
 """The interval between acknowledgements during an install. It must be well below the sender's stall timeout."""
 WAITING_MAX = 2 * CHUNKS_IN_FLIGHT_MAX
 """The limit on chunks waiting to be written.
@@ -45,7 +45,7 @@ A sender that exceeds it ignores its window, so further chunks are dropped.
 """
 
 
-class Taking:
+class SnapshotReceiver:
     """Receives snapshots. ``on_installed`` is called in the same step in which the state is replaced.
 
     ``wait_log_durable`` waits until the current log, term and vote are durable.
@@ -59,8 +59,8 @@ class Taking:
         replicated: Replicated,
         clock: Clock,
         thread: Executor,
-        log_kept: Callable[[], Awaitable[None]],
-        on_kept: Callable[[Snapshot], None],
+        wait_log_durable: Callable[[], Awaitable[None]],
+        on_durable: Callable[[Snapshot], None],
         on_installed: Callable[[int], None],
         on_failure: Callable[[Exception], None],
     ) -> None:
@@ -69,18 +69,18 @@ class Taking:
         self._replicated = replicated
         self._clock = clock
         self._thread = thread
-        self._log_kept = log_kept
-        self._on_kept = on_kept
+        self._wait_log_durable = wait_log_durable
+        self._on_durable = on_durable
         self._on_installed = on_installed
         self._fail = on_failure
         self._waiting: deque[tuple[str, Chunk]] = deque()
         self._expected: tuple[str, int, int] | None = None
         """(sender, snapshot index, chunk number) of the next expected chunk. Chunk 0 is always accepted."""
-        self._is_whole = False
+        self._is_complete = False
         """The last chunk has arrived. No chunks are accepted until the snapshot is installed."""
-        self._put_off: tuple[str, Chunk] | None = None
+        self._deferred: tuple[str, Chunk] | None = None
         """The first chunk of another snapshot that arrived during the install."""
-        self._answers: dict[str, ChunkTaken] = {}
+        self._answers: dict[str, ChunkAck] = {}
         """The last acknowledgement sent to each peer."""
         self._writer: SnapshotWriter | None = None
         self._task: asyncio.Task[None] | None = None
@@ -92,12 +92,12 @@ class Taking:
 
     def take(self, peer_id: str, chunk: Chunk) -> None:
         """Queue a chunk from the leader for writing."""
-        if not self._log.hear_leader(peer_id, chunk.term):
+        if not self._log.accept_leader(peer_id, chunk.term):
             return
-        if not self._is_whole:
+        if not self._is_complete:
             self._take(peer_id, chunk)
         elif chunk.number == 0:
-            self._put_off = (peer_id, chunk)
+            self._deferred = (peer_id, chunk)
 
     def _take(self, peer_id: str, chunk: Chunk) -> None:
         if chunk.end_index <= self._log.applied_index():
@@ -109,7 +109,7 @@ class Taking:
         if self._expected != (peer_id, chunk.end_index, chunk.number) or len(self._waiting) >= WAITING_MAX:
             return
         self._expected = (peer_id, chunk.end_index, chunk.number + 1)
-        self._is_whole = chunk.last
+        self._is_complete = chunk.last
         self._waiting.append((peer_id, chunk))
         if not self.is_busy:
             self._task = asyncio.get_running_loop().create_task(self._run())
@@ -121,7 +121,7 @@ class Taking:
         """
         answer = self._answers.get(peer_id)
         if answer is not None and answer.term == self._log.term():
-            self._log.promise(peer_id, answer)
+            self._log.send_when_durable(peer_id, answer)
 
     def stop(self) -> None:
         """Cancel the transfer. The next start deletes the unfinished file."""
@@ -131,14 +131,14 @@ class Taking:
     async def _run(self) -> None:
         try:
             while self._waiting:
-                await self._deal_with(*self._waiting.popleft())
+                await self._handle_chunk(*self._waiting.popleft())
         except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)
 
     async def _in_thread(self, work: Callable[..., Any], *arguments: Any) -> Any:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
-    async def _deal_with(self, peer_id: str, chunk: Chunk) -> None:
+    async def _handle_chunk(self, peer_id: str, chunk: Chunk) -> None:
         if chunk.number == 0:
             if self._writer is not None:
                 await self._in_thread(self._writer.abort)
@@ -151,7 +151,7 @@ class Taking:
             writer, self._writer = self._writer, None
             # The snapshot's term may be new to this node. After a power failure, a snapshot next to an older vote would
             # look like files from two different directories.
-            await self._log_kept()
+            await self._wait_log_durable()
             snapshot = await self._in_thread(writer.commit)
             await self._install(peer_id, chunk, snapshot)
             return
@@ -162,39 +162,39 @@ class Taking:
 
     async def _install(self, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> None:
         building = self._replicated.rebuild()
-        is_whole = await self._build(building, peer_id, chunk, snapshot)
+        is_complete = await self._build(building, peer_id, chunk, snapshot)
         # There must be no await between this check and the switch of both log and state.
-        if not is_whole or snapshot.index <= self._log.applied_index():
-            rubble = building.give_up()
+        if not is_complete or snapshot.index <= self._log.applied_index():
+            cleanup = building.give_up()
         else:
-            self._log.stand_at(snapshot.base)
-            rubble = building.replace()
+            self._log.install_snapshot(snapshot.base)
+            cleanup = building.replace()
             self._on_installed(snapshot.index)
             logger.info(
                 "installed a snapshot action=snapshot_installed node=%s from=%s index=%d",
                 self._log.node_id, peer_id, snapshot.index,
             )  # fmt: skip
-        self._on_kept(snapshot)
-        self._is_whole = False
+        self._on_durable(snapshot)
+        self._is_complete = False
         self._answer(peer_id, chunk, installed=True)
-        put_off, self._put_off = self._put_off, None
-        if put_off is not None and put_off[1].term == self._log.term():
-            self._take(*put_off)
-        await in_slices(rubble, self._clock, SLICE_MS)
+        deferred, self._deferred = self._deferred, None
+        if deferred is not None and deferred[1].term == self._log.term():
+            self._take(*deferred)
+        await in_slices(cleanup, self._clock, SLICE_MS)
 
     async def _build(self, building: Rebuilding, peer_id: str, chunk: Chunk, snapshot: Snapshot) -> bool:
         """Build the snapshot's state. Returns False if the log has reached the snapshot's index meanwhile."""
-        chunks, told_s = snapshot.chunks(), self._clock.monotonic_s()
+        chunks, acked_s = snapshot.chunks(), self._clock.monotonic_s()
         while some := await self._in_thread(list, islice(chunks, CHUNKS_READ)):
             await in_slices(chain.from_iterable(map(building.take, some)), self._clock, SLICE_MS)
             if self._log.applied_index() >= snapshot.index:
                 return False
-            if self._clock.monotonic_s() - told_s >= TELL_S:
-                told_s = self._clock.monotonic_s()
+            if self._clock.monotonic_s() - acked_s >= ACK_INTERVAL_S:
+                acked_s = self._clock.monotonic_s()
                 self._answer(peer_id, chunk, installed=False)
         building.end()
         return True
 
     def _answer(self, peer_id: str, chunk: Chunk, *, installed: bool) -> None:
-        answer = self._answers[peer_id] = ChunkTaken(chunk.term, chunk.end_index, chunk.number, installed)
-        self._log.promise(peer_id, answer)
+        answer = self._answers[peer_id] = ChunkAck(chunk.term, chunk.end_index, chunk.number, installed)
+        self._log.send_when_durable(peer_id, answer)

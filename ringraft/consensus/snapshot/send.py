@@ -17,19 +17,19 @@ from dataclasses import dataclass, field
 
 from ringraft.base.clock import Clock
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.core.messages import Chunk, ChunkTaken, encode
-from ringraft.consensus.snapshot.store import Snapshot
+from ringraft.consensus.core.messages import Chunk, ChunkAck, encode
+from ringraft.consensus.storage.snapshot_store import Snapshot
 
 logger = logging.getLogger(__name__)
 
 CHUNKS_IN_FLIGHT_MAX = 16
 """With chunks of 64 KiB this is 1 MiB, or 10 MB/s at a round trip of 100 ms."""
-PATIENCE_S = 5.0
+STALL_TIMEOUT_S = 5.0
 """A transfer that makes no progress for this long is restarted. A follower that already has the snapshot says so."""
 
 
 @dataclass(slots=True, eq=False)
-class Sending:
+class SnapshotTransfer:
     """The transfer to one follower."""
 
     peer_id: str
@@ -61,7 +61,7 @@ class Sending:
         self.room.set()
 
 
-class Senders:
+class SnapshotSender:
     """The leader's snapshot transfers, at most one per follower."""
 
     def __init__(
@@ -80,7 +80,7 @@ class Senders:
         self._thread = thread
         self._send = send
         self._fail = on_failure
-        self._sending: dict[str, Sending] = {}
+        self._sending: dict[str, SnapshotTransfer] = {}
 
     @property
     def oldest_index(self) -> int | None:
@@ -90,7 +90,7 @@ class Senders:
     def begin(self, peer_id: str, snapshot: Snapshot) -> None:
         """Start sending ``snapshot``, replacing any transfer to this follower."""
         self.stop(peer_id)
-        sending = Sending(peer_id, snapshot, self._log.term(), self._clock.monotonic_s())
+        sending = SnapshotTransfer(peer_id, snapshot, self._log.term(), self._clock.monotonic_s())
         self._sending[peer_id] = sending
         sending.task = asyncio.get_running_loop().create_task(self._run(sending))
         logger.info(
@@ -103,7 +103,7 @@ class Senders:
         return [
             peer_id
             for peer_id, sending in self._sending.items()
-            if not sending.is_reading and now_s - sending.moved_s > PATIENCE_S
+            if not sending.is_reading and now_s - sending.moved_s > STALL_TIMEOUT_S
         ]
 
     def stop(self, peer_id: str | None = None) -> None:
@@ -113,12 +113,12 @@ class Senders:
             if sending.task is not None:
                 sending.task.cancel()
 
-    def keep_to(self, peer_ids: Collection[str]) -> None:
+    def cancel_except(self, peer_ids: Collection[str]) -> None:
         """Cancel the transfers to all peers other than ``peer_ids``."""
         for peer_id in self._sending.keys() - peer_ids:
             self.stop(peer_id)
 
-    def taken(self, peer_id: str, answer: ChunkTaken) -> bool:
+    def taken(self, peer_id: str, answer: ChunkAck) -> bool:
         """Handle an acknowledgement. Returns True once the follower has installed the snapshot."""
         sending = self._sending.get(peer_id)
         if sending is None or sending.snapshot.index != answer.end_index:
@@ -129,13 +129,13 @@ class Senders:
         sending.answered(answer.number, self._clock.monotonic_s(), self._heartbeat_s)
         return False
 
-    async def _run(self, sending: Sending) -> None:
+    async def _run(self, sending: SnapshotTransfer) -> None:
         try:
             await self._send_all(sending)
         except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)
 
-    async def _send_all(self, sending: Sending) -> None:
+    async def _send_all(self, sending: SnapshotTransfer) -> None:
         loop, base = asyncio.get_running_loop(), sending.snapshot.base
         chunks = sending.snapshot.chunks()
         number, data, last = 0, base.command, False

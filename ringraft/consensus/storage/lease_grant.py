@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import struct
 from pathlib import Path
+from typing import NamedTuple
 from zlib import crc32
 
-from ringraft.consensus.modes.lease_voter import Kept
 from ringraft.consensus.storage.disk import Disk, create_durably, disk_failure, read_whole
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.segment import CRC
 
 GRANT_NAME = "grant"
@@ -25,27 +25,43 @@ The id and a checksum follow.
 GRANT_MAGIC = b"ringgrnt"
 
 
-def read_grant(disk: Disk, directory: Path) -> Kept:
+class StoredGrant(NamedTuple):
+    """A voter's persistent lease grant. ``holder`` is empty if there is no grant."""
+
+    epoch: int = 0
+    """The highest epoch that the voter has granted."""
+    holder: str = ""
+    priority: int = 0
+    lease_ms: int = 0
+    number: int = 0
+    """The number of the last granted request. A renewal changes only this field and need not be durable."""
+
+    def is_renewal_of(self, other: StoredGrant) -> bool:
+        """Whether the two grants differ at most in ``number``."""
+        return self[:-1] == other[:-1]
+
+
+def read_grant(disk: Disk, directory: Path) -> StoredGrant:
     """Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         if GRANT_NAME not in disk.names(directory):
-            return Kept()
+            return StoredGrant()
     path = directory / GRANT_NAME
     data = read_whole(disk, path)
     body, crc = data[: -CRC.size], data[-CRC.size :]
     if len(body) < GRANT.size or crc != CRC.pack(crc32(body)):
-        raise JournalDamaged(path, 0, "the lease grant's checksum is wrong")
+        raise WalDamaged(path, 0, "the lease grant's checksum is wrong")
     magic, version, name_bytes, epoch, priority, lease_ms, number = GRANT.unpack_from(body)
     name = body[GRANT.size :]
     if magic != GRANT_MAGIC or version != FORMAT_VERSION or len(name) != name_bytes:
-        raise JournalDamaged(path, 0, f"the grant has format {version}; this version reads {FORMAT_VERSION}")
-    return Kept(epoch, name.decode(), priority, lease_ms, number)
+        raise WalDamaged(path, 0, f"the grant has format {version}; this version reads {FORMAT_VERSION}")
+    return StoredGrant(epoch, name.decode(), priority, lease_ms, number)
 
 
-def write_grant(disk: Disk, directory: Path, kept: Kept) -> None:
+def write_grant(disk: Disk, directory: Path, stored: StoredGrant) -> None:
     """Durable when this returns. Raises DiskFailed."""
-    name = kept.holder.encode()
-    parts = (len(name), kept.epoch, kept.priority, kept.lease_ms, kept.number)
+    name = stored.holder.encode()
+    parts = (len(name), stored.epoch, stored.priority, stored.lease_ms, stored.number)
     body = GRANT.pack(GRANT_MAGIC, FORMAT_VERSION, *parts) + name
     with disk_failure(directory / GRANT_NAME, "write the grant"):
         create_durably(disk, directory / GRANT_NAME, body + CRC.pack(crc32(body))).close()

@@ -21,7 +21,6 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
-from ringraft.consensus.snapshot.store import Base
 from ringraft.consensus.storage.disk import TEMPORARY_SUFFIX, Disk, disk_failure, read_whole
 from ringraft.consensus.storage.hard_state import (
     COMMITTED_NAME,
@@ -40,16 +39,17 @@ from ringraft.consensus.storage.segment import (
     SegmentHeader,
     Unreadable,
     decode_header,
-    has_rotted,
+    has_bit_flip,
     scan,
     segment_sequence,
 )
+from ringraft.consensus.storage.snapshot_store import Base
 
 LogEntry = tuple[bytes, int, int]
 """(command, index, term), PySyncObj's form of a log entry."""
 
 
-class JournalDamaged(Exception):
+class WalDamaged(Exception):
     """The write-ahead log or a file next to it is corrupt. The node must not vote or serve with it."""
 
     def __init__(self, path: Path, offset: int, detail: str) -> None:
@@ -71,7 +71,7 @@ class Alignment(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class TornTail:
     """The unreadable tail of the newest segment."""
 
     path: Path
@@ -90,10 +90,10 @@ class Recovered:
     entries: list[LogEntry]
     vote: Vote | None
     mark: Mark | None
-    cut: Cut | None
+    cut: TornTail | None
     tail: bytes
     """The last readable bytes, which are not known to have been synced."""
-    rubbish: list[Path]
+    obsolete: list[Path]
     """Files that can be deleted."""
     commit_index: int = 0
     """The highest stored commit index, limited to the entries that are present."""
@@ -109,19 +109,19 @@ def recover(directory: Path, disk: Disk) -> Recovered:
     """Read the log in ``directory`` without changing it. Raises WalDamaged, DiskFailed."""
     with disk_failure(directory, "list"):
         names = disk.names(directory)
-    rubbish = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
+    obsolete = [directory / name for name in names if name.endswith(TEMPORARY_SUFFIX)]
     headers, void = _headers(directory, names, disk)
-    found = Recovered([], 1, [], None, None, None, b"", rubbish + void, names=tuple(names))
+    found = Recovered([], 1, [], None, None, None, b"", obsolete + void, names=tuple(names))
     found.mark, committed = (
         decode_mark(read_whole(disk, directory / name)) if name in names else None
         for name in (MARK_NAME, COMMITTED_NAME)
     )
-    told = max((mark.commit_index for mark in (found.mark, committed) if mark is not None), default=0)
+    marked_index = max((mark.commit_index for mark in (found.mark, committed) if mark is not None), default=0)
     for path, header in headers:
         _replay(found, path, header, read_whole(disk, path), is_newest=header is headers[-1][1])
     for mark in (found.mark, committed):
         _check_mark(found, mark, directory)
-    found.commit_index = min(told, found.last_index)
+    found.commit_index = min(marked_index, found.last_index)
     found.vote = _vote(found, directory, names, disk)
     return found
 
@@ -152,13 +152,13 @@ def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: i
     if base.index > last_index:
         return Alignment.RESET
     if first_index > base.index - 1:
-        raise JournalDamaged(
+        raise WalDamaged(
             path, 0, f"the log begins at entry {first_index}, after the newest readable snapshot, at {base.index}"
         )
     term, prev_term = entries[base.index - first_index][2], entries[base.index - 1 - first_index][2]
     if term == base.term:
         if prev_term != base.prev_term:
-            raise JournalDamaged(
+            raise WalDamaged(
                 path,
                 0,
                 f"entry {base.index - 1} has term {prev_term} here and {base.prev_term} in the snapshot at "
@@ -166,7 +166,7 @@ def align(path: Path, first_index: int, entries: list[LogEntry], commit_index: i
             )
         return Alignment.KEEP
     if not base.received or commit_index >= base.index:
-        raise JournalDamaged(
+        raise WalDamaged(
             path,
             0,
             f"entry {base.index} has term {term} here and {base.term} in the snapshot, and both count as committed: "
@@ -185,9 +185,9 @@ def _headers(directory: Path, names: list[str], disk: Disk) -> tuple[list[tuple[
         path = paths[sequence]
         header = _read_header(path, disk)
         if header.sequence != sequence:
-            raise JournalDamaged(path, 0, f"the file holds segment {header.sequence}")
+            raise WalDamaged(path, 0, f"the file holds segment {header.sequence}")
         if headers and headers[0][1].sequence != sequence + 1:
-            raise JournalDamaged(path, 0, f"segment {sequence + 1}, which follows this one, is missing")
+            raise WalDamaged(path, 0, f"segment {sequence + 1}, which follows this one, is missing")
         headers.insert(0, (path, header))
         if header.reset:
             break
@@ -204,7 +204,7 @@ def _read_header(path: Path, disk: Disk) -> SegmentHeader:
     try:
         return decode_header(data)
     except Unreadable as fault:
-        raise JournalDamaged(path, 0, str(fault)) from fault
+        raise WalDamaged(path, 0, str(fault)) from fault
 
 
 def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *, is_newest: bool) -> None:
@@ -212,29 +212,27 @@ def _replay(found: Recovered, path: Path, header: SegmentHeader, data: bytes, *,
     if found.segments:
         before = found.segments[-1]
         if (header.previous_size, header.previous_salt) != (before.size, before.header.salt):
-            raise JournalDamaged(
+            raise WalDamaged(
                 before.path,
                 before.size,
                 f"the segment has {before.size} bytes, but the next segment records its size as {header.previous_size}",
             )
         if header.base != found.last_index + 1:
-            raise JournalDamaged(
-                path, 0, f"the segment begins at entry {header.base} instead of {found.last_index + 1}"
-            )
+            raise WalDamaged(path, 0, f"the segment begins at entry {header.base} instead of {found.last_index + 1}")
     else:
         found.first_index = header.base
     scanned = scan(data, header.salt)
     end, fault = scanned.end, scanned.fault
     if fault is not None:
         if scanned.synced > end:
-            raise JournalDamaged(
+            raise WalDamaged(
                 path, end, f"{fault}, and the record at offset {scanned.stated_at} shows that it had been synced"
             )
         if not is_newest:
-            raise JournalDamaged(path, end, f"{fault}, and a later segment exists")
-        if has_rotted(data, header.salt, end):
-            raise JournalDamaged(path, end, f"{fault} by a single bit, which a crash cannot cause")
-        found.cut = Cut(path, end, len(data), fault)
+            raise WalDamaged(path, end, f"{fault}, and a later segment exists")
+        if has_bit_flip(data, header.salt, end):
+            raise WalDamaged(path, end, f"{fault} by a single bit, which a crash cannot cause")
+        found.cut = TornTail(path, end, len(data), fault)
     found.tail = data[scanned.synced : end]
     segment = Segment(path, header, end, header.base - 1)
     found.segments.append(segment)
@@ -255,7 +253,7 @@ def _replay_records(found: Recovered, path: Path, records: list[Record]) -> None
             # The truncation may reach into segments that compaction has deleted.
             found.first_index = min(found.first_index, index + 1)
         else:
-            raise JournalDamaged(
+            raise WalDamaged(
                 path, offset, f"a record of kind {kind} for entry {record_index} cannot follow entry {index}"
             )
 
@@ -266,27 +264,25 @@ def _check_mark(found: Recovered, mark: Mark | None, directory: Path) -> None:
         return
     newest = found.segments[-1]
     if mark.sequence > newest.header.sequence:
-        raise JournalDamaged(
-            directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}"
-        )
+        raise WalDamaged(directory, 0, f"segment {mark.sequence} is missing; the newest is {newest.header.sequence}")
     if mark.sequence == newest.header.sequence and mark.offset > newest.size:
         reason = found.cut.reason if found.cut is not None else "the file ends there"
-        raise JournalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {mark.offset}")
+        raise WalDamaged(newest.path, newest.size, f"{reason}, though it was synced up to {mark.offset}")
 
 
 def _vote(found: Recovered, directory: Path, names: list[str], disk: Disk) -> Vote | None:
     path = directory / VOTE_NAME
     if VOTE_NAME not in names:
         if found.entries or found.cut is not None or found.mark is not None or len(found.segments) > 1:
-            raise JournalDamaged(path, 0, "the vote is missing although there is a log, so this node could vote twice")
+            raise WalDamaged(path, 0, "the vote is missing although there is a log, so this node could vote twice")
         return None
     if not found.segments:
-        raise JournalDamaged(path, 0, "there is a vote, but the log segments are missing")
+        raise WalDamaged(path, 0, "there is a vote, but the log segments are missing")
     try:
         vote = decode_vote(read_whole(disk, path))
     except Unreadable as fault:
-        raise JournalDamaged(path, 0, str(fault)) from fault
+        raise WalDamaged(path, 0, str(fault)) from fault
     newest_term = found.entries[-1][2] if found.entries else 0
     if vote.term < newest_term:
-        raise JournalDamaged(path, 0, f"the vote is of term {vote.term}, but the log has term {newest_term}")
+        raise WalDamaged(path, 0, f"the vote is of term {vote.term}, but the log has term {newest_term}")
     return vote

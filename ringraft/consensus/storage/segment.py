@@ -22,7 +22,32 @@ from enum import IntEnum
 from pathlib import Path
 from zlib import crc32
 
-from ringraft.consensus.storage.bit_flip import has_one_bit_turned
+SECTOR_BYTES = 512
+"""The smallest unit that a disk writes or loses."""
+POLYNOMIAL = 0xEDB88320
+"""The CRC-32 polynomial, lowest power first."""
+
+
+def is_single_bit_flip(data: bytes, offset: int, syndrome: int) -> bool:
+    """Whether a single flipped bit explains a checksum mismatch of ``data``, which lies at ``offset`` of its file.
+
+    ``syndrome`` is the XOR of the actual and the expected CRC-32. A crash loses whole sectors, so a mismatch of one bit
+    shows that the record was written completely and may have been acknowledged. Random bytes pass with a probability of
+    their length in bits divided by 2**32.
+    """
+    sectors = range(-offset % SECTOR_BYTES, len(data), SECTOR_BYTES)
+    if any(not any(data[start : start + SECTOR_BYTES]) for start in sectors):
+        return False  # An all-zero sector looks like one that was never written.
+    if syndrome.bit_count() == 1:
+        return True  # The flipped bit is in the checksum itself.
+    # A CRC is linear, so the effect of one bit depends only on its distance from the end.
+    of_bit = 1
+    for _ in range(8 * len(data)):
+        of_bit = (of_bit >> 1) ^ (POLYNOMIAL if of_bit & 1 else 0)
+        if of_bit == syndrome:
+            return True
+    return False
+
 
 FORMAT_VERSION = 2
 PAYLOAD_BYTES_MAX = 64 * 1024 * 1024
@@ -161,17 +186,17 @@ def scan(data: bytes, salt: int) -> Scanned:
     return Scanned(records, offset, fault, synced, stated_at)
 
 
-def has_rotted(data: bytes, salt: int, offset: int) -> bool:
+def has_bit_flip(data: bytes, salt: int, offset: int) -> bool:
     """Whether the unreadable record at ``offset`` was written completely and has a single flipped bit."""
     body = offset + RECORD_BYTES
     if body > len(data):
         return False
     header = data[offset : body - CRC.size]
     if syndrome := crc32(header, (salt + offset) & UINT32) ^ CRC.unpack_from(data, body - CRC.size)[0]:
-        return has_one_bit_turned(data[offset:body], offset, syndrome)
+        return is_single_bit_flip(data[offset:body], offset, syndrome)
     _magic, _kind, _zero, length, _index, _term, _stated, payload_crc = RECORD_HEADER.unpack(header)
     payload = data[body : body + length]
-    return len(payload) == length and has_one_bit_turned(payload, body, crc32(payload) ^ payload_crc)
+    return len(payload) == length and is_single_bit_flip(payload, body, crc32(payload) ^ payload_crc)
 
 
 def _later_records(data: bytes, salt: int, start: int) -> Iterator[tuple[int, int]]:

@@ -28,7 +28,7 @@ class Syncable(Protocol):
     def sync(self) -> int: ...
 
 
-class OneThread(Executor):
+class SingleThreadExecutor(Executor):
     """A single-thread executor for one event loop's ``run_in_executor``.
 
     ``submit`` returns an asyncio future directly, which avoids chaining two futures. A call costs 47 µs of CPU, against
@@ -52,7 +52,7 @@ class OneThread(Executor):
             except Exception as error:  # noqa: BLE001  # passed to the future
                 self._fail(future, error)
             else:
-                self._tell(future, future.set_result, result)
+                self._notify(future, future.set_result, result)
 
         if self._thread is None:
             self._thread = Thread(target=self._run, name=self._name, daemon=True)
@@ -71,9 +71,9 @@ class OneThread(Executor):
             work()
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
-        self._tell(future, future.set_exception, error)
+        self._notify(future, future.set_exception, error)
 
-    def _tell(self, future: asyncio.Future[Any], end: Callable[[Any], None], value: Any) -> None:
+    def _notify(self, future: asyncio.Future[Any], end: Callable[[Any], None], value: Any) -> None:
         # If the loop is closed, nothing is waiting for the result.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(lambda: None if future.done() else end(value))
@@ -97,7 +97,7 @@ class Syncer:
         self._clock = clock
         self._on_synced = on_synced
         self._on_failed = on_failed
-        self._thread = OneThread(loop, "raft-sync")
+        self._thread = SingleThreadExecutor(loop, "raft-sync")
         self._running: asyncio.Future[float] | None = None
         self._is_stopped = False
 

@@ -39,11 +39,11 @@ from pathlib import Path
 from threading import Lock
 from typing import overload
 
-from ringraft.consensus.snapshot.store import Base
-from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed, DiskFile, disk_failure
+from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFile, disk_failure
 from ringraft.consensus.storage.hard_state import MARK_NAME, Mark, Vote, write_committed, write_mark, write_vote
-from ringraft.consensus.storage.recovery import Alignment, JournalDamaged, LogEntry, Recovered, align, recover
+from ringraft.consensus.storage.recovery import Alignment, LogEntry, Recovered, WalDamaged, align, recover
 from ringraft.consensus.storage.segment import Kind
+from ringraft.consensus.storage.snapshot_store import Base
 from ringraft.consensus.storage.vote_floor import (
     HighWater,
     Position,
@@ -54,15 +54,13 @@ from ringraft.consensus.storage.vote_floor import (
     stored_floor,
     write_floor,
 )
-from ringraft.consensus.storage.writer import Tape
+from ringraft.consensus.storage.writer import SegmentWriter
 from ringraft.state.model import record
-
-__all__ = ["Base", "DiskFailed", "Journal", "JournalDamaged", "LogEntry"]
 
 logger = logging.getLogger(__name__)
 
 SEGMENT_BYTES = 64 * 1024 * 1024
-STAND_IN = b"\x01"
+PLACEHOLDER = b"\x01"
 """PySyncObj's no-op command, used for the entry before an installed snapshot's last entry."""
 
 
@@ -90,11 +88,11 @@ class Drop:
     index: int
 
 
-Note = Record | Reset | Drop
+QueuedWrite = Record | Reset | Drop
 UNBOUNDED = 2**63
 
 
-class Journal:
+class WriteAheadLog:
     """A durable log of ``(command, index, term)``. Create it with ``open``.
 
     ``sync`` and ``flush`` raise DiskFailed if the disk fails. From then on every writing method raises it and the
@@ -104,12 +102,12 @@ class Journal:
     def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
         self._directory = directory
         self._disk = disk
-        self._tape = Tape(directory, disk, segment_bytes, found)
+        self._writer = SegmentWriter(directory, disk, segment_bytes, found)
         self._first = found.first_index
         self._entries = found.entries
         self._vote = found.vote or Vote(0, None)
         self._commit_index = found.commit_index
-        self._kept_from = found.first_index
+        self._retained_from = found.first_index
         """The next compaction keeps the entries from this index on disk."""
         self._mark_file: DiskFile | None = None
         self._marked: Mark | None = None
@@ -119,17 +117,17 @@ class Journal:
 
         # Shared between the event loop and the sync thread. This lock is held only briefly.
         self._state = Lock()
-        self._notes: list[Note] = []
+        self._queue: list[QueuedWrite] = []
         self._written = 0
         self._synced = 0
         self._synced_index = 0
         self._sync_bound = UNBOUNDED
         """The lowest index to which the log was truncated since the running sync began."""
-        self._is_mark_due = self._is_mark_kept = self._is_change_due = False
+        self._is_mark_due = self._is_mark_sync_due = self._is_change_due = False
         self._is_floor_removal_due = False
         # Held for the duration of a sync.
-        self._sync_turn = Lock()
-        self._vote_kept = self._vote
+        self._sync_lock = Lock()
+        self._durable_vote = self._vote
 
     @classmethod
     def open(
@@ -139,41 +137,41 @@ class Journal:
         snapshot: Base | None = None,
         segment_bytes: int = SEGMENT_BYTES,
         disk: Disk = LOCAL_DISK,
-    ) -> Journal:
+    ) -> WriteAheadLog:
         """Open or create the log in ``directory``, and align it with the latest durable snapshot.
 
         Raises WalDamaged, which leaves the directory unchanged, or DiskFailed.
         """
         found = recover(directory, disk)
-        journal = cls(directory, disk, segment_bytes, found)
-        alignment = journal._check_snapshot(found, snapshot)
-        journal._repair(found)
-        journal._synced_index = journal.last_index
+        wal = cls(directory, disk, segment_bytes, found)
+        alignment = wal._check_snapshot(found, snapshot)
+        wal._repair(found)
+        wal._synced_index = wal.last_index
         if alignment is Alignment.RESET:
             assert snapshot is not None
-            journal._reset(snapshot)
-            journal.sync()
+            wal._reset(snapshot)
+            wal.sync()
         if alignment is Alignment.KEEP:
             assert snapshot is not None
-            journal._forget_before(snapshot.index - 1)
-            journal._commit_index = max(journal._commit_index, snapshot.index)
-            journal._kept_from = journal._first
-        if journal._commit_index > journal.last_index:
+            wal._forget_before(snapshot.index - 1)
+            wal._commit_index = max(wal._commit_index, snapshot.index)
+            wal._retained_from = wal._first
+        if wal._commit_index > wal.last_index:
             logger.warning(
                 "commit index is beyond the end of the log action=journal_commit_clamped commit=%d last=%d",
-                journal._commit_index,
-                journal.last_index,
+                wal._commit_index,
+                wal.last_index,
             )
-            journal._commit_index = max(0, journal.last_index)
+            wal._commit_index = max(0, wal.last_index)
         logger.info(
             "write-ahead log opened action=journal_open directory=%s first=%d last=%d term=%d bytes=%d",
             directory,
-            journal._first,
-            journal.last_index,
-            journal._vote.term,
-            journal.log_bytes,
+            wal._first,
+            wal.last_index,
+            wal._vote.term,
+            wal.log_bytes,
         )
-        return journal
+        return wal
 
     # Reading
 
@@ -202,7 +200,7 @@ class Journal:
     @property
     def log_bytes(self) -> int:
         """The total size of the segments on disk."""
-        return self._tape.size
+        return self._writer.size
 
     def entry(self, index: int) -> LogEntry | None:
         """The entry at ``index``, or None if the log does not contain it."""
@@ -213,11 +211,11 @@ class Journal:
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append the next entry."""
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         assert idx == self.last_index + 1, f"entry {idx} cannot follow entry {self.last_index}"
         assert term <= self._vote.term, f"entry {idx} is of term {term}, beyond the current term, {self._vote.term}"
         self._entries.append((command, idx, term))
-        self._note(Record(Kind.ENTRY, idx, term, command))
+        self._enqueue(Record(Kind.ENTRY, idx, term, command))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Delete the entries from position ``entryFrom`` on, because they conflict with the leader's."""
@@ -227,10 +225,10 @@ class Journal:
         assert index >= self._commit_index, (
             f"entry {index + 1} is committed (up to {self._commit_index}) and can never be truncated"
         )
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         logger.info("write-ahead log truncated action=journal_truncate last=%d was=%d", index, self.last_index)
         del self._entries[entryFrom:]
-        self._note(Record(Kind.TRUNCATE, index, 0, b""), ends_at=index)
+        self._enqueue(Record(Kind.TRUNCATE, index, 0, b""), ends_at=index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Drop the entries before position ``entryTo``, which a durable snapshot covers."""
@@ -246,19 +244,19 @@ class Journal:
 
     def _compact(self, keep: int) -> list[LogEntry]:
         assert keep <= self._commit_index, f"entry {keep} is ahead of the commit index {self._commit_index}"
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         if keep <= self._first:
             return []
         # Keep one more entry than last time. A snapshot needs the entry before its last one on disk.
-        self._note(Drop(self._kept_from - 1))
+        self._enqueue(Drop(self._retained_from - 1))
         dropped = self._forget_before(keep)
-        self._kept_from = keep
+        self._retained_from = keep
         return dropped
 
     def install(self, base: Base) -> bool:
         """Align the log with a leader's snapshot that is durable here. Returns True if later entries are kept."""
         assert base.term <= self._vote.term, f"a snapshot of term {base.term} in term {self._vote.term}"
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         if base.index - 1 <= self._first and self._entries and self._commit_index >= base.index:
             return True
         alignment = align(self._directory, self._first, self._entries, self._commit_index, base)
@@ -276,7 +274,7 @@ class Journal:
     # Term, vote and commit index
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         vote = Vote(term, votedForNodeId)
         if vote == self._vote:
             return
@@ -304,19 +302,19 @@ class Journal:
 
     def onOneSecondTimer(self) -> None:
         """Write the mark with the next sync if it has changed. The mark is a hint, so nothing waits for it."""
-        self._tape.refuse_if_failed()
+        self._writer.refuse_if_failed()
         if self._mark() != self._marked:
             with self._state:
                 self._is_mark_due = True
                 self._written += 1
 
-    def keep_commit_index(self) -> None:
+    def persist_commit_index(self) -> None:
         """Write and sync the mark with the next sync, so that a restart applies at least this much."""
         with self._state:
-            self._is_mark_due = self._is_mark_kept = True
+            self._is_mark_due = self._is_mark_sync_due = True
             self._written += 1
 
-    def keep_change(self, commit_index: int) -> None:
+    def persist_change_commit(self, commit_index: int) -> None:
         """Store the commit index of a membership change atomically with the next sync. No peer may repeat it later."""
         self.setRaftCommitIndex(commit_index)
         with self._state:
@@ -362,104 +360,104 @@ class Journal:
         return self._synced_index
 
     @property
-    def is_vote_kept(self) -> bool:
+    def is_vote_durable(self) -> bool:
         """Whether the current term and vote are durable."""
-        return self._vote_kept == self._vote
+        return self._durable_vote == self._vote
 
     def sync(self) -> int:
         """Make all changes queued so far durable, and return the new value of ``synced``.
 
         May be called from any thread while the log is in use. Calls are serialised. Raises DiskFailed.
         """
-        with self._sync_turn:
-            self._tape.refuse_if_failed()
+        with self._sync_lock:
+            self._writer.refuse_if_failed()
             with self._state:
-                written, is_mark_due, is_mark_kept = self._written, self._is_mark_due, self._is_mark_kept
+                written, is_mark_due, is_mark_sync_due = self._written, self._is_mark_due, self._is_mark_sync_due
                 is_change_due = self._is_change_due
-                self._is_mark_due = self._is_mark_kept = self._is_change_due = False
+                self._is_mark_due = self._is_mark_sync_due = self._is_change_due = False
                 is_floor_removal_due, self._is_floor_removal_due = self._is_floor_removal_due, False
             self._write_out()
-            self._tape.sync()
+            self._writer.sync()
             self._write_high_water()
             with self._state:
                 self._synced = written
-                self._synced_index = max(self._synced_index, min(self._tape.last_index, self._sync_bound))
+                self._synced_index = max(self._synced_index, min(self._writer.last_index, self._sync_bound))
             if is_change_due:
-                with self._tape.failing(self._directory, "write the commit index"):
+                with self._writer.failing(self._directory, "write the commit index"):
                     write_committed(self._disk, self._directory, self._mark())
             if is_mark_due:
-                self._write_mark(is_kept=is_mark_kept)
+                self._write_mark(with_sync=is_mark_sync_due)
             if is_floor_removal_due:
-                with self._tape.failing(self._directory, "remove the vote floor"):
+                with self._writer.failing(self._directory, "remove the vote floor"):
                     remove_floor(self._disk, self._directory)
             return written
 
     def flush(self) -> None:
         """Write the queued changes without a sync. They then survive a process crash but not a power failure."""
-        with self._sync_turn:
-            self._tape.refuse_if_failed()
+        with self._sync_lock:
+            self._writer.refuse_if_failed()
             self._write_out()
-            self._tape.flush()
+            self._writer.flush()
 
     def _write_out(self) -> None:
         """Write the vote if it has changed, then pass the queued writes to the segment writer."""
         with self._state:
-            notes, self._notes = self._notes, []
+            writes, self._queue = self._queue, []
             vote = self._vote
             self._sync_bound = UNBOUNDED
-        if vote != self._vote_kept:
-            with self._tape.failing(self._directory, "write the vote"):
+        if vote != self._durable_vote:
+            with self._writer.failing(self._directory, "write the vote"):
                 write_vote(self._disk, self._directory, vote)
-            self._vote_kept = vote
-        for note in notes:
-            match note:
+            self._durable_vote = vote
+        for write in writes:
+            match write:
                 case Record(kind, index, term, payload):
-                    self._tape.append(kind, index, term, payload)
+                    self._writer.append(kind, index, term, payload)
                 case Reset(entries):
-                    self._tape.begin(entries[0][1], entries, reset=True)
+                    self._writer.begin(entries[0][1], entries, reset=True)
                 case Drop(index):
-                    self._tape.drop_below(index)
+                    self._writer.drop_below(index)
 
-    def _note(self, note: Note, *, ends_at: int = UNBOUNDED) -> None:
+    def _enqueue(self, write: QueuedWrite, *, ends_at: int = UNBOUNDED) -> None:
         """Queue a write. ``ends_at`` is the new end after a truncation; a running sync does not cover later entries."""
         with self._state:
-            self._notes.append(note)
+            self._queue.append(write)
             self._written += 1
             self._synced_index = min(self._synced_index, ends_at)
             self._sync_bound = min(self._sync_bound, ends_at)
 
     def _mark(self) -> Mark:
-        return Mark(min(self._commit_index, self._synced_index), *self._tape.synced_place)
+        return Mark(min(self._commit_index, self._synced_index), *self._writer.synced_place)
 
-    def _write_mark(self, *, is_kept: bool = False) -> None:
+    def _write_mark(self, *, with_sync: bool = False) -> None:
         mark = self._mark()
         assert self._mark_file is not None
-        with self._tape.failing(self._directory, "write the mark"):
+        with self._writer.failing(self._directory, "write the mark"):
             write_mark(self._mark_file, mark)
-            if is_kept:
+            if with_sync:
                 self._mark_file.sync()
         self._marked = mark
 
     def _high_water(self) -> HighWater:
-        return HighWater(self._vote_kept.term, self._tape.last_index, *self._tape.synced_place)
+        return HighWater(self._durable_vote.term, self._writer.last_index, *self._writer.synced_place)
 
     def _write_high_water(self) -> None:
         """Record the synced position before any acknowledgement is sent."""
-        if self._tape.synced_place == self._high_water_place:
+        if self._writer.synced_place == self._high_water_place:
             return
         assert self._high_water_file is not None
-        with self._tape.failing(self._directory, "write the high-water mark"):
+        with self._writer.failing(self._directory, "write the high-water mark"):
             self._high_water_file.pwrite(encode_high_water(self._high_water()), 0)
-        self._high_water_place = self._tape.synced_place
+        self._high_water_place = self._writer.synced_place
 
     def close(self) -> None:
         """Sync, unless the disk has failed, and close the files."""
         if self._mark_file is None:
             return
-        if not self._tape.has_failed:
+        if not self._writer.has_failed:
             self.sync()
             self._write_mark()
-        self._tape.close()
+        self._writer.close()
         assert self._high_water_file is not None
         self._high_water_file.close()
         self._mark_file.close()
@@ -474,14 +472,14 @@ class Journal:
         """Check that the recovered log and the latest snapshot belong together, and decide how to align them."""
         if snapshot is None:
             if found.first_index > 1:
-                raise JournalDamaged(
+                raise WalDamaged(
                     self._directory, 0, f"the log begins at entry {found.first_index}, but there is no snapshot"
                 )
             return None
         if found.vote is None:
-            raise JournalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no log")
+            raise WalDamaged(self._directory, 0, f"there is a snapshot at {snapshot.index}, but no log")
         if found.vote.term < snapshot.term:
-            raise JournalDamaged(
+            raise WalDamaged(
                 self._directory, 0, f"the vote is of term {found.vote.term}, the snapshot of term {snapshot.term}"
             )
         return align(self._directory, found.first_index, found.entries, self._commit_index, snapshot)
@@ -495,7 +493,7 @@ class Journal:
             disk.make_directory(directory)
             # The last process may have crashed between renaming a file and syncing the directory.
             disk.sync_directory(directory)
-            for path in found.rubbish:
+            for path in found.obsolete:
                 disk.remove(path)
             disk.sync_directory(directory)
             if self._floor is not None and self._floor != stored:
@@ -507,13 +505,13 @@ class Journal:
                 self.last_index,
                 self._floor[0],
             )
-        self._tape.open(found)
-        with self._tape.failing(directory, "open"):
+        self._writer.open(found)
+        with self._writer.failing(directory, "open"):
             if found.vote is None:
                 write_vote(disk, directory, self._vote)
             self._mark_file = disk.open(directory / MARK_NAME, create=found.mark is None)
             self._high_water_file = open_high_water(disk, directory, self._high_water())
-        self._high_water_place = self._tape.synced_place
+        self._high_water_place = self._writer.synced_place
 
     def _reset(self, base: Base) -> None:
         """Restart the log at a durable snapshot. On disk this is one atomic rename."""
@@ -524,10 +522,10 @@ class Journal:
             self._first,
             self.last_index,
         )
-        entries = [(STAND_IN, base.index - 1, base.prev_term), (base.command, base.index, base.term)]
+        entries = [(PLACEHOLDER, base.index - 1, base.prev_term), (base.command, base.index, base.term)]
         self._entries = list(entries)
-        self._first = self._kept_from = base.index - 1
-        self._note(Reset(entries), ends_at=base.index - 2)
+        self._first = self._retained_from = base.index - 1
+        self._enqueue(Reset(entries), ends_at=base.index - 2)
         self._commit_index = max(self._commit_index, base.index)
 
     def _forget_before(self, index: int) -> list[LogEntry]:

@@ -29,7 +29,7 @@ RESERVE_BYTES = 1024 * 1024
 """Space is reserved in steps of this size, so that a full disk is detected before a record is torn."""
 
 
-class Tape:
+class SegmentWriter:
     """The segments of one log, open for appending. Writing methods raise DiskFailed."""
 
     def __init__(self, directory: Path, disk: Disk, segment_bytes: int, found: Recovered) -> None:
@@ -88,7 +88,7 @@ class Tape:
         length = RECORD_BYTES + len(payload)
         segment = self._segments[-1]
         if segment.size + length > self._segment_bytes and segment.size > SEGMENT_HEADER.size:
-            self._roll()
+            self._voter_set()
             segment = self._segments[-1]
         record = encode_record(
             kind, index, term, payload, salt=segment.header.salt, offset=segment.size, synced=self._synced_to
@@ -198,7 +198,7 @@ class Tape:
         """A context manager in which an OSError disables the writer."""
         return _Failing(self, path, operation)
 
-    def _roll(self) -> None:
+    def _voter_set(self) -> None:
         """Finish the newest segment and start the next."""
         self.begin(self.last_index + 1, [], reset=False)
 
@@ -212,10 +212,10 @@ class Tape:
 class _Failing:
     """Converts an OSError into DiskFailed and disables the writer."""
 
-    __slots__ = ("_operation", "_path", "_tape")
+    __slots__ = ("_operation", "_path", "_writer")
 
-    def __init__(self, tape: Tape, path: Path, operation: str) -> None:
-        self._tape = tape
+    def __init__(self, tape: SegmentWriter, path: Path, operation: str) -> None:
+        self._writer = tape
         self._path = path
         self._operation = operation
 
@@ -224,4 +224,4 @@ class _Failing:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _trace: object) -> None:
         if isinstance(error, OSError):
-            raise self._tape._failed(self._path, self._operation, error) from error
+            raise self._writer._failed(self._path, self._operation, error) from error

@@ -45,9 +45,9 @@ class NoAddresses:
 class Outgoing:
     """The send queue and dialling state for one peer."""
 
-    def __init__(self, peer_id: str, said: str, configured: str, addresses: Addresses) -> None:
+    def __init__(self, peer_id: str, advertised: str, configured: str, addresses: Addresses) -> None:
         self.peer_id = peer_id
-        self.said = said
+        self.advertised = advertised
         """The peer's address according to the voter table or its own handshake."""
         self._configured = configured
         """The peer's address in the settings.
@@ -71,7 +71,7 @@ class Outgoing:
         self._dials = 0
         """The failed attempts since the peer was last connected or heard from."""
         self._frames: deque[bytes] = deque()
-        self._pieces: deque[bytes] = deque()
+        self._chunks: deque[bytes] = deque()
         """Snapshot chunks. They are sent singly when nothing else is queued, so a heartbeat waits for at most one."""
         self._bytes = 0
         self._more = asyncio.Event()
@@ -80,11 +80,13 @@ class Outgoing:
 
     def _likeliest(self) -> str:
         known = self._addresses.addresses_of(self.peer_id)
-        return known[0] if self.said in known else self.said  # Trust the address book if it knows the latest address.
+        return (
+            known[0] if self.advertised in known else self.advertised
+        )  # Trust the address book if it knows the latest address.
 
     def next_address(self) -> str:
         """The address for the next connection attempt."""
-        named = (*self._addresses.addresses_of(self.peer_id), self.said, self._configured)
+        named = (*self._addresses.addresses_of(self.peer_id), self.advertised, self._configured)
         others = [address for address in dict.fromkeys(named) if address != self.likeliest]
         turn, is_others = divmod(self._dials, 2)
         self._dials += 1
@@ -97,9 +99,9 @@ class Outgoing:
         self.is_up, self.refused, self.likeliest, self._dials = True, "", self.dialled, 0
         self._addresses.succeeded(self.dialled, took_s)
 
-    def moved(self, said: str) -> None:
+    def moved(self, advertised: str) -> None:
         """Switch to the peer's new advertised address."""
-        self.said = said
+        self.advertised = advertised
         self.likeliest = self._likeliest()
         if self.sending is not None and self.dialled != self.likeliest:
             self.sending.cancel()
@@ -117,14 +119,14 @@ class Outgoing:
 
     def put(self, frame: bytes) -> bool:
         """Queue a frame. Returns False if the queue is over its limit."""
-        (self._pieces if may_wait(frame) else self._frames).append(frame)
+        (self._chunks if may_wait(frame) else self._frames).append(frame)
         self._bytes += len(frame)
         self._more.set()
         return self._bytes <= WAITING_BYTES_MAX
 
     def clear(self) -> None:
         self._frames.clear()
-        self._pieces.clear()
+        self._chunks.clear()
         self._bytes = 0
         self._more.clear()
 
@@ -133,8 +135,8 @@ class Outgoing:
         while True:
             await self._more.wait()
             self._more.clear()
-            while self._frames or self._pieces:
-                batch = [(self._frames or self._pieces).popleft()]
+            while self._frames or self._chunks:
+                batch = [(self._frames or self._chunks).popleft()]
                 size = len(batch[0])
                 while not may_wait(batch[0]) and self._frames and size + len(self._frames[0]) <= BATCH_BYTES:
                     batch.append(self._frames.popleft())

@@ -26,9 +26,16 @@ import msgpack
 from aiohttp import WSMsgType, web
 
 from ringraft.consensus.core.messages import FRAME_BYTES_MAX, Message, WireError, decode_all
-from ringraft.consensus.transport.handshake import HELLO_BYTES_MAX, OWN, Dialect, HandshakeError, field_of, fields_from
+from ringraft.consensus.transport.handshake import (
+    HELLO_BYTES_MAX,
+    SUPPORTED_VERSIONS,
+    HandshakeError,
+    HandshakeLimiter,
+    VersionRange,
+    field_of,
+    receive_fields,
+)
 from ringraft.consensus.transport.outgoing import Addresses, NoAddresses, Outgoing
-from ringraft.consensus.transport.unauthenticated import Strangers
 from ringraft.tls.channel import CLEAR, Channel, NoVoter
 
 logger = logging.getLogger(__name__)
@@ -42,13 +49,13 @@ REDIAL_MAX_S = 0.25
 """Shorter than the election timeout, so that links recover before an election starts."""
 UNSENT_BYTES_MAX = 128 * 1024
 """The limit on unsent bytes in the kernel, where nothing can overtake them. Bytes in the network do not count."""
-GUESTS_MAX = 16
+UNKNOWN_PEERS_MAX = 16
 """The limit on authenticated peers that are not in this node's voter table."""
 ADDRESS_CHARS_MAX = 300
 ID_CHARS_MAX = 64
 
 
-class RevealsSecret(Protocol):
+class ClusterSecret(Protocol):
     """The cluster secret, wrapped so that it is not logged by accident."""
 
     def keys(self) -> Sequence[str]:
@@ -117,10 +124,10 @@ class PeerLinks:
         node_id: str,
         address: str,
         cluster_id: str,
-        secret: RevealsSecret | None,
+        secret: ClusterSecret | None,
         configured: Mapping[str, str] | None = None,
         channel: Channel = CLEAR,
-        dialect: Dialect = OWN,
+        versions: VersionRange = SUPPORTED_VERSIONS,
         addresses: Addresses | None = None,
     ) -> None:
         """``address`` is this node's advertised address, which is sent in every handshake.
@@ -131,7 +138,7 @@ class PeerLinks:
         self._configured = dict(configured or {})
         self._address = address
         self._channel = channel
-        self._dialect = dialect
+        self._versions = versions
         self._addresses = addresses or NoAddresses()
         self._peers: dict[str, str] = {}
         """The addresses last passed to ``follow``. An address from a later handshake takes precedence."""
@@ -141,7 +148,7 @@ class PeerLinks:
         self._session: aiohttp.ClientSession | None = None
         self._outgoing: dict[str, Outgoing] = {}
         self._incoming: dict[str, Incoming] = {}
-        self._strangers = Strangers()
+        self._handshakes = HandshakeLimiter()
         self._ended: set[asyncio.Task[None]] = set()
         """The tasks of dropped links, until their connections are closed."""
 
@@ -179,7 +186,7 @@ class PeerLinks:
     def _link_with(self, peer_id: str, address: str) -> None:
         configured = self._configured.get(peer_id, address)
         self._outgoing[peer_id] = link = Outgoing(peer_id, address, configured, self._addresses)
-        link.dialling = asyncio.create_task(self._stay_linked(link), name=f"raft-link-{peer_id}")
+        link.dialling = asyncio.create_task(self._maintain_link(link), name=f"raft-link-{peer_id}")
 
     def _drop(self, peer_id: str) -> None:
         link = self._outgoing.pop(peer_id, None)
@@ -190,11 +197,11 @@ class PeerLinks:
 
     def _move(self, link: Outgoing, address: str) -> None:
         """Switch the link to the peer's new address."""
-        if link.said == address:
+        if link.advertised == address:
             return
         logger.info(
             "peer moved action=peer_moved node=%s peer=%s from=%s to=%s",
-            self._node_id, link.peer_id, link.said, address,
+            self._node_id, link.peer_id, link.advertised, address,
         )  # fmt: skip
         link.moved(address)
 
@@ -213,7 +220,7 @@ class PeerLinks:
 
     # Dialling
 
-    async def _stay_linked(self, link: Outgoing) -> None:
+    async def _maintain_link(self, link: Outgoing) -> None:
         try:
             await self._keep_dialling(link)
         except Exception as error:
@@ -265,11 +272,11 @@ class PeerLinks:
             link.connecting = None
         try:
             self._channel.voter(socket.get_extra_info("peercert"))
-            _keep_little_unsent(socket)
+            _limit_unsent_bytes(socket)
             async with asyncio.timeout(HANDSHAKE_S):
-                spoken = await self._prove_dialling(socket, link.peer_id)
+                version = await self._prove_dialling(socket, link.peer_id)
             link.linked(asyncio.get_running_loop().time() - begun_s)
-            logger.info("link up action=link_up node=%s peer=%s version=%d", self._node_id, link.peer_id, spoken)
+            logger.info("link up action=link_up node=%s peer=%s version=%d", self._node_id, link.peer_id, version)
             self._listener.on_link(link.peer_id, True)
             if link.is_up:
                 await self._send_until_broken(link, socket)
@@ -303,7 +310,7 @@ class PeerLinks:
         certified = self._channel.voter(request.get_extra_info("peercert"))
         socket = web.WebSocketResponse(compress=False, heartbeat=PING_S, max_msg_size=FRAME_BYTES_MAX)
         try:
-            with self._strangers.ask(request):
+            with self._handshakes.ask(request):
                 await socket.prepare(request)
                 async with asyncio.timeout(HANDSHAKE_S):
                     peer_id, address = await self._prove_accepting(socket, certified)
@@ -360,7 +367,7 @@ class PeerLinks:
         """Run the dialler's side of the handshake. Returns the negotiated version."""
         nonce = secrets.token_bytes(16)
         hello = {
-            **self._dialect.greeting(),
+            **self._versions.handshake_fields(),
             "cluster": self._cluster_id,
             "from": self._node_id,
             "to": peer_id,
@@ -368,27 +375,29 @@ class PeerLinks:
             "nonce": nonce,
         }
         await socket.send_bytes(msgpack.packb(hello))
-        answer = await fields_from(socket)
-        spoken, ends = self._dialect.spoken_with(answer), (self._node_id, peer_id, nonce, field_of(answer, "nonce"))
-        if spoken is None:
+        answer = await receive_fields(socket)
+        version, ends = self._versions.negotiate(answer), (self._node_id, peer_id, nonce, field_of(answer, "nonce"))
+        if version is None:
             raise HandshakeError("the peer supports none of this node's protocol versions")
         key = self._keys[0]
-        await socket.send_bytes(msgpack.packb({"proof": self._proof(key, spoken, b"dial", *ends)}))
-        proof = field_of(await fields_from(socket), "proof")
-        if not hmac.compare_digest(proof, self._proof(key, spoken, b"accept", *ends)):
+        await socket.send_bytes(msgpack.packb({"proof": self._proof(key, version, b"dial", *ends)}))
+        proof = field_of(await receive_fields(socket), "proof")
+        if not hmac.compare_digest(proof, self._proof(key, version, b"accept", *ends)):
             raise HandshakeError("the peer does not know the cluster secret")
-        return spoken
+        return version
 
     async def _prove_accepting(self, socket: web.WebSocketResponse, certified: str | None) -> tuple[str, str]:
         """Run the acceptor's side of the handshake. Returns the peer's id and advertised address.
 
         The address only determines where this node dials. The node that answers there must authenticate too.
         """
-        hello = await fields_from(socket)
+        hello = await receive_fields(socket)
         peer_id, address, nonce = hello.get("from"), hello.get("address"), field_of(hello, "nonce")
-        fault, spoken = None, self._dialect.spoken_with(hello)
-        if spoken is None:
-            fault = f"version {hello.get('version')!r} of the peer protocol; this node speaks {self._dialect.told()}"
+        fault, version = None, self._versions.negotiate(hello)
+        if version is None:
+            fault = (
+                f"version {hello.get('version')!r} of the peer protocol; this node speaks {self._versions.describe()}"
+            )
         elif hello.get("cluster") != self._cluster_id:
             fault = f"cluster id {hello.get('cluster')!r}; this node belongs to {self._cluster_id!r}"
         elif hello.get("to") != self._node_id:
@@ -397,33 +406,33 @@ class PeerLinks:
             fault = "the handshake names no valid peer"
         elif certified is not None and peer_id.lower() != certified.lower():
             fault = f"claims to be {peer_id!r} but presents the certificate of {certified!r}"
-        elif peer_id not in self._outgoing and len(self._outgoing.keys() - self._peers.keys()) >= GUESTS_MAX:
-            fault = f"{GUESTS_MAX} unknown nodes are already connected"
+        elif peer_id not in self._outgoing and len(self._outgoing.keys() - self._peers.keys()) >= UNKNOWN_PEERS_MAX:
+            fault = f"{UNKNOWN_PEERS_MAX} unknown nodes are already connected"
         elif not isinstance(address, str) or not 0 < len(address) <= ADDRESS_CHARS_MAX:
             fault = "the handshake has no address"
         if fault is not None:
             await socket.send_bytes(msgpack.packb({"refused": fault}))
             raise HandshakeError(fault)
-        assert isinstance(peer_id, str) and isinstance(address, str) and spoken is not None
+        assert isinstance(peer_id, str) and isinstance(address, str) and version is not None
         ours = secrets.token_bytes(16)
-        await socket.send_bytes(msgpack.packb({"nonce": ours, **self._dialect.greeting()}))
-        proof, ends = field_of(await fields_from(socket), "proof"), (peer_id, self._node_id, nonce, ours)
+        await socket.send_bytes(msgpack.packb({"nonce": ours, **self._versions.handshake_fields()}))
+        proof, ends = field_of(await receive_fields(socket), "proof"), (peer_id, self._node_id, nonce, ours)
         # Respond with the key that the peer used, which may differ from ours during a rotation of the secret.
-        fits = (key for key in self._keys if hmac.compare_digest(proof, self._proof(key, spoken, b"dial", *ends)))
+        fits = (key for key in self._keys if hmac.compare_digest(proof, self._proof(key, version, b"dial", *ends)))
         if (key := next(fits, None)) is None:
             await socket.send_bytes(msgpack.packb({"refused": "the proof does not match this cluster's secret"}))
             raise HandshakeError(f"{peer_id} does not know the cluster secret")
-        answer = self._proof(key, spoken, b"accept", *ends)
+        answer = self._proof(key, version, b"accept", *ends)
         await socket.send_bytes(msgpack.packb({"proof": answer}))
         return peer_id, address
 
-    def _proof(self, key: bytes, spoken: int, label: bytes, *ends: str | bytes) -> bytes:
+    def _proof(self, key: bytes, version: int, label: bytes, *ends: str | bytes) -> bytes:
         """``ends`` are the dialler's id, the acceptor's id, the dialler's nonce and the acceptor's nonce."""
-        said = msgpack.packb([b"ringraft peer", spoken, label, self._cluster_id, *ends])
-        return hmac.digest(key, said, hashlib.sha256)
+        signed = msgpack.packb([b"ringraft peer", version, label, self._cluster_id, *ends])
+        return hmac.digest(key, signed, hashlib.sha256)
 
 
-def _keep_little_unsent(socket: aiohttp.ClientWebSocketResponse) -> None:
+def _limit_unsent_bytes(socket: aiohttp.ClientWebSocketResponse) -> None:
     """Limit the unsent bytes in the kernel's buffer, on platforms that support it."""
     under = socket.get_extra_info("socket")
     if under is not None and hasattr(sockets, "TCP_NOTSENT_LOWAT"):

@@ -31,7 +31,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     ),
     st.builds(Appended, numbers, numbers, st.booleans(), numbers, numbers, numbers),
     st.builds(Chunk, numbers, numbers, numbers, numbers, numbers, st.booleans(), st.binary()),
-    st.builds(codec.ChunkTaken, numbers, numbers, numbers, st.booleans()),
+    st.builds(codec.ChunkAck, numbers, numbers, numbers, st.booleans()),
     st.builds(codec.AskIndex, numbers, numbers),
     st.builds(codec.ReadIndex, numbers, numbers, numbers),
     st.builds(

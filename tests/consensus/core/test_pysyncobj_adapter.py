@@ -11,14 +11,14 @@ import pytest
 
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core import log
-from ringraft.consensus.core.pysyncobj_adapter import STUDIED_SOURCE, installed_source
+from ringraft.consensus.core.pysyncobj_adapter import REVIEWED_SOURCE, installed_source
 from tests.consensus.raft_kit import cluster, run
 
 
 def test_the_installed_library_is_the_one_that_was_studied() -> None:
-    assert installed_source() == STUDIED_SOURCE, (
+    assert installed_source() == REVIEWED_SOURCE, (
         "pysyncobj is not the source of version 0.3.17, of which consensus/core/log.py replaces private methods. "
-        "Install pysyncobj==0.3.17, or compare every replaced method with the new source and then change STUDIED_SOURCE"
+        "Install pysyncobj==0.3.17, or compare each replaced method with the new source and then change REVIEWED_SOURCE"
     )
 
 

@@ -13,9 +13,9 @@ from ringraft.consensus.core.safety import (
     Progress,
     SafetyViolation,
     Votes,
-    agreed,
     place,
     quorum_size,
+    quorum_value,
     retreat,
     trailing,
 )
@@ -165,7 +165,7 @@ def test_a_quorum_is_a_majority_of_the_configured(voters: int, size: int) -> Non
 
 @given(st.integers(1, 3), st.lists(st.integers(1, 9), max_size=5))
 def test_what_is_agreed_is_the_most_that_a_quorum_has_reached(quorum: int, reached: list[int]) -> None:
-    value = agreed(reached, quorum)
+    value = quorum_value(reached, quorum)
     assert value == 0 or sum(1 for one in reached if one >= value) >= quorum
     assert sum(1 for one in reached if one >= value + 1) < quorum
 

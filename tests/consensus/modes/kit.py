@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterable
 
 from ringraft.consensus.modes.candidate import Stage, Times
 from ringraft.consensus.modes.lease import Effects, ElectionCore
-from ringraft.consensus.modes.lease_voter import Ground, Kept, LogView
+from ringraft.consensus.modes.lease_voter import GrantReason, LogView
 from ringraft.consensus.modes.messages import Granted, Heartbeat, Message, Victory
+from ringraft.consensus.storage.lease_grant import StoredGrant
 
 LATENCY_US = 1000
 """All instants of the world are true microseconds."""
@@ -25,10 +26,10 @@ class Machine:
         self.node_id = node_id
         self.priority = priority
         self.rate = rate
-        self.kept = Kept()
+        self.stored = StoredGrant()
         self.starts = 0
         self.core: ElectionCore | None = None
-        self.is_able = True
+        self.is_eligible = True
         self.may_vote = True
         self.began_us = world.now_us
         self.keeps_until_us = 0
@@ -45,7 +46,7 @@ class Machine:
             self.node_id,
             priority=self.priority,
             times=self.world.times,
-            kept=self.kept,
+            stored=self.stored,
             now_ms=self.now_ms(),
             first_number=self.starts << 20,
         )
@@ -64,7 +65,7 @@ class Machine:
             ),
             leader_id=leader_id,
             may_vote=self.may_vote,
-            is_able=self.is_able and self.may_vote and (leader_id is not None or world.is_log_mute),
+            is_eligible=self.is_eligible and self.may_vote and (leader_id is not None or world.is_log_mute),
             begun=world.begun,
         )
 
@@ -98,7 +99,7 @@ class World:
         self.leader_of: dict[str, str | None] = dict.fromkeys(self.machines)
         self.lines: list[str] = []
         self.watchers: list[Callable[[], None]] = []
-        self.granted: list[tuple[int, str, str, int, Ground]] = []
+        self.granted: list[tuple[int, str, str, int, GrantReason]] = []
         """(true instant, voter, candidate, epoch, ground) of what a voter has told, and so made durable."""
 
     # What the log and the machines do
@@ -161,15 +162,15 @@ class World:
         ground = core.ground
         # What is kept is kept in order, and nothing leaves before what was to be kept earlier.
         takes_us = max(0, machine.keeps_until_us - self.now_us)
-        if effects.keep is not None:
+        if effects.persist is not None:
             takes_us += self.keep_takes_us()
         machine.keeps_until_us = self.now_us + takes_us
 
         def leave() -> None:
             if machine.core is not core or machine.starts != starts:
                 return
-            if effects.keep is not None:
-                machine.kept = effects.keep
+            if effects.persist is not None:
+                machine.stored = effects.persist
             for to, message in effects.send:
                 if isinstance(message, Granted):
                     assert ground is not None
@@ -180,13 +181,13 @@ class World:
             self.at(takes_us, leave)
         else:
             leave()
-        if effects.hand_over_to is not None:
-            self._hand_over(effects.hand_over_to)
+        if effects.transfer_to is not None:
+            self._transfer_to(effects.transfer_to)
         self._begin()
         for watch in self.watchers:
             watch()
 
-    def _hand_over(self, to: str) -> None:
+    def _transfer_to(self, to: str) -> None:
         if self.hands_over and self.machines[to].core is not None:
             self.tell(f"the log goes to {to}")
             self.log_led_by(to, [name for name in self.machines if name == to or self.is_open(name, to)])
@@ -208,7 +209,7 @@ class World:
 
     def _send(self, source: str, target: str, message: Message) -> None:
         if not isinstance(message, Heartbeat | Victory):
-            self.tell(f"{source} > {target} {said(message)}")
+            self.tell(f"{source} > {target} {announcement(message)}")
         for _ in range(2 if self.rng.random() < self.twice else 1):
             if source == target or self.rng.random() >= self.loss:
                 self.at(self.latency_us(), lambda: self._arrive(source, target, message))
@@ -224,11 +225,11 @@ class World:
             assert lease is not None
             self.tell(f"{target} holds the lease of epoch {lease.epoch}")
         elif machine.core.stage is Stage.IDLE and before is not Stage.IDLE:
-            self.tell(f"{target} stops: {machine.core.contender.why}")
+            self.tell(f"{target} stops: {machine.core.candidate.why}")
         self._do(machine, effects)
 
 
-def said(message: Message) -> str:
+def announcement(message: Message) -> str:
     """A message as a trace has it."""
     fields = zip(message._fields, message, strict=True)
     return " ".join([type(message).__name__, *(f"{k}={v}" for k, v in fields if k != "number")])

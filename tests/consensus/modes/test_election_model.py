@@ -7,8 +7,9 @@ from hypothesis import strategies as st
 
 from ringraft.consensus.core.safety import quorum_size
 from ringraft.consensus.modes.candidate import Times
-from ringraft.consensus.modes.lease_voter import Ground, Kept, LogView, Voter
+from ringraft.consensus.modes.lease_voter import GrantReason, LeaseVoter, LogView
 from ringraft.consensus.modes.messages import Ask, Granted, Refused
+from ringraft.consensus.storage.lease_grant import StoredGrant
 from tests.breadth import examples
 from tests.consensus.modes.kit import START_US, World
 
@@ -37,7 +38,7 @@ class Model:
         self.now = holding
         for _, voter, _, epoch, ground in self.world.granted[self.seen :]:
             assert epoch >= self.newest.get(voter, 0), f"{voter} went back to epoch {epoch}"
-            assert epoch > self.newest.get(voter, 0) or ground is Ground.HOLDER, f"{voter} gave {epoch} away twice"
+            assert epoch > self.newest.get(voter, 0) or ground is GrantReason.HOLDER, f"{voter} gave {epoch} away twice"
             self.newest[voter] = epoch
         self.seen = len(self.world.granted)
 
@@ -61,7 +62,7 @@ class Model:
         holder = ""
         for _, at, candidate, _, ground in self.world.granted:
             if at == voter:
-                if ground in (Ground.HIGHER, Ground.DEPOSED):
+                if ground in (GrantReason.HIGHER, GrantReason.DEPOSED):
                     overruled.add(holder)
                 overruled.discard(candidate)
                 holder = candidate
@@ -90,7 +91,7 @@ def upset(world: World, rng: random.Random) -> None:
         case 6:
             world.cut.clear()
         case 7:
-            machine.is_able = not machine.is_able
+            machine.is_eligible = not machine.is_eligible
         case _:
             world.loss, world.twice = rng.choice([0.0, 0.2, 0.5]), rng.choice([0.0, 0.3])
 
@@ -149,7 +150,7 @@ def test_the_disorder_is_one_that_changes_leaders() -> None:
 )
 def test_a_voter_grants_by_the_rules_alone(steps: list[tuple[int, str, int, str | None]]) -> None:
     """A naive voter: a table of what it would say, written from the rules."""
-    voter = Voter(Kept(), now_ms=0, patience_ms=200, lease_ms=1000)
+    voter = LeaseVoter(StoredGrant(), now_ms=0, patience_ms=200, lease_ms=1000)
     holder, priority, until_ms, granted_ms, has_led, last = "", 0, 0, 0, False, 0
     now_ms = 0
     for number, (wait_ms, candidate, ask_priority, leader_id) in enumerate(steps, 1):
@@ -204,7 +205,7 @@ def takeover_beside(drift: float) -> list[str]:
     beside: list[str] = []
     world.watchers.append(lambda: beside.extend(world.holders()) if "n2" in world.holders() and not beside else None)
     world.run(3.0)
-    assert {ground for _, _, to, epoch, ground in world.granted if to == "n2" and epoch > 1} >= {Ground.EXPIRED}
+    assert {ground for _, _, to, epoch, ground in world.granted if to == "n2" and epoch > 1} >= {GrantReason.EXPIRED}
     return beside
 
 

@@ -30,9 +30,9 @@ def play(text: str) -> str:
             act(world, verb, words)
         assert world is not None
         holders = ", ".join(f"{name} {epoch}" for name, epoch in world.holders().items())
-        said = [*world.lines, f"holding: {holders or 'nobody'}"]
+        announcement = [*world.lines, f"holding: {holders or 'nobody'}"]
         world.lines.clear()
-        blocks.append("\n".join([commands, "----", *said]))
+        blocks.append("\n".join([commands, "----", *announcement]))
     return "\n\n".join([comment, *blocks] if comment else blocks) + "\n"
 
 
@@ -51,11 +51,11 @@ def act(world: World, verb: str, words: list[str]) -> None:
         case "heal", []:
             world.cut.clear()
         case (("able" | "unable"), [name]):
-            world.machines[name].is_able = verb == "able"
+            world.machines[name].is_eligible = verb == "able"
         case "keep-the-log", []:
             world.hands_over = False
         case "forget", [name]:
-            world.machines[name].kept = world.machines[name].kept._replace(epoch=0, holder="")
+            world.machines[name].stored = world.machines[name].stored._replace(epoch=0, holder="")
             world.machines[name].may_vote = False
         case "admit", [name]:
             world.machines[name].may_vote = True

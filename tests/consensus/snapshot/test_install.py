@@ -11,11 +11,12 @@ from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.messages import Chunk, Message
 from ringraft.consensus.snapshot import coordinator
 from ringraft.consensus.snapshot import receive as taking
-from ringraft.consensus.snapshot.send import PATIENCE_S
+from ringraft.consensus.snapshot.send import STALL_TIMEOUT_S
 from ringraft.state.model import Applied, Entry
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, LoopClock, Notes, Rebuilding, cluster, run
+from tests.consensus.support import terms
 
 CONFIG = RaftConfig(snapshot_entries=40, segment_bytes=4096)
 
@@ -40,7 +41,7 @@ def test_the_log_stays_short_and_a_restart_begins_at_the_snapshot() -> None:
                 await c.write(f"w{number}")
             status = c.nodes["n1"].status()
             assert status.snapshot_index > 400
-            assert len(c.nodes["n1"]._log._journal) <= 60
+            assert len(c.nodes["n1"].log._wal) <= 60
             c.kill("n1")
             await c.start("n1")
             await c.write("last")
@@ -99,7 +100,7 @@ def test_a_leader_that_needs_the_follower_it_sends_an_image_is_heard_all_the_whi
             c.kill(next(name for name in c.names if name in c.nodes and name != leader))
             c.network.bytes_per_s[leader, away] = 600 / 0.06
             await c.start(away)
-            await c.until(lambda: leader in c.nodes[away]._links.up)  # type: ignore[attr-defined]
+            await c.until(lambda: leader in c.nodes[away].links.up)  # type: ignore[attr-defined]
             took_s = []
             while c.states[away].restored == 0:
                 began_s = c.loop.time()
@@ -297,14 +298,10 @@ async def building(c: Cluster, away: str) -> SlowThread:
     await c.start(away)
     thread = SlowThread(c, away, 0.4)
     thread.takes_s = 0.002
-    taking = c.nodes[away]._images._taking
-    await c.until(lambda: taking._is_whole)
+    taking = c.nodes[away]._snapshots._receiver
+    await c.until(lambda: taking._is_complete)
     thread.takes_s = 0.4
     return thread
-
-
-def terms(c: Cluster) -> set[int]:
-    return {node.status().epoch.number for node in c.nodes.values()}
 
 
 def test_while_a_snapshot_is_installed_the_old_state_serves_and_nobody_stands() -> None:
@@ -317,12 +314,12 @@ def test_while_a_snapshot_is_installed_the_old_state_serves_and_nobody_stands() 
             state, node = c.states[away], c.nodes[away]
             while not state.restored:
                 assert len(state.notes) <= 1
-                assert node.applied_index < 10
+                assert node.log.applied_index() < 10
                 assert node.status().leader_id == c.leader_now()
                 await asyncio.sleep(0.01)
-            assert c.loop.time() - began_s > PATIENCE_S
+            assert c.loop.time() - began_s > STALL_TIMEOUT_S
             assert state.notes[:100] == EXPECTED[:100]
-            assert node.applied_index >= 100
+            assert node.log.applied_index() >= 100
             assert await c.converged() == EXPECTED
             assert terms(c) == term
             firsts = [m for _, target, m in c.network.sent if isinstance(m, Chunk) and m.number == 0 and target == away]
@@ -395,10 +392,10 @@ def test_a_log_that_comes_as_far_by_itself_needs_no_snapshot() -> None:
             await c.nodes[await c.leader()].transfer(keeper, deadline_s=2)
             assert await c.converged(60) == EXPECTED
             node = c.nodes[away]
-            await c.until(lambda: not node._images._taking.is_busy)
+            await c.until(lambda: not node._snapshots._receiver.is_busy)
             assert not c.states[away].restored
             assert c.states[away].given_up == 1
-            assert node._images.index > 100, "it is a snapshot like any other"
+            assert node._snapshots.index > 100, "it is a snapshot like any other"
             c.kill(away)
             await c.start(away)
             assert await c.converged() == EXPECTED
@@ -454,13 +451,13 @@ def test_few_long_entries_are_worth_a_snapshot_too_and_a_large_image_is_not_made
                 await c.write(f"{number}" + "x" * 1000)
             first = node.status().snapshot_index
             assert 10 < first < 30
-            assert node._log.first_index() >= first - 3
-            size = node._images.newest_bytes
+            assert node.log.first_index() >= first - 3
+            size = node._snapshots.newest_bytes
             assert size > 15_000
             monkeypatch.setattr(coordinator, "LOG_BYTES_MAX", 100)
             await c.write("little")
             assert node.status().snapshot_index == first
-            for _ in range(size // coordinator.IMAGE_SHARE // 1000 + 3):
+            for _ in range(size // coordinator.SNAPSHOT_SHARE // 1000 + 3):
                 await c.write("y" * 1000)
             assert node.status().snapshot_index > first
 
@@ -480,7 +477,7 @@ def test_a_follower_that_catches_up_late_applies_one_slice_at_a_time() -> None:
                 await c.write(f"w{number}")
             await c.start(away)
             node, state = c.nodes[away], c.states[away]
-            clock, log, applied = node._clock, node._log, []
+            clock, log, applied = node._clock, node.log, []
             assert isinstance(clock, LoopClock)
             usual_apply, usual_tick = state.apply, log.tick
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pysyncobj.journal
 import pytest
 
-from ringraft.consensus.snapshot.store import Base
 from ringraft.consensus.storage.disk import LOCAL_DISK, DiskFailed
-from ringraft.consensus.storage.recovery import oldest_index
-from ringraft.consensus.storage.wal import STAND_IN, Journal, JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
+from ringraft.consensus.storage.snapshot_store import Base
+from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 from tests.consensus.memory_disk import MemoryDisk
 
 SMALL = 256
@@ -23,8 +23,8 @@ def command(index: int) -> bytes:
     return b"command %d" % index
 
 
-def filled(directory: Path, count: int, *, term: int = 1, segment_bytes: int = SMALL) -> Journal:
-    journal = Journal.open(directory, segment_bytes=segment_bytes)
+def filled(directory: Path, count: int, *, term: int = 1, segment_bytes: int = SMALL) -> WriteAheadLog:
+    journal = WriteAheadLog.open(directory, segment_bytes=segment_bytes)
     journal.setCurrentTerm(term, None)
     for index in range(1, count + 1):
         journal.add(command(index), index, term)
@@ -38,13 +38,13 @@ def segments(directory: Path) -> list[str]:
 
 def test_journal_has_every_method_that_the_library_calls(tmp_path: Path) -> None:
     expected = {name for name in vars(pysyncobj.journal.Journal) if not name.startswith("__") or name == "__len__"}
-    assert expected - set(dir(Journal)) == set()
+    assert expected - set(dir(WriteAheadLog)) == set()
 
 
 def test_what_was_added_is_there_after_reopening(tmp_path: Path) -> None:
     journal = filled(tmp_path, 20)
     journal.close()
-    again = Journal.open(tmp_path, segment_bytes=SMALL)
+    again = WriteAheadLog.open(tmp_path, segment_bytes=SMALL)
     assert again[:] == [(command(index), index, 1) for index in range(1, 21)]
     assert (again.first_index, again.last_index, len(again)) == (1, 20, 20)
     assert again[-1] == (command(20), 20, 1)
@@ -59,12 +59,12 @@ def test_what_was_added_is_there_after_reopening(tmp_path: Path) -> None:
 
 def test_entries_of_any_bytes_and_size_come_back(tmp_path: Path) -> None:
     payloads = [b"", b"\x00", b"\xd5\x4a" * 40, bytes(range(256)) * 4096]
-    journal = Journal.open(tmp_path)
+    journal = WriteAheadLog.open(tmp_path)
     journal.setCurrentTerm(1, None)
     for index, payload in enumerate(payloads, 1):
         journal.add(payload, index, 1)
     journal.close()
-    again = Journal.open(tmp_path)
+    again = WriteAheadLog.open(tmp_path)
     assert [entry[0] for entry in again[:]] == payloads
     again.close()
 
@@ -76,7 +76,7 @@ def test_truncated_entries_stay_away_and_their_places_are_taken(tmp_path: Path) 
     assert journal.last_index == 4
     journal.add(b"new", 5, 2)
     journal.close()
-    again = Journal.open(tmp_path, segment_bytes=SMALL)
+    again = WriteAheadLog.open(tmp_path, segment_bytes=SMALL)
     assert [(index, term) for _, index, term in again[:]] == [(1, 1), (2, 1), (3, 1), (4, 1), (5, 2)]
     again.close()
 
@@ -97,13 +97,13 @@ def test_entries_follow_each_other_and_the_term(tmp_path: Path) -> None:
     journal = filled(tmp_path, 2)
     with pytest.raises(AssertionError, match="cannot follow"):
         journal.add(b"", 4, 1)
-    with pytest.raises(AssertionError, match="beyond the present one"):
+    with pytest.raises(AssertionError, match="beyond the current term"):
         journal.add(b"", 3, 2)
     journal.close()
 
 
 def test_term_and_vote_are_kept_and_never_go_back(tmp_path: Path) -> None:
-    journal = Journal.open(tmp_path)
+    journal = WriteAheadLog.open(tmp_path)
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (0, None)
     journal.setCurrentTerm(4, None)
     journal.setCurrentTerm(4, "knoten-ä")
@@ -114,11 +114,11 @@ def test_term_and_vote_are_kept_and_never_go_back(tmp_path: Path) -> None:
         journal.setCurrentTerm(3, None)
     journal.flush()
     journal._mark_file = None  # as if killed: nothing is closed or synced
-    again = Journal.open(tmp_path)
+    again = WriteAheadLog.open(tmp_path)
     assert (again.getCurrentTerm(), again.getVotedForNodeId()) == (4, "knoten-ä")
     again.setCurrentTerm(5, "")
     again.close()
-    last = Journal.open(tmp_path)
+    last = WriteAheadLog.open(tmp_path)
     assert (last.getCurrentTerm(), last.getVotedForNodeId()) == (5, "")
     last.close()
 
@@ -134,7 +134,7 @@ def test_commit_index_is_kept_lazily_and_never_goes_back(tmp_path: Path) -> None
     journal.sync()
     journal.onOneSecondTimer()
     journal.sync()
-    again = Journal.open(tmp_path, segment_bytes=SMALL)
+    again = WriteAheadLog.open(tmp_path, segment_bytes=SMALL)
     assert again.getRaftCommitIndex() == 9
     again.close()
 
@@ -154,20 +154,20 @@ def test_compaction_keeps_two_entries_in_memory_and_one_snapshot_more_on_disk(tm
     assert 1 < oldest <= 29
     journal.close()
 
-    again = Journal.open(tmp_path, snapshot=Base(50, 1, 1, command(50)), segment_bytes=SMALL)
+    again = WriteAheadLog.open(tmp_path, snapshot=Base(50, 1, 1, command(50)), segment_bytes=SMALL)
     assert again[:] == [(command(index), index, 1) for index in range(49, 61)]
     assert again.getRaftCommitIndex() == 60
     again.close()
-    older = Journal.open(tmp_path, snapshot=Base(30, 1, 1, command(30)), segment_bytes=SMALL)
+    older = WriteAheadLog.open(tmp_path, snapshot=Base(30, 1, 1, command(30)), segment_bytes=SMALL)
     assert older.first_index == 29
     older.close()
-    with pytest.raises(JournalDamaged, match="but there is no snapshot"):
-        Journal.open(tmp_path)
+    with pytest.raises(WalDamaged, match="but there is no snapshot"):
+        WriteAheadLog.open(tmp_path)
 
 
 def test_segments_go_one_by_one_so_that_a_power_cut_leaves_no_gap() -> None:
     disk = MemoryDisk()
-    journal = Journal.open(Path("/j"), disk=disk, segment_bytes=SMALL)
+    journal = WriteAheadLog.open(Path("/j"), disk=disk, segment_bytes=SMALL)
     journal.setCurrentTerm(1, None)
     for index in range(1, 61):
         journal.add(command(index), index, 1)
@@ -194,7 +194,7 @@ def test_deleting_to_a_position_keeps_the_entry_there(tmp_path: Path) -> None:
 def test_truncation_behind_a_dropped_segment_reads_back(tmp_path: Path) -> None:
     journal = filled(tmp_path, 20)
     journal.setCurrentTerm(2, None)
-    boundary = journal._tape._segments[-1].header.base
+    boundary = journal._writer._segments[-1].header.base
     journal.deleteEntriesFrom(boundary - 3)
     for index in range(boundary - 2, boundary + 30):
         journal.add(b"second", index, 2)
@@ -204,7 +204,7 @@ def test_truncation_behind_a_dropped_segment_reads_back(tmp_path: Path) -> None:
     expected = journal[:]
     journal.close()
     base = Base(boundary + 20, 2, 2, b"second")
-    again = Journal.open(tmp_path, snapshot=base, segment_bytes=SMALL)
+    again = WriteAheadLog.open(tmp_path, snapshot=base, segment_bytes=SMALL)
     assert again[:] == expected
     again.close()
 
@@ -213,14 +213,14 @@ def test_installing_a_snapshot_ahead_begins_the_log_anew(tmp_path: Path) -> None
     journal = filled(tmp_path, 12)
     base = Base(100, 1, 1, b"the hundredth", received=True)
     assert journal.install(base) is False
-    assert journal[:] == [(STAND_IN, 99, 1), (b"the hundredth", 100, 1)]
+    assert journal[:] == [(PLACEHOLDER, 99, 1), (b"the hundredth", 100, 1)]
     assert journal.getRaftCommitIndex() == 100
     journal.sync()
     assert len(segments(tmp_path)) == 1
     assert journal.install(base) is True, "a second time there is nothing to do"
     journal.add(b"next", 101, 1)
     journal.close()
-    again = Journal.open(tmp_path, snapshot=base)
+    again = WriteAheadLog.open(tmp_path, snapshot=base)
     assert again[1:] == [(b"the hundredth", 100, 1), (b"next", 101, 1)]
     again.close()
 
@@ -244,11 +244,11 @@ def test_a_snapshot_that_contradicts_committed_entries_is_refused(tmp_path: Path
     journal = filled(tmp_path, 12)
     journal.setCurrentTerm(3, None)
     journal.setRaftCommitIndex(9)
-    with pytest.raises(JournalDamaged, match="different histories"):
+    with pytest.raises(WalDamaged, match="different histories"):
         journal.install(Base(8, 2, 1, b"other", received=True))
-    with pytest.raises(JournalDamaged, match="different histories"):
+    with pytest.raises(WalDamaged, match="different histories"):
         journal.install(Base(11, 1, 0, b"other", received=True))
-    with pytest.raises(JournalDamaged, match="different histories"):
+    with pytest.raises(WalDamaged, match="different histories"):
         journal.install(Base(11, 2, 1, b"other", received=False))
     assert journal.last_index == 12
     journal.close()
@@ -270,7 +270,7 @@ def test_sync_covers_what_was_written_before_it(tmp_path: Path) -> None:
 
 def test_a_sync_says_nothing_about_entries_written_during_it() -> None:
     disk = MemoryDisk()
-    journal = Journal.open(Path("/j"), disk=disk)
+    journal = WriteAheadLog.open(Path("/j"), disk=disk)
     journal.setCurrentTerm(1, None)
     for index in range(1, 11):
         journal.add(b"old", index, 1)
@@ -304,7 +304,7 @@ def test_a_sync_says_nothing_about_entries_written_during_it() -> None:
 
 def test_a_sync_in_a_thread_does_not_cover_a_replaced_tail() -> None:
     disk = MemoryDisk()
-    journal = Journal.open(Path("/j"), disk=disk)
+    journal = WriteAheadLog.open(Path("/j"), disk=disk)
     journal.setCurrentTerm(1, None)
     for index in range(1, 11):
         journal.add(b"old", index, 1)
@@ -329,7 +329,7 @@ def test_a_sync_in_a_thread_does_not_cover_a_replaced_tail() -> None:
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EIO])
 def test_a_journal_whose_disk_failed_takes_nothing_more(code: int) -> None:
     disk = MemoryDisk()
-    journal = Journal.open(Path("/j"), disk=disk)
+    journal = WriteAheadLog.open(Path("/j"), disk=disk)
     journal.setCurrentTerm(1, None)
     journal.add(b"kept", 1, 1)
     journal.sync()
@@ -351,14 +351,14 @@ def test_a_journal_whose_disk_failed_takes_nothing_more(code: int) -> None:
         with pytest.raises(DiskFailed):
             act()
     journal.close()
-    again = Journal.open(Path("/j"), disk=disk.after_kill())
+    again = WriteAheadLog.open(Path("/j"), disk=disk.after_kill())
     assert again[:] == [(b"kept", 1, 1)]
 
 
 @pytest.mark.parametrize("operation", ["create", "reserve", "pwrite", "sync", "replace", "sync_directory"])
 def test_every_failing_operation_ends_the_journal(operation: str) -> None:
-    def scenario(disk: MemoryDisk) -> Journal:
-        journal = Journal.open(Path("/j"), disk=disk, segment_bytes=SMALL)
+    def scenario(disk: MemoryDisk) -> WriteAheadLog:
+        journal = WriteAheadLog.open(Path("/j"), disk=disk, segment_bytes=SMALL)
         journal.setCurrentTerm(1, None)
         journal.add(b"", 1, 1)
         journal.sync()
@@ -386,7 +386,7 @@ def test_every_failing_operation_ends_the_journal(operation: str) -> None:
 
 def test_a_mark_that_cannot_be_written_ends_the_journal() -> None:
     disk = MemoryDisk()
-    journal = Journal.open(Path("/j"), disk=disk)
+    journal = WriteAheadLog.open(Path("/j"), disk=disk)
     journal.setCurrentTerm(1, None)
     journal.add(b"", 1, 1)
     journal.sync()
@@ -402,4 +402,4 @@ def test_a_mark_that_cannot_be_written_ends_the_journal() -> None:
 def test_a_file_system_without_room_is_named(tmp_path: Path) -> None:
     (tmp_path / "blocked").write_text("a file where the directory should be")
     with pytest.raises(DiskFailed, match="blocked"):
-        Journal.open(tmp_path / "blocked" / "journal")
+        WriteAheadLog.open(tmp_path / "blocked" / "journal")

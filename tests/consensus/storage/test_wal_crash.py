@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.consensus.snapshot.store import SnapshotStore, SnapshotWriter
 from ringraft.consensus.storage.recovery import LogEntry, oldest_index
-from ringraft.consensus.storage.wal import Journal
+from ringraft.consensus.storage.snapshot_store import SnapshotStore, SnapshotWriter
+from ringraft.consensus.storage.wal import WriteAheadLog
 from tests.breadth import sampled
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 
@@ -48,11 +48,11 @@ class Life:
         self.synced = 0
         self.next: State | None = None
 
-    def boot(self) -> Journal:
+    def boot(self) -> WriteAheadLog:
         store = SnapshotStore(SNAPSHOTS, disk=self.disk)
         latest = store.latest(reach=oldest_index(JOURNAL, disk=self.disk))
         base = latest.base if latest is not None else None
-        return Journal.open(JOURNAL, snapshot=base, disk=self.disk, segment_bytes=SEGMENT)
+        return WriteAheadLog.open(JOURNAL, snapshot=base, disk=self.disk, segment_bytes=SEGMENT)
 
     def step(self, act: Callable[[], object], **change: object) -> None:
         now = self.states[-1]
@@ -167,7 +167,7 @@ def lived(die_at: int, death: str) -> Life:
     return life
 
 
-def agrees(journal: Journal, state: State, snapshot: int) -> bool:
+def agrees(journal: WriteAheadLog, state: State, snapshot: int) -> bool:
     """The journal holds this state's log, from this snapshot on at the latest."""
     if journal.last_index != state.last or journal.first_index > max(1, snapshot - 1):
         return False
@@ -178,10 +178,10 @@ def agrees(journal: Journal, state: State, snapshot: int) -> bool:
     )  # fmt: skip
 
 
-def goes_on(journal: Journal, disk: MemoryDisk) -> None:
+def goes_on(journal: WriteAheadLog, disk: MemoryDisk) -> None:
     """What was started again has no leftovers, and can be written and started again."""
     assert not [path for path in disk.inodes if path.suffix == ".tmp"]
-    assert len([path for path in disk.inodes if path.suffix == ".seg"]) == len(journal._tape._segments)
+    assert len([path for path in disk.inodes if path.suffix == ".seg"]) == len(journal._writer._segments)
     term = journal.getCurrentTerm() + 1
     journal.setCurrentTerm(term, "later")
     for _ in range(6):
@@ -363,12 +363,12 @@ def test_a_snapshot_renamed_by_a_process_that_died_is_durable_before_the_log_for
 def test_records_that_a_power_cut_left_behind_the_end_of_the_file_never_come_back() -> None:
     """Blocks may reach the medium without the file's new size, and a later size without the blocks under it."""
 
-    def add(journal: Journal, count: int, term: int) -> None:
+    def add(journal: WriteAheadLog, count: int, term: int) -> None:
         for _ in range(count):
             journal.add(b"entry of %d" % term, journal.last_index + 1, term)
 
     disk = MemoryDisk()
-    journal = Journal.open(JOURNAL, disk=disk)
+    journal = WriteAheadLog.open(JOURNAL, disk=disk)
     journal.setCurrentTerm(1, None)
     add(journal, 3, 1)
     journal.sync()
@@ -379,7 +379,7 @@ def test_records_that_a_power_cut_left_behind_the_end_of_the_file_never_come_bac
     disk = disk.after_power_cut()
     assert len(disk.contents()[path]) == size
     disk.log.clear()
-    journal = Journal.open(JOURNAL, disk=disk)
+    journal = WriteAheadLog.open(JOURNAL, disk=disk)
     is_freed = "truncate" in disk.log
     journal.setCurrentTerm(2, None)
     add(journal, 1, 2)
@@ -387,5 +387,5 @@ def test_records_that_a_power_cut_left_behind_the_end_of_the_file_never_come_bac
     synced = disk.contents()[path]
     contents = disk.after_power_cut().contents()
     contents[path] = synced + (bytes(len(behind) - len(synced)) if is_freed else behind[len(synced) :])
-    again = Journal.open(JOURNAL, disk=MemoryDisk.holding(contents))
+    again = WriteAheadLog.open(JOURNAL, disk=MemoryDisk.holding(contents))
     assert [term for _, _, term in again[:]] == [1, 1, 1, 2]

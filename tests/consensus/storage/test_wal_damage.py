@@ -8,10 +8,10 @@ from zlib import crc32
 
 import pytest
 
-from ringraft.consensus.snapshot.store import Base
-from ringraft.consensus.storage.recovery import LogEntry
+from ringraft.consensus.storage.recovery import LogEntry, WalDamaged
 from ringraft.consensus.storage.segment import RECORD_MAGIC, SEGMENT_HEADER
-from ringraft.consensus.storage.wal import Journal, JournalDamaged
+from ringraft.consensus.storage.snapshot_store import Base
+from ringraft.consensus.storage.wal import WriteAheadLog
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 
@@ -24,7 +24,7 @@ SMALL = 300
 def small_journal(*, synced: bool) -> tuple[MemoryDisk, list[list[LogEntry]]]:
     """Three segments with a truncation; the disk, and the log after each record of the newest segment."""
     disk = MemoryDisk()
-    journal = Journal.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
+    journal = WriteAheadLog.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
     journal.setCurrentTerm(1, None)
     for index in range(1, 9):
         journal.add(b"entry-%d" % index, index, 1)
@@ -34,10 +34,10 @@ def small_journal(*, synced: bool) -> tuple[MemoryDisk, list[list[LogEntry]]]:
     journal.flush()
     states: list[list[LogEntry]] = [journal[:]]
     for index in range(7, 11):
-        count = len(journal._tape._segments)
+        count = len(journal._writer._segments)
         journal.add(b"other-%d" % index, index, 2)
         journal.flush()
-        if len(journal._tape._segments) != count:
+        if len(journal._writer._segments) != count:
             del states[:-1]
         states.append(journal[:])
     if synced:
@@ -56,8 +56,8 @@ def opened(disk: MemoryDisk) -> list[LogEntry] | None:
     """The entries, or None when refused, which must leave the disk as it was."""
     before = disk.contents()
     try:
-        journal = Journal.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
-    except JournalDamaged as damage:
+        journal = WriteAheadLog.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
+    except WalDamaged as damage:
         assert "Nothing was changed" in str(damage)
         assert str(damage.path) in str(damage)
         assert disk.contents() == before
@@ -114,7 +114,7 @@ def test_a_missing_file_is_refused() -> None:
 
 def test_an_older_copy_of_a_file_is_refused() -> None:
     disk = MemoryDisk()
-    journal = Journal.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
+    journal = WriteAheadLog.open(DIRECTORY, disk=disk, segment_bytes=SMALL)
     journal.setCurrentTerm(1, "n1")
     journal.add(b"one", 1, 1)
     journal.sync()
@@ -150,7 +150,7 @@ def test_zeros_after_the_end_are_a_torn_tail() -> None:
 def test_records_inside_a_payload_are_not_taken_for_records() -> None:
     """A client may send bytes that look like a record; a torn append of them is still a torn append."""
     disk = MemoryDisk()
-    journal = Journal.open(DIRECTORY, disk=disk)
+    journal = WriteAheadLog.open(DIRECTORY, disk=disk)
     journal.setCurrentTerm(2, "n2")
     journal.add(b"first", 1, 2)
     journal.flush()
@@ -167,7 +167,7 @@ def test_two_directories_mixed_are_refused() -> None:
     disk, _ = small_journal(synced=True)
     other = MemoryDisk()
     other._random.seed(99)
-    journal = Journal.open(DIRECTORY, disk=other, segment_bytes=SMALL)
+    journal = WriteAheadLog.open(DIRECTORY, disk=other, segment_bytes=SMALL)
     journal.setCurrentTerm(2, "n2")
     for index in range(1, 12):
         journal.add(b"entry-%d" % index, index, 2)
@@ -179,11 +179,11 @@ def test_two_directories_mixed_are_refused() -> None:
 
 def test_a_snapshot_without_its_journal_is_refused() -> None:
     base = Base(5, 1, 1, b"entry-5")
-    with pytest.raises(JournalDamaged, match="no journal"):
-        Journal.open(DIRECTORY, snapshot=base, disk=MemoryDisk())
+    with pytest.raises(WalDamaged, match="no log"):
+        WriteAheadLog.open(DIRECTORY, snapshot=base, disk=MemoryDisk())
     disk, _ = small_journal(synced=True)
-    with pytest.raises(JournalDamaged, match="the vote is of term 2, the snapshot of term 3"):
-        Journal.open(DIRECTORY, snapshot=Base(50, 3, 1, b""), disk=disk)
+    with pytest.raises(WalDamaged, match="the vote is of term 2, the snapshot of term 3"):
+        WriteAheadLog.open(DIRECTORY, snapshot=Base(50, 3, 1, b""), disk=disk)
 
 
 def test_a_journal_of_a_newer_format_is_refused() -> None:
@@ -193,14 +193,14 @@ def test_a_journal_of_a_newer_format_is_refused() -> None:
     content[SEGMENT_HEADER.size - 4 : SEGMENT_HEADER.size] = crc32(content[: SEGMENT_HEADER.size - 4]).to_bytes(
         4, "little"
     )
-    with pytest.raises(JournalDamaged, match="format 3; this version reads 2"):
-        Journal.open(DIRECTORY, disk=disk)
+    with pytest.raises(WalDamaged, match="format 3; this version reads 2"):
+        WriteAheadLog.open(DIRECTORY, disk=disk)
 
 
 def batches(sizes: list[int], *, payload: int = 40) -> tuple[MemoryDisk, list[int]]:
     """Batches of so many entries, each synced but the last; the disk, and where each batch begins."""
     disk = MemoryDisk()
-    journal = Journal.open(DIRECTORY, disk=disk)
+    journal = WriteAheadLog.open(DIRECTORY, disk=disk)
     journal.setCurrentTerm(2, "n2")
     starts, index = [], 0
     for size in sizes:
@@ -234,7 +234,7 @@ def test_a_later_record_that_states_it_proves_what_was_synced() -> None:
 def test_a_power_cut_may_keep_any_sectors_of_what_was_not_synced(seed: int) -> None:
     chance = random.Random(seed)
     disk, _starts = batches([4, 4, chance.randint(1, 30)], payload=chance.choice([1, 60, 400]))
-    before = Journal.open(DIRECTORY, disk=disk.after_kill())[:]
+    before = WriteAheadLog.open(DIRECTORY, disk=disk.after_kill())[:]
     got = opened(disk.after_power_cut(chance))
     assert got is not None
     assert len(got) >= 8

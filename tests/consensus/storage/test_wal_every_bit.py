@@ -9,11 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.consensus.snapshot.store import SnapshotDamaged, SnapshotStore
-from ringraft.consensus.storage.bit_flip import SECTOR_BYTES
-from ringraft.consensus.storage.recovery import LogEntry
-from ringraft.consensus.storage.segment import RECORD_MAGIC
-from ringraft.consensus.storage.wal import Journal, JournalDamaged
+from ringraft.consensus.storage.recovery import LogEntry, WalDamaged
+from ringraft.consensus.storage.segment import RECORD_MAGIC, SECTOR_BYTES
+from ringraft.consensus.storage.snapshot_store import SnapshotDamaged, SnapshotStore
+from ringraft.consensus.storage.wal import WriteAheadLog
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 
@@ -41,17 +40,17 @@ def write(*, is_synced: bool) -> Written:
     """Entries of all sizes, some of which look like records."""
     rng = random.Random(17)
     disk = MemoryDisk()
-    journal = Journal.open(LOG, disk=disk, segment_bytes=SEGMENT_BYTES)
+    journal = WriteAheadLog.open(LOG, disk=disk, segment_bytes=SEGMENT_BYTES)
     journal.setCurrentTerm(*VOTE)
     in_older = 0
     while True:
-        before, segments = disk_bytes(disk), len(journal._tape._segments)
+        before, segments = disk_bytes(disk), len(journal._writer._segments)
         left = JOURNAL_BYTES - before
         size = left - overhead(journal) if left < 300 else rng.choice((0, 1, 7, 40, 150))
         text = (RECORD_MAGIC + rng.randbytes(size))[:size]
         journal.add(text, journal.last_index + 1, VOTE[0])
         journal.sync() if is_synced or segments == 1 else journal.flush()
-        if len(journal._tape._segments) > segments:
+        if len(journal._writer._segments) > segments:
             in_older = journal.last_index - 1
         if disk_bytes(disk) >= JOURNAL_BYTES:
             break
@@ -59,7 +58,7 @@ def write(*, is_synced: bool) -> Written:
         journal.onOneSecondTimer()
         journal.sync()
     assert disk_bytes(disk) == JOURNAL_BYTES
-    assert len(journal._tape._segments) == 2
+    assert len(journal._writer._segments) == 2
     return Written(disk.after_kill().contents(), journal[:], len(journal) if is_synced else in_older)
 
 
@@ -67,10 +66,10 @@ def disk_bytes(disk: MemoryDisk) -> int:
     return sum(len(data) for path, data in disk.contents().items() if path.suffix == ".seg")
 
 
-def overhead(journal: Journal) -> int:
+def overhead(journal: WriteAheadLog) -> int:
     """Bytes of a record without its payload."""
     probe = MemoryDisk()
-    other = Journal.open(LOG, disk=probe)
+    other = WriteAheadLog.open(LOG, disk=probe)
     other.setCurrentTerm(1, None)
     other.sync()
     before = disk_bytes(probe)
@@ -83,8 +82,8 @@ def opened(contents: dict[Path, bytes]) -> list[LogEntry] | None:
     """The entries found, None when refused; a refusal says where and what to do, and changes nothing."""
     disk = MemoryDisk.holding(contents)
     try:
-        journal = Journal.open(LOG, disk=disk, segment_bytes=SEGMENT_BYTES)
-    except JournalDamaged as damage:
+        journal = WriteAheadLog.open(LOG, disk=disk, segment_bytes=SEGMENT_BYTES)
+    except WalDamaged as damage:
         said = str(damage)
         assert f"{damage.path}: damaged at offset {damage.offset}: " in said
         assert "Restore this node's data directory whole from a backup" in said
@@ -130,7 +129,7 @@ def test_no_damage_to_a_journal_gives_wrong_entries(is_synced: bool) -> None:
 def test_one_bit_less_is_a_torn_end_only_where_a_lost_sector_explains_it(beyond: int, is_torn: bool) -> None:
     """The newest entry ends with a 1, so many bytes into a sector, and nothing says that it was synced."""
     disk = MemoryDisk()
-    journal = Journal.open(LOG, disk=disk)
+    journal = WriteAheadLog.open(LOG, disk=disk)
     journal.setCurrentTerm(*VOTE)
     journal.add(b"\x01".rjust(SECTOR_BYTES + beyond - disk_bytes(disk) - overhead(journal), b"x"), 1, VOTE[0])
     journal.sync()

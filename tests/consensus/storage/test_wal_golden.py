@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.consensus.snapshot.store import Base, SnapshotStore
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.consensus.storage.recovery import oldest_index
-from ringraft.consensus.storage.wal import Journal, JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
+from ringraft.consensus.storage.snapshot_store import Base, SnapshotStore
+from ringraft.consensus.storage.wal import WriteAheadLog
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "disk-v2"
 
@@ -38,13 +38,13 @@ def test_format_2_opens(data: Path) -> None:
     assert snapshot.meta == b"meta 28"
     assert list(snapshot.chunks()) == [b"chunk %d of the state at 28" % number for number in range(3)]
 
-    journal = Journal.open(data / "journal", snapshot=snapshot.base)
+    journal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
     assert journal[:] == [expected(index) for index in range(27, 36)]
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (4, "n3")
     assert journal.getRaftCommitIndex() == 33
     journal.add(b"one more", 36, 4)
     journal.close()
-    again = Journal.open(data / "journal", snapshot=snapshot.base)
+    again = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
     assert again[-2:] == [expected(35), (b"one more", 36, 4)]
     again.close()
 
@@ -58,7 +58,7 @@ def test_format_2_falls_back_to_the_snapshot_before(data: Path) -> None:
     snapshot = SnapshotStore(data / "snapshots").latest(reach=reach)
     assert snapshot is not None
     assert snapshot.index == 20
-    journal = Journal.open(data / "journal", snapshot=snapshot.base)
+    journal = WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
     assert journal[:] == [expected(index) for index in range(19, 36)]
     journal.close()
 
@@ -70,6 +70,6 @@ def test_format_1_is_refused_by_its_version(tmp_path: Path) -> None:
     before = {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}
     snapshot = SnapshotStore(data / "snapshots").latest()
     assert snapshot is not None
-    with pytest.raises(JournalDamaged, match="the segment has format 1; this version reads 2"):
-        Journal.open(data / "journal", snapshot=snapshot.base)
+    with pytest.raises(WalDamaged, match="the segment has format 1; this version reads 2"):
+        WriteAheadLog.open(data / "journal", snapshot=snapshot.base)
     assert {path: path.read_bytes() for path in data.rglob("*") if path.is_file()} == before

@@ -9,9 +9,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from ringraft.consensus.snapshot.store import SnapshotStore
 from ringraft.consensus.storage.recovery import LogEntry, oldest_index
-from ringraft.consensus.storage.wal import STAND_IN, Journal
+from ringraft.consensus.storage.snapshot_store import SnapshotStore
+from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 from tests.breadth import examples
 from tests.consensus.memory_disk import DEATHS, Died, MemoryDisk
 
@@ -43,7 +43,7 @@ class JournalBesideList(RuleBasedStateMachine):
         self.store = SnapshotStore(SNAPSHOTS, disk=self.disk)
         latest = self.store.latest(reach=oldest_index(JOURNAL, disk=self.disk))
         base = latest.base if latest is not None else None
-        self.journal = Journal.open(JOURNAL, snapshot=base, disk=self.disk, segment_bytes=self.segment_bytes)
+        self.journal = WriteAheadLog.open(JOURNAL, snapshot=base, disk=self.disk, segment_bytes=self.segment_bytes)
 
     @property
     def last(self) -> int:
@@ -94,7 +94,7 @@ class JournalBesideList(RuleBasedStateMachine):
     def install_ahead(self, ahead: int, command: bytes, dies: bool) -> None:
         index = max(self.last, 1) + ahead
         self.install(index, self.term, command, dies)
-        self.entries = [(STAND_IN, index - 1, self.term), (command, index, self.term)]
+        self.entries = [(PLACEHOLDER, index - 1, self.term), (command, index, self.term)]
 
     @precondition(lambda self: self.last > max(2, self.commit) and self.last > self.journal.first_index)
     @rule(data=st.data(), dies=st.booleans())
@@ -110,7 +110,7 @@ class JournalBesideList(RuleBasedStateMachine):
             term = self.term
         self.install(index, term, command, dies, prev_term=self.at(index - 1)[2])
         if not agrees:
-            self.entries = [(STAND_IN, index - 1, self.at(index - 1)[2]), (command, index, term)]
+            self.entries = [(PLACEHOLDER, index - 1, self.at(index - 1)[2]), (command, index, term)]
 
     def install(self, index: int, term: int, command: bytes, dies: bool, prev_term: int | None = None) -> None:
         prev_term = self.term if prev_term is None else prev_term

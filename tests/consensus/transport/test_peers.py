@@ -23,10 +23,9 @@ from ringraft.consensus.core.messages import Chunk, Message, TimeoutNow, encode
 from ringraft.consensus.raft import RaftConsensus
 from ringraft.consensus.transport import outgoing
 from ringraft.consensus.transport import peers as transport
-from ringraft.consensus.transport.handshake import OWN, Dialect
+from ringraft.consensus.transport.handshake import SUPPORTED_VERSIONS, HandshakeLimiter, VersionRange
 from ringraft.consensus.transport.peers import HandshakeError, PeerLinks
-from ringraft.consensus.transport.unauthenticated import Strangers
-from ringraft.consensus.voters import Self
+from ringraft.consensus.voters import LocalNode
 from ringraft.reach.book import Book
 from ringraft.state.model import Done
 from tests.consensus.raft_kit import Notes, note
@@ -97,7 +96,7 @@ def links(
     secret: str | None = "s",
     also: tuple[str, ...] = (),
     cluster: str = "c",
-    dialect: Dialect = OWN,
+    versions: VersionRange = SUPPORTED_VERSIONS,
     book: Book | None = None,
 ) -> Served:
     addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
@@ -105,7 +104,7 @@ def links(
     peers = {peer: address for peer, address in addresses.items() if peer != name}
     key = None if secret is None else Secret(secret, *also)
     made = PeerLinks(
-        node_id=name, address=addresses[name], cluster_id=cluster, secret=key, dialect=dialect, addresses=book
+        node_id=name, address=addresses[name], cluster_id=cluster, secret=key, versions=versions, addresses=book
     )
     made.follow(peers)
     return Served(made, ports[own])
@@ -129,9 +128,9 @@ async def test_two_peers_link_both_ways_and_messages_keep_their_order() -> None:
 async def test_peers_of_two_releases_speak_the_newest_version_that_both_know(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     ports = free_ports(3)
-    one = await links("n1", ports, dialect=Dialect(3, 5)).start()
-    two = await links("n2", ports, dialect=Dialect(3, 4)).start()
-    far = await links("n3", ports, dialect=Dialect(6, 7)).start()
+    one = await links("n1", ports, versions=VersionRange(3, 5)).start()
+    two = await links("n2", ports, versions=VersionRange(3, 4)).start()
+    far = await links("n3", ports, versions=VersionRange(6, 7)).start()
     await until(lambda: one.ear.up == {"n2"} and two.ear.up == {"n1"})
     await until(lambda: "speaks 3 to 5" in caplog.text and "speaks 3 to 4" in caplog.text)
     assert {record.args[-1] for record in caplog.records if "action=link_up" in record.msg} == {4}
@@ -141,11 +140,11 @@ async def test_peers_of_two_releases_speak_the_newest_version_that_both_know(cap
 
 
 @pytest.mark.parametrize(
-    ("said", "spoken"),
+    ("said", "version"),
     [({"version": 3}, 3), ({"nonce": b""}, 3), ({"version": 3, "newest": 9}, 4), ({"version": 5, "newest": 9}, None)],
 )
-def test_version_3_greets_with_itself_alone(said: dict[str, object], spoken: int | None) -> None:
-    assert Dialect(3, 4).spoken_with(said) == spoken
+def test_version_3_greets_with_itself_alone(said: dict[str, object], version: int | None) -> None:
+    assert VersionRange(3, 4).negotiate(said) == version
 
 
 class Strait:
@@ -277,22 +276,30 @@ async def raw(served: Served) -> aiohttp.ClientWebSocketResponse:
 
 
 @pytest.mark.parametrize(
-    "greeting",
+    "handshake_fields",
     [
         b"\xc1 garbage",
         msgpack.packb([1, 2]),
-        msgpack.packb({"version": OWN.oldest}),
-        msgpack.packb({"version": OWN.oldest, "cluster": "c", "from": "n2", "to": "n1", "nonce": b"short"}),
-        msgpack.packb({"version": OWN.oldest, "cluster": "c", "from": "n9", "to": "n1", "nonce": b"n" * 16}),
-        msgpack.packb({"version": OWN.oldest, "cluster": "c", "from": ["n2"], "to": "n1", "nonce": b"n" * 16}),
-        msgpack.packb({"version": OWN.oldest, "cluster": "c", "from": "n2", "to": "n1", "nonce": b"n" * 16}),
+        msgpack.packb({"version": SUPPORTED_VERSIONS.oldest}),
+        msgpack.packb(
+            {"version": SUPPORTED_VERSIONS.oldest, "cluster": "c", "from": "n2", "to": "n1", "nonce": b"short"}
+        ),
+        msgpack.packb(
+            {"version": SUPPORTED_VERSIONS.oldest, "cluster": "c", "from": "n9", "to": "n1", "nonce": b"n" * 16}
+        ),
+        msgpack.packb(
+            {"version": SUPPORTED_VERSIONS.oldest, "cluster": "c", "from": ["n2"], "to": "n1", "nonce": b"n" * 16}
+        ),
+        msgpack.packb(
+            {"version": SUPPORTED_VERSIONS.oldest, "cluster": "c", "from": "n2", "to": "n1", "nonce": b"n" * 16}
+        ),
         msgpack.packb({"version": 9, "cluster": "c", "from": "n2", "to": "n1", "nonce": b"n" * 16}),
         b"x" * 100_000,
     ],
 )
-async def test_a_greeting_that_does_not_fit_ends_the_connection(one: Served, greeting: bytes) -> None:
+async def test_a_greeting_that_does_not_fit_ends_the_connection(one: Served, handshake_fields: bytes) -> None:
     dialled = await raw(one)
-    await dialled.send_bytes(greeting)
+    await dialled.send_bytes(handshake_fields)
     async with asyncio.timeout(3):
         while (await dialled.receive()).type is aiohttp.WSMsgType.BINARY:
             pass
@@ -302,7 +309,14 @@ async def test_a_greeting_that_does_not_fit_ends_the_connection(one: Served, gre
 
 async def test_messages_before_the_proof_do_not_count(one: Served) -> None:
     dialled = await raw(one)
-    hello = {"version": OWN.oldest, "cluster": "c", "from": "n2", "to": "n1", "address": "a:1", "nonce": b"n" * 16}
+    hello = {
+        "version": SUPPORTED_VERSIONS.oldest,
+        "cluster": "c",
+        "from": "n2",
+        "to": "n1",
+        "address": "a:1",
+        "nonce": b"n" * 16,
+    }
     await dialled.send_bytes(msgpack.packb(hello))
     assert "nonce" in msgpack.unpackb((await dialled.receive()).data)
     await dialled.send_bytes(encode(TimeoutNow(1)))
@@ -375,7 +389,7 @@ async def test_a_proven_peer_that_nobody_named_is_linked_for_as_long_as_it_stays
 
 
 async def test_there_are_only_so_many_guests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transport, "GUESTS_MAX", 0)
+    monkeypatch.setattr(transport, "UNKNOWN_PEERS_MAX", 0)
     ports = free_ports(2)
     one, two = links("n1", ports), links("n2", ports)
     one.links.follow({})
@@ -509,7 +523,7 @@ class RealNode:
     def __init__(self, name: str, voters: dict[str, str], directory: Path, incarnation: int = 1) -> None:
         self.state = Notes()
         self.consensus = RaftConsensus(
-            own=Self(name, voters[name], f"{name}-1", incarnation),
+            own=LocalNode(name, voters[name], f"{name}-1", incarnation),
             voters=voters,
             data_dir=directory / name,
             replicated=self.state,
@@ -585,7 +599,7 @@ async def test_of_too_many_strangers_the_oldest_of_the_busiest_address_goes() ->
         transport = SimpleNamespace(abort=lambda: cut.append(f"{address}/{number}"))
         return SimpleNamespace(remote=address, transport=transport, protocol=None)
 
-    strangers = Strangers(count_max=4)
+    strangers = HandshakeLimiter(count_max=4)
     with ExitStack() as asked:
         for address, number in (("a", 1), ("b", 1), ("b", 2), ("c", 1), ("b", 3), ("d", 1)):
             asked.enter_context(strangers.ask(request(address, number)))

@@ -11,12 +11,11 @@ from hypothesis import strategies as st
 
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.messages import Append, Appended, ChunkTaken, RequestVote, Vote
+from ringraft.consensus.core.messages import Append, Appended, ChunkAck, RequestVote, Vote
 from ringraft.state.model import Done
 from tests.breadth import by_tier, examples
 from tests.consensus.raft_kit import Cluster, cluster, note, run
-from tests.consensus.test_raft import virtual
-from tests.consensus.test_raft_faults import Watchdog
+from tests.consensus.support import Watchdog, virtual
 
 SLOW = (40.0, 60.0)
 
@@ -130,8 +129,8 @@ async def test_an_installed_snapshot_is_told_once_the_log_follows_it() -> None:
         c.disk_ms[away] = SLOW
         c.network.keep_sent = True
         await c.start(away)
-        await c.until(lambda: any(isinstance(m, ChunkTaken) and m.installed for _, _, m in c.network.sent))
-        index = next(m.end_index for _, _, m in c.network.sent if isinstance(m, ChunkTaken) and m.installed)
+        await c.until(lambda: any(isinstance(m, ChunkAck) and m.installed for _, _, m in c.network.sent))
+        index = next(m.end_index for _, _, m in c.network.sent if isinstance(m, ChunkAck) and m.installed)
         c.cut_power(away)
         del c.disk_ms[away]
         await c.start(away)
@@ -160,7 +159,7 @@ def test_a_node_whose_sync_fails_says_so_once_and_stops(
             operations = disk.operations
             await c.write("c")
             await c.converged()
-            with pytest.raises(Unavailable, match="does not take part"):
+            with pytest.raises(Unavailable, match="Raft log is not running"):
                 await node.propose(note("d"), deadline_s=1)
             assert disk.operations == operations, "nothing is tried again on a disk that failed"
 
@@ -324,7 +323,7 @@ async def test_how_long_syncs_commits_and_applies_take_is_told() -> None:
             c.disk_ms[name] = SLOW
         leader = await c.leader()
         times = Times()
-        c.nodes[leader].meter.tell(times)
+        c.consensus[leader].meter.report_to(times)
         for number in range(5):
             await c.write(f"w{number}")
         assert len(times.commits) == len(times.applies) == 5

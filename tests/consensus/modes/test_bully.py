@@ -9,23 +9,23 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.base import NotLeader, Role, Unavailable
-from ringraft.consensus.core.messages import Say, TimeoutNow
+from ringraft.consensus.core.messages import PolicyMessage, TimeoutNow
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.modes.candidate import Times
-from ringraft.consensus.modes.lease_voter import Kept
+from ringraft.consensus.modes.lease_voter import StoredGrant
 from ringraft.consensus.storage.lease_grant import GRANT_NAME, read_grant, write_grant
-from ringraft.consensus.storage.recovery import JournalDamaged
+from ringraft.consensus.storage.recovery import WalDamaged
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, note
-from tests.consensus.test_raft import virtual
+from tests.consensus.support import virtual
 
 QUICK = Times(settle_ms=1_000)
 
 
 def bully(c: Cluster, name: str) -> Bully:
-    mandate = c.led[name].mandate
-    assert isinstance(mandate, Bully)
-    return mandate
+    policy = c.consensus[name].policy
+    assert isinstance(policy, Bully)
+    return policy
 
 
 @virtual
@@ -38,11 +38,11 @@ async def test_the_highest_priority_leads_and_takes_over_once_when_it_comes_back
         assert await c.leader() == "n2"
         await c.start("n1")
         await c.until(lambda: c.leader_now() == "n1", 5)
-        epoch = c.led["n1"].status().epoch
+        epoch = c.consensus["n1"].status().epoch
         for number in range(20):
             await c.write(str(number))
             await asyncio.sleep(0.5)
-        assert c.led["n1"].status().epoch == epoch, "it stays where it is"
+        assert c.consensus["n1"].status().epoch == epoch, "it stays where it is"
         assert await c.converged() == ["a", "b", *map(str, range(20))]
 
 
@@ -52,14 +52,14 @@ async def test_leadership_that_another_would_take_is_not_given_back() -> None:
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
         await asyncio.sleep(1)
-        epoch = c.led["n3"].status().epoch
+        epoch = c.consensus["n3"].status().epoch
         with pytest.raises(Unavailable, match="n2 ranks higher"):
-            await c.led["n3"].transfer("n1", deadline_s=2)
-        with pytest.raises(Unavailable, match="n9 cannot take it"):
-            await c.led["n3"].transfer("n9", deadline_s=2)
+            await c.consensus["n3"].transfer("n1", deadline_s=2)
+        with pytest.raises(Unavailable, match="n9 cannot become the leader"):
+            await c.consensus["n3"].transfer("n9", deadline_s=2)
         await c.write("b")
-        assert (c.leader_now(), c.led["n3"].status().epoch) == ("n3", epoch), "the old one stays"
-        assert await c.led["n3"].transfer("n2", deadline_s=2) == "n2"
+        assert (c.leader_now(), c.consensus["n3"].status().epoch) == ("n3", epoch), "the old one stays"
+        assert await c.consensus["n3"].transfer("n2", deadline_s=2) == "n2"
 
 
 @virtual
@@ -69,13 +69,13 @@ async def test_a_node_that_comes_and_goes_takes_nothing_over() -> None:
         await c.until(lambda: c.leader_now() == "n3")
         c.kill("n3")
         await c.write("b")
-        epoch = c.led["n2"].status().epoch
+        epoch = c.consensus["n2"].status().epoch
         for _ in range(6):
             await c.start("n3")
             await asyncio.sleep(2)
             c.kill("n3")
             await asyncio.sleep(0.2)
-        assert (await c.leader(), c.led["n2"].status().epoch) == ("n2", epoch)
+        assert (await c.leader(), c.consensus["n2"].status().epoch) == ("n2", epoch)
         await c.start("n3")
         await c.until(lambda: c.leader_now() == "n3")
 
@@ -93,9 +93,9 @@ async def test_a_holder_that_does_not_get_the_log_gives_the_lease_back_and_answe
         await c.until(lambda: bully(c, "n2").lease is not None)
         for name in ("n1", "n2"):
             with pytest.raises(Unavailable):
-                await c.led[name].propose(note("x"), deadline_s=0.1)
+                await c.consensus[name].propose(note("x"), deadline_s=0.1)
             with pytest.raises((Unavailable, NotLeader)):
-                await c.led[name].read_barrier(deadline_s=0.1)
+                await c.consensus[name].read_barrier(deadline_s=0.1)
         began_s = c.loop.time()
         await c.until(lambda: bully(c, "n2").lease is None)
         assert c.loop.time() - began_s <= 1.0
@@ -112,7 +112,7 @@ async def test_a_lease_without_the_log_justifies_no_read() -> None:
         c.network.partition(["n3"], ["n1", "n2"])
         assert bully(c, "n3").lease is not None
         with pytest.raises((Unavailable, NotLeader)):
-            await c.led["n3"].read_barrier(deadline_s=0.3)
+            await c.consensus["n3"].read_barrier(deadline_s=0.3)
         assert bully(c, "n3").lease is not None, "it still held the lease when it refused"
 
 
@@ -122,8 +122,8 @@ async def test_the_grant_is_durable_before_its_answer_leaves() -> None:
         c.network.keep_sent = True
         await c.write("a")
         await c.until(lambda: c.leader_now() == "n3")
-        epoch = c.led["n3"].status().epoch.number
-        assert any(isinstance(message, Say) for *_, message in c.network.sent)
+        epoch = c.consensus["n3"].status().epoch.number
+        assert any(isinstance(message, PolicyMessage) for *_, message in c.network.sent)
         c.cut_power()
         kept = [read_grant(disk, DIRECTORY / "log") for disk in c.disks.values()]
         agreed = [one for one in kept if (one.epoch, one.holder) == (epoch, "n3")]
@@ -140,7 +140,7 @@ async def test_a_rest_ask_is_answered_by_the_same_voter() -> None:
         refused = await bully(c, "n1").ask("n2", priority=None, epoch=0, lease_ms=1_000)
         assert (refused.is_granted, refused.holder) == (False, "n3")
         again = await bully(c, "n1").ask("n3", priority=None, epoch=0, lease_ms=1_000)
-        assert (again.is_granted, again.epoch) == (True, c.led["n3"].status().epoch.number)
+        assert (again.is_granted, again.epoch) == (True, c.consensus["n3"].status().epoch.number)
         await asyncio.sleep(3)
         assert c.leader_now() == "n3", "the holder's own renewals go on"
         assert bully(c, "n1").lease is None
@@ -203,23 +203,23 @@ async def test_an_ask_ends_when_the_mode_does() -> None:
 async def test_a_leader_beside_whom_nobody_could_lead_keeps_its_lease() -> None:
     async with cluster(1, mode="bully") as c:
         await c.write("a")
-        epoch = c.led["n1"].status().epoch
+        epoch = c.consensus["n1"].status().epoch
         with pytest.raises(Unavailable):
-            await c.led["n1"].transfer(None, deadline_s=1)
+            await c.consensus["n1"].transfer(None, deadline_s=1)
         assert bully(c, "n1").lease is not None
         await c.write("b")
-        assert c.led["n1"].status().epoch == epoch
+        assert c.consensus["n1"].status().epoch == epoch
 
 
 def test_the_grant_file() -> None:
     disk, directory = MemoryDisk(), Path("/data/log")
     disk.make_directory(directory)
-    assert read_grant(disk, directory) == Kept()
-    kept = Kept(7, "n3", -1, 10_000, 99)
+    assert read_grant(disk, directory) == StoredGrant()
+    kept = StoredGrant(7, "n3", -1, 10_000, 99)
     write_grant(disk, directory, kept)
     assert read_grant(disk, directory) == kept
     file = disk.open(directory / GRANT_NAME)
     file.pwrite(b"\xff", 12)
     file.close()
-    with pytest.raises(JournalDamaged):
+    with pytest.raises(WalDamaged):
         read_grant(disk, directory)

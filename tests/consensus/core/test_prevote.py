@@ -9,13 +9,9 @@ from ringraft.consensus.base import Role, Unavailable
 from ringraft.consensus.core.messages import PreVote, PreVoted, RequestVote, TimeoutNow, Vote
 from tests.breadth import by_tier
 from tests.consensus.raft_kit import Cluster, LoopClock, cluster, note, run
-from tests.consensus.test_raft import virtual
+from tests.consensus.support import terms, virtual
 
 ELECTION_MAX_S = 0.5
-
-
-def terms(c: Cluster) -> set[int]:
-    return {node.status().epoch.number for node in c.nodes.values()}
 
 
 def leaders(c: Cluster) -> list[str]:
@@ -199,7 +195,7 @@ async def test_a_candidate_whose_term_is_behind_catches_up_and_wins() -> None:
         await c.write("only two have it")
         c.kill(old)
         c.network.partition([best], [behind])
-        c.nodes[behind]._log.step_down(c.nodes[behind]._log.term() + 5)
+        c.nodes[behind].log.step_down(c.nodes[behind].log.term() + 5)
         await asyncio.sleep(1)
         c.network.heal()
         assert await c.leader() == best
@@ -231,7 +227,7 @@ async def test_a_deadline_that_passes_in_the_middle_of_a_tick_lets_nobody_stand_
     async with cluster(3) as c:
         await c.write("a")
         leader, before = await c.leader(), terms(c)
-        log = c.nodes[next(name for name in c.names if name != leader)]._log
+        log = c.nodes[next(name for name in c.names if name != leader)].log
         clock = log._clock
         assert isinstance(clock, LoopClock)
         log._clock = StepsOver(clock, log.next_deadline_s())
@@ -252,15 +248,15 @@ async def test_who_is_to_stand_and_has_no_link_waits_quietly_and_deposes_nobody_
         c.network.cut = {(one, other) for one in c.names for other in c.names if away in (one, other)}
         node.inbox.on_messages(leader, [TimeoutNow(node.status().epoch.number)])
         for name in c.names:
-            node._links.look(name)  # type: ignore[attr-defined]
-        steps, step = 0, node._pace._do_step
+            node.links.look(name)  # type: ignore[attr-defined]
+        steps, step = 0, node._timer._do_step
 
         def count(late_s: float) -> None:
             nonlocal steps
             steps += 1
             step(late_s)
 
-        node._pace._do_step = count
+        node._timer._do_step = count
         await asyncio.sleep(5)
         assert steps < 60, "it wakes for its time-outs only"
         c.network.heal()
@@ -280,7 +276,7 @@ async def test_a_candidate_that_learns_that_its_directory_is_an_old_one_does_not
         await c.until(lambda: any(node.status().role is Role.CANDIDATE for node in c.nodes.values()))
         candidate = next(node for node in c.nodes.values() if node.status().role is Role.CANDIDATE)
         other = next(node for node in c.nodes.values() if node is not candidate)
-        said = other._roll.introduction(candidate.status().node_id, has_log=True)
+        said = other.voter_set.introduction(candidate.status().node_id, has_log=True)
         term = candidate.status().epoch.number
         known = said._replace(your_data_id="the directory it has lost", applied_index=said.applied_index + 1000)
         candidate.inbox.on_messages(other.status().node_id, [known, Vote(term)])
@@ -315,7 +311,7 @@ async def test_a_new_leader_far_from_the_others_serves_after_one_round() -> None
         c.kill(old)
         leader = c.nodes[await c.deposed(old)]
         led_s = c.loop.time()
-        await c.until(leader._entries.has_begun)
+        await c.until(leader.entries.has_begun)
         assert c.loop.time() - led_s < 0.15
 
 
@@ -339,13 +335,13 @@ def test_a_transfer_to_a_voter_that_reaches_no_majority_is_refused_and_deposes_n
                 await asyncio.sleep(0.01)
             else:
                 c.network.tamper = lambda source, target, _: (source, target) not in cut
-            with pytest.raises(Unavailable, match="n1 leads: it stands only when a majority of the voters answers"):
-                await c.door("n1").transfer("n2", deadline_s=5)
+            with pytest.raises(Unavailable, match="n1 leads: the target campaigns only if it can reach a majority"):
+                await c.consensus["n1"].transfer("n2", deadline_s=5)
             await c.write("b")
             assert (await c.leader(), terms(c)) == ("n1", before)
             cut -= {("n2", "n3"), ("n3", "n2")}
             c.network.refresh()
             await asyncio.sleep(0.1)
-            assert await c.door("n1").transfer("n2", deadline_s=5) == "n2"
+            assert await c.consensus["n1"].transfer("n2", deadline_s=5) == "n2"
 
     run(scenario())

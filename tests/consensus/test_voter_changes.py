@@ -17,7 +17,7 @@ from ringraft.state.records import VoterRecord
 from tests.breadth import by_tier
 from tests.consensus.memory_disk import MemoryDisk
 from tests.consensus.raft_kit import DIRECTORY, Cluster, cluster, run
-from tests.consensus.test_voters import add, admitted, change, standing, virtual
+from tests.consensus.support import add, admitted, change, leader_and_others, standing, virtual
 
 
 @pytest.mark.parametrize("who", [("n2",), ("n1", "n2")])
@@ -73,7 +73,7 @@ async def test_a_voter_removed_and_added_while_it_was_away_is_admitted() -> None
         assert isinstance(await change(c, lambda basis: AddLearner("n3", "n3:1", basis)), Done)
         for number in range(60):
             await c.write(f"b{number}")
-        await c.until(lambda: all(node.first_index() > 30 for node in c.nodes.values()))
+        await c.until(lambda: all(node.log.first_index() > 30 for node in c.nodes.values()))
         await c.start("n3")
         await admitted(c, "n3")
 
@@ -98,13 +98,6 @@ async def last_of_two(cut: bool) -> None:
         c.kill(other)
         await c.start(leader)
         await c.write("b")
-
-
-async def leader_and_others(c: Cluster) -> list[str]:
-    await c.write("a")
-    await c.converged()
-    leader = await c.leader()
-    return [leader, *(name for name in c.names if name != leader)]
 
 
 @virtual
@@ -187,15 +180,17 @@ async def test_a_bully_keeps_its_lease_while_voters_join() -> None:
     """They refuse it for as long as a lease, since they may have forgotten a grant."""
     async with cluster(1, mode="bully", priorities={"n1": 9}) as c:
         await c.write("a")
-        epoch = c.led["n1"].status().epoch
+        epoch = c.consensus["n1"].status().epoch
         for name in ("n2", "n3"):
             add(c, name)
             await c.start(name)
             assert isinstance(await change(c, partial(AddLearner, name, f"{name}:1")), Done)
             await admitted(c, name)
         await asyncio.sleep(2 * c.times.lease_ms / 1000)
-        assert (await c.leader(), c.led["n1"].status().epoch) == ("n1", epoch)
-        assert c.led["n1"].mandate._core.contender._grants.voters == ("n1", "n2", "n3"), "its own grant does no longer"
+        assert (await c.leader(), c.consensus["n1"].status().epoch) == ("n1", epoch)
+        assert c.consensus["n1"].policy._core.candidate._grants.voters == ("n1", "n2", "n3"), (
+            "its own grant does no longer"
+        )
 
 
 @pytest.mark.parametrize("mode", ["raft", "bully", "hybrid"])
@@ -226,18 +221,20 @@ async def earlier_life_was_added(sign: str) -> None:
         await c.write("a")
         add(c, "n4")
         await c.start("n4")
-        roll, other = c.nodes["n4"]._roll, c.nodes["n1"]._roll
+        voter_set, other = c.nodes["n4"].voter_set, c.nodes["n1"].voter_set
         unknown = other.introduction("n4", has_log=True)._replace(applied_index=90)
         records = [VoterRecord("n4", "n4:1")]
         if sign == "admitted":
             records.append(VoterRecord("n4", "n4:1", "earlier", 1, is_voter=True))
         elif sign == "another":
-            roll.heard("n1", unknown._replace(knows_you=True, you_vote=True, your_data_id="earlier", applied_index=80))
+            voter_set.on_introduction(
+                "n1", unknown._replace(knows_you=True, you_vote=True, your_data_id="earlier", applied_index=80)
+            )
         else:
-            roll.heard("n1", unknown)
+            voter_set.on_introduction("n1", unknown)
         for index, record in enumerate(records, 50):
-            roll.take_table(other.table._replace(voters={**other.table.voters, "n4": record}), index)
-        roll.heard("n1", unknown)
+            voter_set.adopt_table(other.table._replace(voters={**other.table.voters, "n4": record}), index)
+        voter_set.on_introduction("n1", unknown)
         assert standing(c, "n4") == "learner"
 
 
@@ -271,7 +268,7 @@ async def test_the_vote_of_a_lost_directory_elects_nobody_once_its_successor_is_
         def votes() -> list[str]:
             return [source for source, _, message in c.network.sent if type(message) is Vote]
 
-        c.nodes[leader].footing.log.hand_over(candidate)
+        c.nodes[leader].log.transfer_to(candidate)
         await c.until(votes)
         request = next(message for _, _, message in c.network.sent if type(message) is RequestVote)
         c.kill(voter)

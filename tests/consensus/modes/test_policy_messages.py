@@ -15,8 +15,9 @@ from ringraft.consensus.modes.messages import (
     Release,
     Response,
     Victory,
+    decode,
+    encode,
 )
-from ringraft.consensus.modes.wire import decode, encode
 
 ALL = (
     Inquiry(1, 5), Response(1, True), Ask(2, 5, 0, 10_000, 3), Granted(2, 4), Refused(2, "n3", 4, 900), Release(2),

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.consensus.snapshot.store import Base, Snapshot, SnapshotDamaged, SnapshotStore
 from ringraft.consensus.storage.disk import DiskFailed
+from ringraft.consensus.storage.snapshot_store import Base, Snapshot, SnapshotDamaged, SnapshotStore
 from tests.consensus.memory_disk import MemoryDisk
 
 DIRECTORY = Path("/s")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from ringraft.consensus.base import NotLeader, ProposalError, Role, Unavailable
-from ringraft.consensus.core.messages import Say
+from ringraft.consensus.core.messages import PolicyMessage
 from ringraft.consensus.modes.candidate import Times
 from ringraft.duties.drain import Rest
 from ringraft.state.commands import DrainNode, Op, RegisterNode, SetMode
@@ -52,7 +52,7 @@ THREE = [kind for kind in KINDS if kind.voters == 3]
 
 
 def leaders(c: Cluster) -> list[str]:
-    return [name for name, led in c.led.items() if led.status().role is Role.LEADER]
+    return [name for name, one in c.consensus.items() if one.status().role is Role.LEADER]
 
 
 @on(*KINDS)
@@ -60,8 +60,8 @@ async def test_a_write_is_applied_everywhere_and_read_back(kind: Kind) -> None:
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.write("a")
         leader = await c.leader()
-        index = await c.led[leader].read_barrier(deadline_s=2)
-        assert index <= c.nodes[leader].applied_index
+        index = await c.consensus[leader].read_barrier(deadline_s=2)
+        assert index <= c.nodes[leader].log.applied_index()
         assert c.states[leader].notes == ["a"]
         assert await c.converged() == ["a"]
 
@@ -72,7 +72,7 @@ async def test_all_name_the_same_leader_and_epoch(kind: Kind) -> None:
         await c.write("a")
         leader = await c.leader()
         await asyncio.sleep(2)
-        told = {(led.status().acting_leader_id, led.status().epoch) for led in c.led.values()}
+        told = {(one.status().acting_leader_id, one.status().epoch) for one in c.consensus.values()}
         assert len(told) == 1, told
         assert told.pop()[0] == leader == leaders(c)[0]
 
@@ -89,11 +89,11 @@ async def test_a_follower_takes_no_proposal_and_names_the_leader(kind: Kind) -> 
         await c.write("a")
         leader = await c.leader()
         await asyncio.sleep(0.5)
-        follower = next(name for name in c.led if name != leader)
+        follower = next(name for name in c.consensus if name != leader)
         with pytest.raises(NotLeader) as refused:
-            await c.led[follower].propose(note("b"), deadline_s=1)
+            await c.consensus[follower].propose(note("b"), deadline_s=1)
         assert refused.value.leader_id == leader
-        assert await c.led[follower].read_barrier(deadline_s=2) <= c.nodes[follower].applied_index
+        assert await c.consensus[follower].read_barrier(deadline_s=2) <= c.nodes[follower].log.applied_index()
 
 
 @on(*THREE)
@@ -119,7 +119,7 @@ async def test_a_cut_off_leader_stops_and_nothing_it_took_is_lost_or_doubled(kin
         await asyncio.sleep(1)
         old = await c.leader()
         c.network.partition([old], [name for name in c.names if name != old])
-        stray = c.led[old].propose(note("stray"), deadline_s=1.5)
+        stray = c.consensus[old].propose(note("stray"), deadline_s=1.5)
         began_s = c.loop.time()
         await c.deposed(old)
         await c.write("b")
@@ -128,9 +128,9 @@ async def test_a_cut_off_leader_stops_and_nothing_it_took_is_lost_or_doubled(kin
             await stray
         await asyncio.sleep(1.5)
         with pytest.raises(ProposalError):
-            await c.led[old].propose(note("late"), deadline_s=0.5)
+            await c.consensus[old].propose(note("late"), deadline_s=0.5)
         with pytest.raises((NotLeader, Unavailable)):
-            await c.led[old].read_barrier(deadline_s=0.5)
+            await c.consensus[old].read_barrier(deadline_s=0.5)
         c.network.heal()
         await c.write("c")
         await asyncio.sleep(8)
@@ -145,11 +145,11 @@ async def test_leadership_is_handed_over_on_demand(kind: Kind) -> None:
         await asyncio.sleep(1)
         leader = await c.leader()
         to = max(name for name in c.names if name != leader)
-        assert await c.led[leader].transfer(to, deadline_s=2) == to
+        assert await c.consensus[leader].transfer(to, deadline_s=2) == to
         await c.write("b")
         assert await c.leader() == to
         with pytest.raises(NotLeader):
-            await c.led[leader].transfer(None, deadline_s=1)
+            await c.consensus[leader].transfer(None, deadline_s=1)
 
 
 @on(*THREE)
@@ -163,11 +163,11 @@ async def test_never_two_lead_and_epochs_only_rise(kind: Kind) -> None:
             c.network.partition([name], [other for other in c.names if other != name])
             for _ in range(40):
                 await asyncio.sleep(c.rng.uniform(0.005, 0.05))
-                for node, led in c.led.items():
-                    status = led.status()
+                for node, one in c.consensus.items():
+                    status = one.status()
                     assert status.epoch >= newest[node]
                     newest[node] = status.epoch
-                    if status.role is Role.LEADER and c.nodes[node].footing.entries.has_begun():
+                    if status.role is Role.LEADER and c.nodes[node].entries.has_begun():
                         assert held.setdefault(status.epoch, node) == node
             c.network.heal()
         assert await c.converged() == [str(turn) for turn in range(12)]
@@ -177,13 +177,13 @@ async def test_never_two_lead_and_epochs_only_rise(kind: Kind) -> None:
 async def test_it_goes_on_after_all_were_stopped(kind: Kind) -> None:
     async with cluster(kind.voters, mode=kind.mode) as c:
         await c.write("a")
-        epoch = c.led[await c.leader()].status().epoch
+        epoch = c.consensus[await c.leader()].status().epoch
         c.cut_power()
         await c.start()
         began_s = c.loop.time()
         await c.write("b")
         assert c.loop.time() - began_s < 5.0
-        assert c.led[await c.leader()].status().epoch > epoch
+        assert c.consensus[await c.leader()].status().epoch > epoch
         assert (await c.converged()) == ["a", "b"]
 
 
@@ -195,12 +195,12 @@ async def test_a_node_that_is_started_again_at_once_names_no_older_term(kind: Ki
             c.kill(await c.leader())
             await c.write("b")
             await asyncio.sleep(0.05)
-            shown = {name: led.status().epoch for name, led in c.led.items()}
+            shown = {name: one.status().epoch for name, one in c.consensus.items()}
             for name in shown:
                 c.kill(name)
             for name, epoch in shown.items():
                 await c.start(name)
-                assert c.led[name].status().epoch >= epoch, f"{name} named {epoch} before it was killed"
+                assert c.consensus[name].status().epoch >= epoch, f"{name} named {epoch} before it was killed"
             await c.start()
             await asyncio.sleep(3)
 
@@ -212,18 +212,18 @@ async def test_a_running_cluster_changes_its_mode(kind: Kind) -> None:
         await c.until(lambda: {state.mode for state in c.states.values()} == {kind.mode})
         for mode in ("bully", "hybrid", "raft", "bully"):
             await c.until(lambda: leaders(c))
-            before = c.led[await c.leader()].status().epoch
+            before = c.consensus[await c.leader()].status().epoch
             outcome = await change(c, mode)
             await c.write(mode)
-            after = c.led[await c.leader()].status().epoch
+            after = c.consensus[await c.leader()].status().epoch
             assert after.generation == before.generation + (outcome.value["status"] == "set")
-            await c.until(lambda mode=mode: {led.mode for led in c.led.values()} == {mode})  # type: ignore[misc]
+            await c.until(lambda mode=mode: {one.mode for one in c.consensus.values()} == {mode})  # type: ignore[misc]
         assert await c.converged() == ["0", "bully", "hybrid", "raft", "bully"]
 
 
 async def change(c: Cluster, mode: str) -> Done:
     while True:
-        door = c.led[await c.leader()]
+        door = c.consensus[await c.leader()]
         try:
             outcome = await door.propose(Command(SetMode(mode, door.mode)), deadline_s=2)
         except (NotLeader, Unavailable):
@@ -252,7 +252,7 @@ async def test_a_node_that_reads_the_whole_log_is_told_of_no_mode_of_the_past(ki
         await c.until(lambda: {state.mode for state in c.states.values()} == {kind.mode})
         c.kill("n3")
         for mode in ("bully", "hybrid", "raft", kind.mode):
-            if mode != c.led[await c.leader()].mode:
+            if mode != c.consensus[await c.leader()].mode:
                 await change(c, mode)
                 await c.write(mode)
         c.wipe("n3")
@@ -268,7 +268,7 @@ async def test_what_a_peer_says_and_nobody_understands_harms_nothing(kind: Kind)
     async with cluster(3, mode=kind.mode) as c:
         await c.write("a")
         for body in (b"", b"\xc1", b"\x90", b"\x92\x07\xa1x"):
-            c.nodes["n1"].inbox.on_messages("n2", [Say(body)])
+            c.nodes["n1"].inbox.on_messages("n2", [PolicyMessage(body)])
         await c.write("b")
 
 
@@ -279,7 +279,7 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
         await c.write("a")
         await asyncio.sleep(3)
         leader = await c.leader()
-        rests = {name: Rest(name, c.states[name].is_drained, c.led[name]) for name in c.names}
+        rests = {name: Rest(name, c.states[name].is_drained, c.consensus[name]) for name in c.names}
         others = [name for name in c.names if name != leader]
 
         async def drain(*names: str) -> None:
@@ -287,7 +287,7 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
                 to_do: list[Op] = [RegisterNode(name, 1, (), None, b"", (), "1"), DrainNode(name)]
                 while to_do:
                     try:
-                        outcome = await c.led[await c.leader()].propose(Command(to_do[0]), deadline_s=2)
+                        outcome = await c.consensus[await c.leader()].propose(Command(to_do[0]), deadline_s=2)
                     except (NotLeader, Unavailable):
                         await asyncio.sleep(0.005)
                         continue
@@ -327,9 +327,9 @@ async def higher_one_at_the_rim(mode: str, third: str) -> None:
         if third == "emptied":
             c.wipe("n5")
             await c.start("n5")
-        epoch = c.led["n2"].status().epoch
+        epoch = c.consensus["n2"].status().epoch
         await c.start("n1")
         await asyncio.sleep(30)
-        assert (c.leader_now(), c.led["n2"].status().epoch) == ("n2", epoch)
+        assert (c.leader_now(), c.consensus["n2"].status().epoch) == ("n2", epoch)
         c.network.heal()
         await c.until(lambda: c.leader_now() == "n1", 5)

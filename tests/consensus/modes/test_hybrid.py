@@ -7,13 +7,13 @@ import asyncio
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.hybrid import Hybrid
 from tests.consensus.raft_kit import Cluster, cluster
-from tests.consensus.test_raft import virtual
+from tests.consensus.support import virtual
 
 QUICK = Times(settle_ms=1_000)
 
 
-def handovers(c: Cluster) -> int:
-    return sum(led.mandate.handovers for led in c.led.values() if isinstance(led.mandate, Hybrid))
+def transfers(c: Cluster) -> int:
+    return sum(one.policy.transfers for one in c.consensus.values() if isinstance(one.policy, Hybrid))
 
 
 @virtual
@@ -23,11 +23,11 @@ async def test_the_log_goes_to_the_highest_priority_and_stays() -> None:
             await c.write("a")
             await c.until(lambda high=high: c.leader_now() == high)  # type: ignore[misc]
             await asyncio.sleep(0.5)
-            made, term = handovers(c), c.nodes[high].status().epoch
+            made, term = transfers(c), c.nodes[high].status().epoch
             for _ in range(20):
                 await c.write("b")
                 await asyncio.sleep(0.5)
-            assert (handovers(c), c.nodes[high].status().epoch) == (made, term)
+            assert (transfers(c), c.nodes[high].status().epoch) == (made, term)
 
 
 @virtual
@@ -37,9 +37,9 @@ async def test_a_voter_that_does_not_follow_gets_nothing() -> None:
         await c.until(lambda: c.leader_now() == "n3")
         c.network.partition(["n3"], ["n1", "n2"])
         await c.deposed("n3")
-        made = handovers(c)
+        made = transfers(c)
         await asyncio.sleep(10)
-        assert handovers(c) - made <= 1, "among those that are there, once"
+        assert transfers(c) - made <= 1, "among those that are there, once"
 
 
 @virtual

@@ -6,48 +6,48 @@ import asyncio
 from collections.abc import Callable
 
 from ringraft.base.clock import Clock
-from ringraft.consensus.base import Made, Unavailable
+from ringraft.consensus.base import SnapshotInfo, Unavailable
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.meter import Meter
-from ringraft.consensus.snapshot.coordinator import Images
+from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
 
 
-class Imaging:
+class SnapshotScheduler:
     """Owns the task that creates a node's snapshots."""
 
     def __init__(
         self,
         *,
         log: RaftLog,
-        images: Images,
+        snapshots: SnapshotCoordinator,
         clock: Clock,
-        meter: Meter,
+        on_created: Callable[[float], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
+        """``on_created`` receives the monotonic time at which the snapshot was started."""
         self._log = log
-        self._images = images
+        self._snapshots = snapshots
         self._clock = clock
-        self._meter = meter
+        self._on_created = on_created
         self._fail = on_failure
         self._task: asyncio.Task[None] | None = None
         self._is_halted = False
 
     def begin_if_due(self) -> None:
-        if self._images.is_due():
+        if self._snapshots.is_due():
             self._begin()
 
-    async def ask(self) -> Made:
+    async def ask(self) -> SnapshotInfo:
         """Create a snapshot now, unless the latest is current. Raises Unavailable."""
         started_s = self._clock.monotonic_s()
         index = self._log.applied_index()
         if index < 2:
             raise Unavailable("starting", "no entries have been applied yet, so there is nothing to snapshot")
-        while not self._is_halted and self._images.index < index:
+        while not self._is_halted and self._snapshots.index < index:
             await asyncio.wait({self._begin()})
         if self._is_halted:
             raise Unavailable("shutting_down", "this node stopped before the snapshot was complete")
         took_ms = round((self._clock.monotonic_s() - started_s) * 1000)
-        return Made(self._images.index, self._images.newest_bytes, took_ms)
+        return SnapshotInfo(self._snapshots.index, self._snapshots.newest_bytes, took_ms)
 
     def halt(self) -> None:
         """Cancel the snapshot in progress and start no more."""
@@ -66,9 +66,9 @@ class Imaging:
         return self._task
 
     async def _make(self) -> None:
-        begun_s = self._meter.now_s()
+        begun_s = self._clock.monotonic_s()
         try:
-            await self._images.make()
-            self._meter.made_snapshot(begun_s)
+            await self._snapshots.make()
+            self._on_created(begun_s)
         except Exception as error:  # noqa: BLE001  # top of a task: the node logs the error and stops
             self._fail(error)

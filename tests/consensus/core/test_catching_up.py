@@ -10,13 +10,12 @@ from typing import cast
 import pytest
 
 from ringraft.consensus.config import RaftConfig
-from ringraft.consensus.core.messages import Append, Chunk, ChunkTaken, Introduce, Message
-from ringraft.consensus.snapshot.send import PATIENCE_S, Sending
-from ringraft.consensus.snapshot.store import Snapshot
+from ringraft.consensus.core.messages import Append, Chunk, ChunkAck, Introduce, Message
+from ringraft.consensus.snapshot.send import STALL_TIMEOUT_S, SnapshotTransfer
+from ringraft.consensus.storage.snapshot_store import Snapshot
 from ringraft.state.commands import AddLearner
 from tests.consensus.raft_kit import cluster, run
-from tests.consensus.test_voters import add, admitted, change, virtual
-from tests.consensus.test_voters_back import leader_and_others
+from tests.consensus.support import add, admitted, change, leader_and_others, virtual
 
 
 @virtual
@@ -69,11 +68,11 @@ async def answers_lost_from(number: int) -> None:
         await asyncio.sleep(0.1)
         c.network.tamper = None
         c.network.heal()
-        assert len(await c.converged(PATIENCE_S / 5)) == 101
+        assert len(await c.converged(STALL_TIMEOUT_S / 5)) == 101
 
 
 def test_an_answer_of_an_earlier_try_makes_no_room_for_chunks_that_have_not_left() -> None:
-    sending = Sending("n2", cast(Snapshot, None), term=1, moved_s=0.0, sent_s=deque([(0, 0.0)]))
+    sending = SnapshotTransfer("n2", cast(Snapshot, None), term=1, moved_s=0.0, sent_s=deque([(0, 0.0)]))
     sending.answered(5000, now_s=0.01, prompt_s=0.1)
     assert sending.taken == 0
 
@@ -98,8 +97,8 @@ async def test_a_snapshot_that_begins_while_another_is_installed_is_taken_up_aft
         await asyncio.sleep(0.1)
         newer = last[0]._replace(end_index=last[0].end_index + 1000, number=0, last=False, data=b"\x01")
         c.nodes[behind].inbox.on_messages(leader, [last[0], newer])
-        answer = ChunkTaken(newer.term, newer.end_index, 0, False)
-        await c.until(lambda: (behind, leader, answer) in c.network.sent, PATIENCE_S / 5)
+        answer = ChunkAck(newer.term, newer.end_index, 0, False)
+        await c.until(lambda: (behind, leader, answer) in c.network.sent, STALL_TIMEOUT_S / 5)
 
 
 @virtual
@@ -124,4 +123,4 @@ async def test_a_snapshot_of_a_leader_that_joined_meanwhile_may_begin_before_the
         await asyncio.sleep(0.1)
         assert any(isinstance(message, Chunk) for *_, message in c.network.sent)
         c.network.heal()
-        assert len(await c.converged(PATIENCE_S / 5)) == 101
+        assert len(await c.converged(STALL_TIMEOUT_S / 5)) == 101

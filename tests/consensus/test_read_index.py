@@ -7,7 +7,7 @@ import pytest
 from ringraft.consensus.base import NotLeader, Role, Unavailable
 from ringraft.consensus.core.messages import Append, Appended, AskIndex, Message, ReadIndex
 from tests.consensus.raft_kit import cluster
-from tests.consensus.test_raft import virtual
+from tests.consensus.support import virtual
 
 
 @virtual
@@ -144,7 +144,7 @@ async def test_a_read_outlives_the_leader_it_was_asked_of() -> None:
         c.kill(leader)
         index = await pending
         assert "a" in c.states[follower].notes
-        assert c.nodes[follower].applied_index >= index
+        assert c.nodes[follower].log.applied_index() >= index
 
 
 @virtual
@@ -162,4 +162,4 @@ async def test_a_leader_paused_and_deposed_confirms_no_read() -> None:
         c.network.heal()
         index = await asked
         assert "b" in c.states[old].notes, "it was answered by the new leader, with all that it had committed"
-        assert c.nodes[old].applied_index >= index
+        assert c.nodes[old].log.applied_index() >= index

@@ -1,0 +1,405 @@
+"""One running voter: connects the log, the disk, the links and the state machine, and drives them in steps.
+
+A step runs soon after an event (a message, a proposal, a link change, a finished sync) or at a deadline. Events that
+arrive together share one step (``step_timer.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from ringraft.base.clock import Clock
+from ringraft.consensus.base import Leadership, NotLeader, Replicated, SnapshotInfo, Status, Unavailable
+from ringraft.consensus.config import RaftConfig
+from ringraft.consensus.core.log import CHANGE, ENTRY
+from ringraft.consensus.inbox import Inbox
+from ringraft.consensus.leader_probe import LeaderProbe
+from ringraft.consensus.meter import Meter
+from ringraft.consensus.modes.policy import LogAccess
+from ringraft.consensus.modes.switch import Modes, ModeSwitch
+from ringraft.consensus.opening import LOG_DIRECTORY, open_log, open_voter_set
+from ringraft.consensus.proposals import EntryBatcher, Proposals
+from ringraft.consensus.read_index import Reads
+from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.snapshot.policy import SnapshotScheduler
+from ringraft.consensus.status import StatusView
+from ringraft.consensus.step_timer import StepTimer
+from ringraft.consensus.storage.disk import Disk
+from ringraft.consensus.storage.syncer import Syncer
+from ringraft.consensus.tail_recovery import TailRecovery
+from ringraft.consensus.transfer import LeadershipTransfer
+from ringraft.consensus.transport.peers import Links
+from ringraft.consensus.voter_changes import MembershipDriver
+from ringraft.consensus.voters import LocalNode
+from ringraft.state.commands import RemoveVoter
+from ringraft.state.encoding.codec import decode_entry
+from ringraft.state.encoding.versions import fitted
+from ringraft.state.model import Command, Epoch, Outcome, Rejected
+
+logger = logging.getLogger(__name__)
+
+STALL_MS = 150
+"""A step that is later than this means that the process was paused or starved of CPU."""
+
+
+def failed(error: Exception) -> asyncio.Future[Outcome]:
+    """The future of a proposal that is refused at once."""
+    future: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+    future.set_exception(error)
+    return future
+
+
+def _not_running() -> Unavailable:
+    return Unavailable("shutting_down", "this node's Raft log is not running")
+
+
+class RaftNode:
+    """A voter with an open data directory. It is also the log's ``LogHost``."""
+
+    def __init__(
+        self,
+        *,
+        own: LocalNode,
+        voters: Mapping[str, str],
+        contacts: Mapping[str, str],
+        data_dir: Path,
+        replicated: Replicated,
+        config: RaftConfig,
+        modes: Modes,
+        clock: Clock,
+        rng: random.Random,
+        links: Links,
+        disk: Disk,
+        meter: Meter,
+        on_leadership: Callable[[Leadership], None],
+        on_failure: Callable[[BaseException], None],
+        on_removed: Callable[[], None],
+    ) -> None:
+        """Open the data directory and restore its latest snapshot. See ``RaftConsensus`` for arguments and errors."""
+        loop = asyncio.get_running_loop()
+        heartbeat_s, election_s = config.heartbeat_ms / 1000, config.election_max_ms / 1000
+        self.node_id = own.node_id
+        self.links = links
+        self.is_running = False
+        self._replicated = replicated
+        self._config = config
+        self._clock = clock
+        self._meter = meter
+        self._on_failure = on_failure
+        self._is_closed = False
+        self._closing_links: asyncio.Task[None] | None = None
+        self._leadership = Leadership(None, Epoch(0, 0))
+        """The Raft leader and term as of the last step."""
+        self._timer = StepTimer(loop, clock, self._step)
+
+        # Storage
+        self.voter_set = voter_set = open_voter_set(
+            own=own, configured=voters, contacts=contacts, data_dir=data_dir, disk=disk, clock=clock,
+            formation_wait_s=config.formation_wait_ms / 1000,
+        )  # fmt: skip
+        opened = open_log(
+            node_id=own.node_id, configuration=voter_set, data_dir=data_dir, replicated=replicated, config=config,
+            clock=clock, rng=rng, host=self, disk=disk,
+        )  # fmt: skip
+        self.log = log = opened.log
+        self._syncer = Syncer(loop=loop, store=opened.wal, on_synced=self._on_synced, on_failed=self.fail, clock=clock)
+        # Snapshots have their own thread, so that writing a large one does not delay the log's syncs.
+        self._snapshot_thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="raft-snapshot")
+        self._snapshots = snapshots = SnapshotCoordinator(
+            store=opened.store, newest=opened.snapshot, log=log, replicated=replicated,
+            entries_between=config.snapshot_entries, heartbeat_s=heartbeat_s, clock=clock, thread=self._snapshot_thread,
+            send=self.send, on_installed=self._on_installed, on_failure=self.fail,
+        )  # fmt: skip
+        self._scheduler = SnapshotScheduler(
+            log=log, snapshots=snapshots, clock=clock, on_created=meter.made_snapshot, on_failure=self.fail
+        )
+        self._tail_recovery = TailRecovery(log=log, voter_set=voter_set, ask_every_s=heartbeat_s, send=self.send)
+
+        # Writes and reads
+        self._proposals = Proposals(loop)
+        self.entries: EntryBatcher = EntryBatcher(
+            log=log, proposals=self._proposals, replicated=replicated, clock=clock,
+            commands_max=config.entry_commands_max, bytes_max=config.entry_bytes_max, meter=meter,
+            refusal=lambda command: self._membership.refusal(command),
+            number=lambda term: self.modes.policy.number(term),
+        )  # fmt: skip
+        self._reads = Reads(
+            log=log, clock=clock, first_number=rng.getrandbits(40), patience_s=2 * heartbeat_s, send=self.send,
+            may_read=lambda: self.modes.policy.may_read(),
+        )  # fmt: skip
+
+        # Membership and leadership
+        self._membership: MembershipDriver = MembershipDriver(
+            voter_set=voter_set, log=log, clock=clock, rng=rng, election_s=election_s, send=self.send,
+            propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
+            has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=on_removed,
+        )  # fmt: skip
+        self._transfers = LeadershipTransfer(
+            log=log, voter_set=voter_set, patience_s=election_s, is_drained=replicated.is_drained
+        )
+        self._leader_probe = LeaderProbe(own.node_id, voter_set.voters, rng)
+        self.access = LogAccess(
+            node_id=own.node_id, incarnation=own.incarnation, configuration=voter_set, log=log, replicated=replicated,
+            clock=clock, disk=disk, directory=data_dir / LOG_DIRECTORY, live_s=election_s,
+            has_begun=self.entries.has_begun, refuse_waiting=self._proposals.refuse_waiting, send=self.send,
+            propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
+            transfer=lambda to, deadline_s: self.transfer(to, deadline_s=deadline_s), fail=self.fail, soon=self.soon,
+        )  # fmt: skip
+        self.modes: ModeSwitch = ModeSwitch(self.access, modes, on_leadership)
+
+        self._view = StatusView(
+            voter_set=voter_set, log=log, snapshots=snapshots, replicated=replicated, config=config, clock=clock
+        )
+        self.inbox = Inbox(
+            log=log, membership=self._membership, transfers=self._transfers, snapshots=snapshots, reads=self._reads,
+            leader_probe=self._leader_probe, tail_recovery=self._tail_recovery, view=self._view,
+            to_policy=self.modes.take, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self.fail,
+        )  # fmt: skip
+        self._adopt_voter_table(log.applied_index())
+
+    # Starting and stopping
+
+    async def start(self) -> None:
+        """Apply the entries known to be committed, then connect to the peers."""
+        while self.log.is_behind():
+            self.log.apply_some()
+            await asyncio.sleep(0)
+        if not self.log.is_alone():
+            self.log.reset_election_timer()
+        self.is_running = True
+        self.links.follow(self.voter_set.addresses())
+        self._note_leadership()
+        await self.links.start(self.inbox)
+        self.modes.follow_mode()
+        self._timer.soon()
+
+    async def stop(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        self.modes.policy.end()
+        self._halt()
+        if self._closing_links is not None:
+            await self._closing_links
+        await self.links.stop()
+        await self._scheduler.stop()
+        self._snapshot_thread.shutdown()
+        await self._syncer.stop()
+        self.log.close()
+
+    def _halt(self) -> None:
+        self.is_running = False
+        self.inbox.close()
+        self._timer.stop()
+        self._scheduler.halt()
+        self._snapshots.halt()
+        self._syncer.halt()
+        self._proposals.give_up()
+        stopping = Unavailable("shutting_down", "this node is stopping")
+        self._transfers.give_up(stopping)
+        self._reads.give_up(stopping)
+
+    def fail(self, error: BaseException) -> None:
+        """Stop after a fatal error. The other voters continue without this node."""
+        if not self.is_running:
+            return
+        logger.critical(
+            "stopping after a fatal error action=consensus_failed node=%s: %s", self.node_id, error, exc_info=error
+        )
+        self._halt()
+        self._closing_links = asyncio.get_running_loop().create_task(self.links.stop())
+        self._on_failure(error)
+
+    # Requests
+
+    def status(self) -> Status:
+        """The Raft status, before the leadership policy adjusts it."""
+        return self._view.status()
+
+    def propose(self, command: Command, *, deadline_s: float) -> asyncio.Future[Outcome]:
+        """Resolves within ``deadline_s`` seconds to an outcome, NotLeader, Unavailable or Indeterminate."""
+        if (refusal := self.modes.policy.refusal()) is not None:
+            return failed(refusal)
+        if not self.is_running:
+            return failed(_not_running())
+        if not self.log.is_leader():
+            return failed(NotLeader(self.log.leader_id()))
+        supported = fitted(command, self.voter_set.table)
+        if isinstance(supported, Rejected):
+            rejected: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+            rejected.set_result(supported)
+            return rejected
+        future = self._proposals.add(supported, self._clock.monotonic_s() + deadline_s)
+        self._timer.soon()
+        return future
+
+    async def read_barrier(self, *, deadline_s: float) -> int:
+        """Wait until this node can serve a linearizable read, and return the read index.
+
+        All modes use Raft's read index. Raises NotLeader, Unavailable.
+        """
+        refusal = self.modes.policy.refusal()
+        if refusal is not None and not isinstance(refusal, NotLeader):
+            raise refusal
+        if not self.is_running:
+            raise _not_running()
+        self._timer.soon()
+        return await self._reads.barrier(deadline_s=deadline_s)
+
+    async def transfer(self, to: str | None, *, deadline_s: float) -> str:
+        """Transfer Raft leadership and return the new leader. On failure this node remains the leader.
+
+        If ``to`` is None, the most up-to-date voter is chosen. Writes pause meanwhile, so the wait is limited to one
+        election timeout. Raises NotLeader, or Unavailable with the code ``conflict`` or ``no_quorum``.
+        """
+        if not self.is_running:
+            raise _not_running()
+        if to == self.node_id and self.log.is_leader():
+            return to
+        future = self._transfers.begin(to, now_s=self._clock.monotonic_s(), deadline_s=deadline_s)
+        self._timer.soon()
+        return await future
+
+    def send_commit(self) -> None:
+        """On the leader, send the commit index to the followers now instead of with the next entry."""
+        if self.is_running and self.log.is_leader():
+            self.log.replicate()
+
+    def campaign(self, reason: str) -> None:
+        """Start an election now, unless the leader is alive."""
+        if not self.is_running or self.log.is_leader():
+            return
+        heard_s = self.log.last_heard_leader_s
+        if self.log.leader_id() is not None and heard_s is not None:
+            if (self._clock.monotonic_s() - heard_s) * 1000 < self._config.election_min_ms:
+                return
+        logger.info("starting an election action=campaign node=%s reason=%s", self.node_id, reason)
+        self.log.campaign_within(0)
+        self._timer.soon()
+
+    async def snapshot(self) -> SnapshotInfo:
+        """Create a snapshot now, unless the latest is current. Raises Unavailable."""
+        if not self.is_running:
+            raise _not_running()
+        return await self._scheduler.ask()
+
+    # Callbacks of the log (``LogHost``)
+
+    def send(self, peer_id: str, frame: bytes) -> None:
+        if self.is_running:
+            self.links.send(peer_id, frame)
+
+    def send_snapshot(self, peer_id: str) -> bool:
+        return self._snapshots.send_to(peer_id)
+
+    def is_own_removal(self, command: bytes) -> bool:
+        ops = (one.op for one in decode_entry(command[1:]).commands)
+        return any(isinstance(op, RemoveVoter) and op.node_id.lower() == self.node_id.lower() for op in ops)
+
+    def apply(self, index: int, term: int, command: bytes) -> None:
+        outcomes: tuple[Outcome, ...] = ()
+        if command[:1] in (ENTRY, CHANGE):
+            entry = self._proposals.entry_at(index, term) or decode_entry(command[1:])
+            began_s = self._meter.now_s()
+            outcomes = self._replicated.apply(index, entry).outcomes
+            self._meter.applied(began_s)
+            assert len(outcomes) == len(entry.commands), f"entry {index}: expected one outcome per command"
+        self._proposals.applied(index, term, outcomes, self.log.leader_id())
+        if self._replicated.voter_table is not self.voter_set.table:
+            self._adopt_voter_table(index)
+        self.voter_set.note_applied(index)
+
+    def _adopt_voter_table(self, index: int) -> None:
+        """Update the quorum, the links and this directory's status to the voter table as of entry ``index``."""
+        self.voter_set.adopt_table(self._replicated.voter_table, index)
+        self.log.follow()
+        self._snapshots.send_only_to(self.voter_set.addresses())
+        if self.is_running:
+            self.links.follow(self.voter_set.addresses())
+
+    # Steps
+
+    def soon(self) -> None:
+        """Schedule a step."""
+        if self.is_running:
+            self._timer.soon()
+
+    def _on_installed(self, index: int) -> None:
+        """The state was replaced by the snapshot at ``index``."""
+        self._proposals.skipped_to(index)
+        self._adopt_voter_table(index)
+        self._timer.soon()
+
+    def _on_synced(self, took_s: float) -> None:
+        if self.is_running:
+            self._meter.synced(took_s)
+            self.log.synced()
+            if self.log.may_commit() or self.log.is_behind():
+                self._timer.soon()
+
+    def _step(self, late_s: float) -> None:
+        if not self.is_running:
+            return
+        if late_s * 1000 > STALL_MS:
+            # The leader's heartbeats may be waiting in a socket. Read them before starting an election.
+            logger.warning(
+                "the event loop stalled action=stalled node=%s late_ms=%d", self.node_id, round(late_s * 1000)
+            )
+            self.log.reset_election_timer()
+        try:
+            self._advance()
+        except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
+            self.fail(error)
+
+    def _advance(self) -> None:
+        log = self.log
+        self._tail_recovery.drive(self._clock.monotonic_s())
+        log.tick()
+        self._meter.committed(log.commit_index())
+        self._note_leadership()
+        policy_due_s = self.modes.drive()
+        now_s = self._clock.monotonic_s()
+        self._membership.drive(now_s)
+        self._proposals.expire(now_s)
+        self._transfers.drive(now_s)
+        if log.is_leader():
+            self._snapshots.restart_stalled()
+            if not self._transfers.is_in_progress:
+                self.entries.make()
+        self._reads.drive()
+        self._scheduler.begin_if_due()
+        self._syncer.soon()
+        if log.is_behind():
+            self._timer.later()
+        deadlines = (
+            log.next_deadline_s(),
+            policy_due_s,
+            self._proposals.next_deadline_s(),
+            self._transfers.until_s(),
+            self._membership.next_deadline_s(),
+            self._reads.next_deadline_s(),
+            self._tail_recovery.next_deadline_s(),
+        )
+        self._timer.wake_at(min([due_s for due_s in deadlines if due_s is not None]))
+
+    def _note_leadership(self) -> None:
+        """React to a change of the Raft leader or term."""
+        leader_id, epoch = self.log.leader_id(), (self._replicated.generation, self.log.term())
+        if leader_id == self._leadership.leader_id and epoch == self._leadership.epoch:
+            return
+        self._leadership = Leadership(leader_id, Epoch(*epoch))
+        self._leader_probe.follow(leader_id)
+        logger.info(
+            "leadership changed action=leadership node=%s leader=%s term=%d role=%s",
+            self.node_id, leader_id, self.log.term(), self.log.role(),
+        )  # fmt: skip
+        if not self.log.is_leader():
+            self._snapshots.stop_sending()
+            self._meter.follows()
+            self._proposals.refuse_waiting(NotLeader(leader_id))
+        self._reads.leader_changed()
