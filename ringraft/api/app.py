@@ -1,4 +1,4 @@
-"""The application: the route table with every route, behind the one gate."""
+"""Builds the aiohttp application from the route table."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ from ringraft.replica.replica import Replica
 from ringraft.state.model import Limits
 
 HEAD_PATHS = frozenset({"/health", "/livez", "/readyz"})
-"""Load balancers ask these with HEAD."""
+"""Load balancers probe these paths with HEAD."""
 
 ROUTES: web.AppKey[list[Route]] = web.AppKey("routes", list)
 SERVICE: web.AppKey[Service] = web.AppKey("service", Service)
 
 
 def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
-    """Every route there is, the document that describes them included."""
+    """All routes, including the OpenAPI document that describes them."""
     table = [
         *health.routes(),
         *work.routes(submission),
@@ -75,22 +75,31 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *metrics.routes(),
         *dashboard.routes(),
     ]
-    described = Answer(200, "This document.", MAP, {"openapi": "3.1.0"})
+    described = Answer(200, "The OpenAPI 3.1 document.", MAP, {"openapi": "3.1.0"})
     text = openapi.DocumentText(table, timeout_s_max=timeout_s_max)
 
     async def serve(call: Call) -> Reply:
         return Reply(await text.get(call.node.clock), content_type=JSON_TYPE)
 
     table.append(
-        Route("GET", "/openapi.json", serve, (Role.READER,), "This document", "health", [described], is_local=True)
+        Route(
+            "GET",
+            "/openapi.json",
+            serve,
+            (Role.READER,),
+            "Get the OpenAPI document",
+            "health",
+            [described],
+            is_local=True,
+        )
     )
     return table
 
 
 def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.Application:
-    """The REST interface of ``node`` .
+    """Build the HTTP API of ``node``.
 
-    ``credentials`` replaces the node's own, which know the cluster secret only.
+    ``credentials`` replaces the credentials that the node's settings and log define.
     """
     service = Service(node, credentials)
     pipeline = Middleware(service)
@@ -120,7 +129,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
         limits.refresh()
         node.replica.listen(lambda _applied: limits.refresh())
     else:
-        # What a worker lets pass is judged by the voter that it goes to.
+        # A worker forwards requests, and the receiving voter applies the cluster's limits.
         service.has_limits.set()
     app.on_response_prepare.append(add_headers)
     app.on_shutdown.append(_stop)
@@ -128,7 +137,7 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
 
 
 def begin_loops(app: web.Application, loops: Loops) -> None:
-    """What a voter's API does by itself."""
+    """Start the background loops of a voter's API."""
     service = app[SERVICE]
     loops.standing("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
     loops.standing("local_adds", app[OFFLINE_ADDS].run)
@@ -138,7 +147,7 @@ def begin_loops(app: web.Application, loops: Loops) -> None:
 
 
 class _LimitsWatcher:
-    """Has the log's limits hold as soon as this node knows them: before, its own settings do."""
+    """Rebuilds the request schemas when the limits in the log change. The node's settings apply until then."""
 
     def __init__(self, service: Service, pipeline: Middleware, replica: Replica) -> None:
         self._service = service
@@ -148,7 +157,7 @@ class _LimitsWatcher:
         self._renewing: asyncio.Task[None] | None = None
 
     def refresh(self) -> None:
-        """See whether the log names others than before."""
+        """Start a rebuild if the limits have changed."""
         machine = self._replica.machine
         if machine.limits is self._seen or not machine.is_configured:
             return
@@ -164,7 +173,7 @@ class _LimitsWatcher:
     async def _renew(self) -> None:
         timeout_s_max = self._service.node.settings.http.request_timeout_max_s
         while self._service.submission.limits != (limits := self._service.limits()):
-            # A twentieth of a second of processor: not on the loop.
+            # Compiling the schemas takes about 50 ms of CPU, so it runs off the event loop.
             submission = await asyncio.to_thread(Submission, limits, self._service.tables)
             table = await asyncio.to_thread(route_table, submission, timeout_s_max=timeout_s_max)
             for route in table:

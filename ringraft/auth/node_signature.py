@@ -1,13 +1,15 @@
-"""The header with which one node vouches to another for a request it passes on.
+"""The signed header with which a node forwards a request to another node.
 
-It says who asked, for whom the request is and what its body is, and carries a MAC over that and the
-request line, and a second one for an addressee without the secret: a worker that has a token only is
-told a key when it registers, derived from the secret and its id. It can check what comes to it; what it
-could sign itself no other node takes. A request that carries the header goes no further: one hop.
+The header names the principal, the target node and the body's hash. One MAC covers these and the request line. A second
+MAC is for a target without the cluster secret: a worker that has only a token receives a key when it registers, derived
+from the secret and its node id. With that key it can verify requests to itself, but no other node accepts what it
+signs. A signed request is never forwarded again.
 
-While the secret is changed there are two: the first signs, each is taken, and an addressee without the secret
-gets a MAC for each. What only administrators may ask is taken once and while it is fresh (``ReplayGuard``): otherwise
-who recorded it could have it done again, also after the credential behind it was revoked.
+During a secret rotation there are two secrets. The first one signs, both are accepted, and a target without the secret
+gets a MAC for each.
+
+A privileged request is accepted only once and only while it is recent (``ReplayGuard``). Otherwise an eavesdropper
+could replay it, even after the credential was revoked.
 """
 
 from __future__ import annotations
@@ -28,68 +30,65 @@ SIGNATURE_HEADER = "X-Ringraft-Hop"
 HEADER_CHARS_MAX = 2048
 NONCE_BYTES = 12
 AGE_S_MAX = 300.0
-"""How old a request for administrators may be when it comes, by the wall clocks of two nodes."""
+"""The maximum age of a privileged request, by the wall clocks of the two nodes."""
 NONCES_MAX = 10_000
-"""Such requests within that time; beyond it none is taken, since none could be told from a repeat."""
+"""The limit on remembered nonces. Beyond it requests are rejected, because replays could not be detected."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSignature:
-    """A checked hop header. ``body_sha256`` must still be held against the body."""
+    """A verified signature header. The body must still be checked with ``check_body``."""
 
     sender: str
     principal: Principal
     request_id: str
     body_sha256: str
     at_s: float | None
-    """When it was signed, by its sender's wall clock; None when it is of a version that did not say so."""
+    """The signing time by the sender's wall clock; None if the sender's version does not include it."""
     nonce: str
 
     def check_body(self, raw: bytes) -> None:
-        """Refuse a body that is not the one vouched for."""
+        """Raise Problem (403) if the body does not match the signed hash."""
         if not hmac.compare_digest(hashlib.sha256(raw).hexdigest(), self.body_sha256):
             raise Problem("forbidden", f"the body is not the one that {self.sender} signed")
 
 
 class ReplayGuard:
-    """Remembers the hops that were taken, for as long as a repeat would not be too old anyway."""
+    """Remembers the nonces of accepted requests until a replay would be too old anyway."""
 
     def __init__(self, wall_s: Callable[[], float] = time.time) -> None:
         self._wall_s = wall_s
         self._taken: dict[str, float] = {}
-        """By nonce, when it may be forgotten; the oldest first."""
+        """The expiry time of each nonce, oldest first."""
 
     def take(self, signature: NodeSignature) -> None:
-        """Refuse (403) one that was taken before, or that is too old to tell."""
+        """Raise Problem (403) for a request that was already accepted, or is too old to check."""
         if signature.at_s is None:
             raise Problem(
                 "forbidden",
-                f"{signature.sender} runs an earlier version, which does not say when it signed, and this request "
-                "needs the "
-                f"role admin; ask this node itself until {signature.sender} is updated",
+                f"{signature.sender} runs an earlier version that does not timestamp its signatures, and this request "
+                f"needs the role admin; send it directly to this node until {signature.sender} is upgraded",
             )
         now_s = self._wall_s()
-        # Written so that a time that is no number is refused too.
+        # The negated comparison also rejects NaN.
         if not abs(now_s - signature.at_s) <= AGE_S_MAX:
             raise Problem(
                 "forbidden",
-                f"{signature.sender} signed this request more than {AGE_S_MAX:g} s ago or ahead, by both nodes' "
-                "clocks, and "
-                "it needs the role admin; ask this node itself, and see ringraft doctor about the clocks",
+                f"the signature of {signature.sender} is more than {AGE_S_MAX:g} s away from this node's clock, and "
+                "this request needs the role admin; send it directly to this node, and check the clocks with ringraft "
+                "doctor",
             )
         while self._taken and next(iter(self._taken.values())) < now_s:
             del self._taken[next(iter(self._taken))]
         if signature.nonce in self._taken:
-            raise Problem("forbidden", f"this request of {signature.sender} was taken already")
+            raise Problem("forbidden", f"this request from {signature.sender} is a replay")
         if len(self._taken) >= NONCES_MAX:
-            raise Problem(
-                "rate_limited", f"{NONCES_MAX} requests for administrators were passed on to this node lately"
-            )
+            raise Problem("rate_limited", f"{NONCES_MAX} privileged requests were recently forwarded to this node")
         self._taken[signature.nonce] = now_s + 2 * AGE_S_MAX
 
 
 class NodeSigner:
-    """Signs and checks hop headers. The first of several secrets signs, each is taken."""
+    """Signs and verifies signature headers. The first secret signs, and all secrets are accepted."""
 
     def __init__(self, *secrets_taken: str | None) -> None:
         self._keys = [hashlib.sha256(b"ringraft hop v2\n" + (one or "").encode()).digest() for one in secrets_taken]
@@ -98,24 +97,24 @@ class NodeSigner:
 
     @classmethod
     def guest(cls) -> NodeSigner:
-        """For a node without the secret: it signs for nobody, and takes nothing until it knows its own key."""
+        """A signer for a node without the secret. It accepts nothing until it has learned its key."""
         made = cls(secrets.token_hex(32))
         made.is_guest, made._has_key = True, False
         return made
 
     def learn(self, key: bytes) -> None:
-        """This guest's key, as a node that has the secret said."""
+        """Set this guest's key, as received from a voter."""
         assert self.is_guest
         self._keys, self._has_key = [key], True
 
     def guest_key(self, node_id: str) -> bytes:
-        """What ``node_id`` needs to check what is sent to it, and nothing else."""
+        """The key with which ``node_id`` can verify requests to itself, and no others."""
         return _guest_key(self._keys[0], node_id)
 
     def sign(
         self, principal: Principal, *, sender: str, to: str, request_id: str, method: str, target: str, body: bytes
     ) -> str:
-        """The header's value for a request to node ``to``; ``target`` is path and query as sent."""
+        """The header value for a request to node ``to``. ``target`` is the path and query as sent."""
         reported = {
             "from": sender,
             "to": to,
@@ -128,19 +127,19 @@ class NodeSigner:
             "nonce": secrets.token_hex(NONCE_BYTES),
         }
         text = base64.urlsafe_b64encode(json.dumps(reported, separators=(",", ":")).encode()).decode()
-        # What a guest signs is good at its own port only.
+        # A guest's signature is valid only at the guest itself.
         own = self._keys[0]
         keys = (own, own) if self.is_guest else (own, *(_guest_key(key, to) for key in self._keys))
         macs = (_mac(key, text, method, target) for key in keys)
         return f"v2.{text}.{'.'.join(macs)}"
 
     def check(self, value: str, *, to: str, method: str, target: str) -> NodeSignature:
-        """The hop that ``value`` vouches for.
+        """Verify a header value.
 
-        Raises Problem: 403 for anything but a good signature, 503 while this guest cannot tell.
+        Raises Problem: 403 for an invalid signature, 503 while this guest has no key.
         """
         if not self._has_key:
-            raise Problem("starting", f"{to} has not registered yet, so it cannot tell who signed this; repeat it")
+            raise Problem("starting", f"{to} has not registered yet, so it cannot verify signatures; retry the request")
         version, _, rest = value.partition(".")
         text, *macs = rest.split(".")
         good = len(macs) >= 2 and len(value) <= HEADER_CHARS_MAX and version == "v2" and value.isascii()
@@ -162,7 +161,7 @@ class NodeSigner:
         except (ValueError, KeyError, TypeError):
             raise Problem("forbidden", f"the {SIGNATURE_HEADER} header is malformed") from None
         if addressee != to:
-            raise Problem("forbidden", f"the {SIGNATURE_HEADER} header was made for node {addressee}")
+            raise Problem("forbidden", f"the {SIGNATURE_HEADER} header is addressed to node {addressee}")
         return signature
 
 

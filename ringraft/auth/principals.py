@@ -1,4 +1,4 @@
-"""Who asks, and what that lets them do. Denied unless a route's role says otherwise."""
+"""Principals, roles and credential checks. Access is denied unless a route's role allows it."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.client.tokens import TOKEN_PREFIX, digest_of
 from ringraft.state.records import TokenRecord
 
-"""A longer ``Authorization`` value is no credential of ours."""
+"""A longer ``Authorization`` value is rejected without being hashed."""
 
 
 class Role(StrEnum):
-    """What a route asks for, and what a credential carries."""
+    """A role that a route requires and a credential grants."""
 
     OPEN = "open"
     READER = "reader"
@@ -39,12 +39,12 @@ INCLUDES: Mapping[Role, frozenset[Role]] = {
     Role.PEER: frozenset({Role.OPEN, Role.READER, Role.PEER}),
     Role.ADMIN: frozenset(Role),
 }
-"""A higher role does what the lower ones may."""
+"""The roles that each role includes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """Whom a credential belongs to. ``node_id`` binds a worker to its own node."""
+    """The owner of a credential. ``node_id`` binds a worker token to its node."""
 
     name: str
     role: Role
@@ -52,8 +52,10 @@ class Principal:
 
     @property
     def account(self) -> str:
-        """Whose share of the cluster its work takes. Who has the cluster's own secret, or needs none, has the
-        cluster's, which has no name."""
+        """The fair-share account.
+
+        The cluster secret and unauthenticated access share the account with the empty name.
+        """
         return "" if self.name in (ANYBODY.name, ADMIN.name) else self.name
 
     def may(self, roles: Iterable[Role]) -> bool:
@@ -61,30 +63,30 @@ class Principal:
         return not INCLUDES[self.role].isdisjoint(roles)
 
     def check_node(self, node_id: str) -> None:
-        """Refuse a worker that speaks for another node."""
+        """Raise Problem (403) if a worker token is used for another node."""
         if self.node_id is not None and self.node_id.lower() != node_id.lower():
-            raise Problem("forbidden", f"this credential is node {self.node_id}'s, it cannot speak for {node_id}")
+            raise Problem("forbidden", f"this credential belongs to node {self.node_id} and cannot act for {node_id}")
 
 
 NOBODY = Principal("nobody", Role.OPEN)
 ANYBODY = Principal("anybody", Role.ADMIN)
-"""Everyone, where no secret is set: such a node listens on loopback only."""
+"""The principal of every request when no secret is set. Such a node listens on loopback only."""
 
 ADMIN = Principal("admin", Role.ADMIN)
 
 
 class TokenSource(Protocol):
-    """The tokens that the log knows, as of now."""
+    """Looks up the API tokens in the log."""
 
     def token(self, token_id: str) -> TokenRecord | None: ...
 
     def wall_ms(self) -> int:
-        """The later one of this node's clock and the log's: a clock that was set back revives no token."""
+        """The later of this node's clock and the log's, so that setting a clock back cannot revive a token."""
         ...
 
 
 class Credentials:
-    """The credentials this node knows. Only digests are kept; comparing takes the same time always."""
+    """The credentials that this node accepts. Only digests are kept, and comparisons take constant time."""
 
     def __init__(
         self,
@@ -94,7 +96,7 @@ class Credentials:
         logged: TokenSource | None = None,
         is_open: bool | None = None,
     ) -> None:
-        """``is_open``: nobody needs a credential; when left out, where none is known."""
+        """``is_open`` disables authentication. By default it is disabled if there is no secret and no token."""
         self._logged = logged
         self._is_open = is_open
         self._known: list[tuple[bytes, Principal]] = []
@@ -105,11 +107,11 @@ class Credentials:
 
     @property
     def is_open(self) -> bool:
-        """No credential is asked for: whoever reaches the port may everything."""
+        """Whether authentication is disabled, so that every client is an administrator."""
         return not self._known if self._is_open is None else self._is_open
 
     def principal(self, authorization: str | None) -> Principal | None:
-        """Who an ``Authorization`` header speaks for; None when it names nobody we know."""
+        """The principal of an ``Authorization`` header; None if the credential is unknown."""
         if self.is_open:
             return ANYBODY
         if authorization is None:
@@ -133,41 +135,41 @@ class Credentials:
         assert self._logged is not None
         if record.expires_wall_ms is not None and record.expires_wall_ms <= self._logged.wall_ms():
             return None
-        # A token that takes another's place is the same principal, so that keys outlive a rotation.
+        # A replacement token has the same principal, so idempotency keys survive a rotation.
         name = f"{record.role}:{record.node_id or record.name or record.token_id}"
         return Principal(name, Role(record.role), record.node_id or None)
 
 
 class HostRule:
-    """Which ``Host`` a request may name that needs no credential, or an administrator's.
+    """Protects unauthenticated and admin routes against DNS rebinding and cross-site requests.
 
-    A web page can make a browser send requests to this port under a host name of the page's own
-    choosing (DNS rebinding); it cannot do so under an address or under our names. It can send simple
-    ones under those too, of which the browser says where they come from.
+    A web page can make a browser send requests to this port under a host name that the page controls, but not under an
+    IP address or one of the cluster's names. It can send simple requests to those too, but the browser then reports
+    their origin.
     """
 
     def __init__(self, names: Iterable[str]) -> None:
         self._names = frozenset(name.lower() for name in names) | {"localhost"}
 
     def check(self, headers: Mapping[str, str], *, writes: bool) -> None:
-        """Refuse (403) what a browser was tricked into; a page that this very host served may ask."""
+        """Raise Problem (403) for a cross-site request. Pages that this host served are allowed."""
         host, origin = headers.get("Host"), headers.get("Origin")
         name = _host_name(host or "")
         if origin is not None and (
             not host or origin.lower() not in (f"http://{host}".lower(), f"https://{host}".lower())
         ):
             raise Problem(
-                "forbidden", "the Origin header names another site: only the dashboard of this host may ask this"
+                "forbidden", "the Origin header names another site; only this host's dashboard may send this request"
             )
         if name is None or not (name in self._names or _is_address(name)):
             raise Problem("forbidden", "the Host header names neither an address nor a name of this cluster")
-        # An image or a link of another page asks without an Origin.
+        # Images and links on another page send no Origin header.
         if writes and headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
-            raise Problem("forbidden", "the browser says that a page of another site asks this")
+            raise Problem("forbidden", "the Sec-Fetch-Site header shows that this request comes from another site")
 
 
 def host_names(addresses: Iterable[str]) -> set[str]:
-    """The host names in ``host:port`` texts and URLs."""
+    """The host names in ``host:port`` strings and URLs."""
     names = (_host_name(address.partition("://")[2] or address) for address in addresses)
     return {name for name in names if name}
 

@@ -1,8 +1,11 @@
-"""What a JSON value must look like, said once: checked fast, explained whole, emitted as JSON Schema.
+"""Declarative schemas for JSON values: fast validation, detailed error messages and JSON Schema output.
 
-A schema is built from the types below. ``accepts(value)`` is the hot path: compiled closures, no
-pointers, no messages. Only when it says no does ``faults(value)`` walk again and name every fault
-with a JSON pointer, so a good request never pays for the words of a bad one.
+``Checker.accepts`` is the hot path and builds no messages. ``Checker.faults`` walks a rejected value again and reports
+every fault with a JSON pointer.
+
+Why not msgspec or pydantic? The bounds come from the cluster's limits at run time, and an error must list all faults at
+once, with the allowed values and the nearest known field name. msgspec stops at the first fault and accepts duplicate
+keys.
 """
 
 from __future__ import annotations
@@ -17,19 +20,19 @@ from typing import Any, NamedTuple, Protocol
 Predicate = Callable[[object], bool]
 
 INTEGER_MAX = 2**53 - 1
-"""The largest integer that every JSON reader keeps exact."""
+"""The largest integer that every JSON parser represents exactly."""
 
 VALUE_REF = "#/components/schemas/Value"
-"""Where a document that uses ``Anything`` says what any JSON value is."""
+"""The OpenAPI component that ``Anything`` refers to."""
 
 FAULTS_MAX = 100
-"""How many faults one answer names; the rest would only repeat them."""
+"""The maximum number of faults in one error."""
 
 SHOWN_CHARS_MAX = 60
-"""How much of a wrong value a message repeats."""
+"""The maximum length of a value that a message quotes."""
 
 PATTERN_SHOWN_MAX = 40
-"""A longer pattern explains nothing to people: the words for it do."""
+"""A longer pattern is left out of messages, because it would not help the reader."""
 
 ID_CHARS_MAX = 64
 NODE_ID_CHARS_MAX = 48
@@ -39,7 +42,7 @@ NAME_PATTERN = r"^[ -~]+$"
 
 
 class Fault(NamedTuple):
-    """One field at fault. ``code`` is the code of the REST contract it calls for."""
+    """One invalid field. ``code`` is the API error code."""
 
     pointer: str
     message: str
@@ -47,34 +50,34 @@ class Fault(NamedTuple):
 
 
 class Schema(Protocol):
-    """One type of value."""
+    """The type of a JSON value."""
 
     def predicate(self) -> Predicate:
-        """A function that says whether a value fits; made once, called often."""
+        """Build the function that validates a value. It is built once and called often."""
         ...
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
-        """Append a fault for everything in ``value`` that does not fit."""
+        """Append a fault for everything in ``value`` that is invalid."""
         ...
 
     def json_schema(self) -> dict[str, Any]:
-        """The same as JSON Schema 2020-12."""
+        """The equivalent JSON Schema 2020-12."""
         ...
 
 
 def shown(value: object) -> str:
-    """A value as an error message repeats it: short, quoted, without control characters."""
+    """Quote a value for an error message: shortened, with control characters escaped."""
     text = repr(value)
     return text if len(text) <= SHOWN_CHARS_MAX else text[: SHOWN_CHARS_MAX - 1] + "…"
 
 
 def escape(name: str) -> str:
-    """A name as one step of a JSON pointer (RFC 6901)."""
+    """Escape a key for a JSON pointer (RFC 6901)."""
     return name.replace("~", "~0").replace("/", "~1")
 
 
 def nearest(name: str, known: Iterable[str], *, likeness: float = 0.6) -> str | None:
-    """The known name that ``name`` was probably meant to be; ``likeness`` from 0 to 1 is what it takes."""
+    """The known name closest to ``name``, if its similarity (0 to 1) is at least ``likeness``."""
     found = difflib.get_close_matches(name[:ID_CHARS_MAX], list(known), n=1, cutoff=likeness)
     return found[0] if found else None
 
@@ -83,13 +86,13 @@ _KINDS = {bool: "a boolean", int: "a number", float: "a number", str: "a string"
 
 
 def kind(value: object) -> str:
-    """What JSON calls the type of ``value``."""
+    """The JSON type of ``value``, with its article."""
     return "null" if value is None else _KINDS.get(type(value), "a binary value")
 
 
 @dataclass(frozen=True, slots=True)
 class String:
-    """A string of ``min_chars`` to ``max_chars`` characters that matches ``pattern`` whole."""
+    """A string of ``min_chars`` to ``max_chars`` characters that fully matches ``pattern``."""
 
     max_chars: int
     min_chars: int = 0
@@ -97,7 +100,7 @@ class String:
     what: str = "a string"
     format: str | None = None
     parse: Callable[[str], object] | None = None
-    """Returns None when the text has the wrong form."""
+    """Returns None for an invalid string."""
 
     def predicate(self) -> Predicate:
         low, high, parse = self.min_chars, self.max_chars, self.parse
@@ -114,9 +117,9 @@ class String:
         elif len(value) != self.min_chars == self.max_chars and self.pattern:
             faults.append(Fault(pointer, f"{shown(value)} is not {self.what}"))
         elif len(value) > self.max_chars:
-            faults.append(Fault(pointer, f"has {len(value)} characters, the most is {self.max_chars}"))
+            faults.append(Fault(pointer, f"has {len(value)} characters, the maximum is {self.max_chars}"))
         elif len(value) < self.min_chars:
-            faults.append(Fault(pointer, f"has {len(value)} characters, the least is {self.min_chars}"))
+            faults.append(Fault(pointer, f"has {len(value)} characters, the minimum is {self.min_chars}"))
         elif not self.predicate()(value):
             form = f" (it must match {self.pattern})" if 0 < len(self.pattern or "") <= PATTERN_SHOWN_MAX else ""
             faults.append(Fault(pointer, f"{shown(value)} is not {self.what}{form}"))
@@ -134,7 +137,7 @@ class String:
 
 @dataclass(frozen=True, slots=True)
 class Integer:
-    """A whole number from ``minimum`` to ``maximum``; a boolean is none, nor is the float 3.0."""
+    """An integer from ``minimum`` to ``maximum``. Booleans and the float 3.0 are rejected."""
 
     minimum: int = 0
     maximum: int = INTEGER_MAX
@@ -147,7 +150,7 @@ class Integer:
         if type(value) is not int:
             faults.append(Fault(pointer, f"must be an integer, not {kind(value)} ({shown(value)})"))
         elif not self.minimum <= value <= self.maximum:
-            faults.append(Fault(pointer, f"is {shown(value)}, allowed are {self.minimum} to {self.maximum}"))
+            faults.append(Fault(pointer, f"is {shown(value)}, expected {self.minimum} to {self.maximum}"))
 
     def json_schema(self) -> dict[str, Any]:
         return {"type": "integer", "minimum": self.minimum, "maximum": self.maximum}
@@ -155,7 +158,7 @@ class Integer:
 
 @dataclass(frozen=True, slots=True)
 class Number:
-    """A finite number from ``minimum`` to ``maximum``; ``above`` leaves the minimum itself out."""
+    """A finite number from ``minimum`` to ``maximum``. ``above`` excludes the minimum."""
 
     minimum: float = 0
     maximum: float = float(INTEGER_MAX)
@@ -176,7 +179,7 @@ class Number:
             faults.append(Fault(pointer, f"must be a number, not {kind(value)} ({shown(value)})"))
         elif not self.predicate()(value):
             low = f"above {self.minimum:g}" if self.above else f"from {self.minimum:g}"
-            faults.append(Fault(pointer, f"is {shown(value)}, allowed is {low} to {self.maximum:g}"))
+            faults.append(Fault(pointer, f"is {shown(value)}, expected a number {low} to {self.maximum:g}"))
 
     def json_schema(self) -> dict[str, Any]:
         low = "exclusiveMinimum" if self.above else "minimum"
@@ -200,7 +203,7 @@ class Boolean:
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One of a few words."""
+    """A string enum."""
 
     words: tuple[str, ...]
 
@@ -212,27 +215,10 @@ class Choice:
         if type(value) is not str or value not in self.words:
             near = nearest(value, self.words) if isinstance(value, str) else None
             hint = f"; did you mean {str(near)!r}?" if near else ""
-            faults.append(Fault(pointer, f"{shown(value)} is none of {', '.join(self.words)}{hint}"))
+            faults.append(Fault(pointer, f"{shown(value)} is not one of {', '.join(self.words)}{hint}"))
 
     def json_schema(self) -> dict[str, Any]:
         return {"type": "string", "enum": list(self.words)}
-
-
-@dataclass(frozen=True, slots=True)
-class Nothing:
-    """null and nothing else: a place kept for what this version does not have. ``why`` says so."""
-
-    why: str
-
-    def predicate(self) -> Predicate:
-        return lambda v: v is None
-
-    def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
-        if value is not None:
-            faults.append(Fault(pointer, self.why))
-
-    def json_schema(self) -> dict[str, Any]:
-        return {"type": "null"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +258,7 @@ class Nullable:
 
 @dataclass(frozen=True, slots=True)
 class Either:
-    """One of several types; the faults are those of the option whose JSON type fits."""
+    """One of several types. Faults are reported for the option whose JSON type matches."""
 
     options: tuple[Schema, ...]
     what: str
@@ -298,7 +284,7 @@ class Either:
 
 @dataclass(frozen=True, slots=True)
 class Array:
-    """``min_items`` to ``max_items`` values of one type; ``unique`` texts or numbers where it says so."""
+    """``min_items`` to ``max_items`` values of one type. ``unique`` forbids duplicate strings or numbers."""
 
     of: Schema
     max_items: int
@@ -313,7 +299,7 @@ class Array:
                 return False
             if unique and len(set(map(repr, v))) < len(v):
                 return False
-            # Not all(...): the generator would cost more than the check.
+            # A generator for all() would cost more than the checks.
             for item in v:
                 if not inner(item):
                     return False
@@ -326,15 +312,13 @@ class Array:
             faults.append(Fault(pointer, f"must be an array, not {kind(value)}"))
             return
         if not self.min_items <= len(value) <= self.max_items:
-            faults.append(
-                Fault(pointer, f"has {len(value)} elements, allowed are {self.min_items} to {self.max_items}")
-            )
+            faults.append(Fault(pointer, f"has {len(value)} elements, expected {self.min_items} to {self.max_items}"))
         for i, item in enumerate(value[: self.max_items]):
             if len(faults) >= FAULTS_MAX:
                 return
             self.of.explain(item, f"{pointer}/{i}", faults)
             if self.unique and item in value[:i]:
-                faults.append(Fault(f"{pointer}/{i}", f"{shown(item)} is there already"))
+                faults.append(Fault(f"{pointer}/{i}", f"{shown(item)} is a duplicate"))
 
     def json_schema(self) -> dict[str, Any]:
         out: dict[str, Any] = {"type": "array", "items": self.of.json_schema(), "maxItems": self.max_items}
@@ -347,7 +331,7 @@ class Array:
 
 @dataclass(frozen=True, slots=True)
 class Map:
-    """An object with free names (``name``) and values of one type."""
+    """An object with arbitrary keys of the type ``name``, and values of one type."""
 
     of: Schema
     max_items: int
@@ -362,7 +346,7 @@ class Map:
             faults.append(Fault(pointer, f"must be an object, not {kind(value)}"))
             return
         if len(value) > self.max_items:
-            faults.append(Fault(pointer, f"has {len(value)} members, the most is {self.max_items}"))
+            faults.append(Fault(pointer, f"has {len(value)} keys, the maximum is {self.max_items}"))
         for name, item in list(value.items())[: self.max_items]:
             self.name.explain(name, f"{pointer}/{escape(name)}", faults)
             self.of.explain(item, f"{pointer}/{escape(name)}", faults)
@@ -378,11 +362,10 @@ class Map:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One member of an ``Object``.
+    """One field of an ``Object``.
 
-    ``missing_code`` is the code when a required one is absent. ``refers`` marks a field whose value
-    must name something that exists (or that calls for a judgement no schema can make): it is
-    declared so that a document stays valid without one, see ``Object.json_schema``.
+    ``missing_code`` is the error code if a required field is absent. ``refers`` marks a field whose validity a schema
+    cannot express, such as a reference to an existing item; see ``Object.json_schema``.
     """
 
     type: Schema
@@ -391,18 +374,18 @@ class Field:
     missing_code: str = "invalid_field"
     refers: bool = False
     always_valid: Schema | None = None
-    """Of a field that ``refers``: the values that every cluster accepts. The JSON Schema lists these as its type."""
+    """For a field that ``refers``: the values that every cluster accepts. The JSON Schema uses this type."""
 
 
 @dataclass(frozen=True, slots=True)
 class Object:
-    """An object with known members. ``open`` takes others too; ``refused`` says why it does not take some."""
+    """An object with known fields. ``open`` also accepts others, except those in ``refused`` (name: message)."""
 
     fields: Mapping[str, Field]
     open: bool = False
     refused: Mapping[str, str] = field(default_factory=dict)
     one_of: tuple[str, ...] = ()
-    """Exactly one of these members must be there."""
+    """Exactly one of these fields must be present."""
 
     def predicate(self) -> Predicate:
         checks = {name: f.type.predicate() for name, f in self.fields.items()}
@@ -441,8 +424,8 @@ class Object:
                 faults.append(Fault(at, self.refused[name]))
             elif not self.open:
                 near = nearest(name, self.fields) if isinstance(name, str) else None
-                hint = f"; did you mean {near!r}?" if near else f"; known are {', '.join(sorted(self.fields))}"
-                faults.append(Fault(at, f"{shown(name)} is not known here{hint}", "unknown_field"))
+                hint = f"; did you mean {near!r}?" if near else f"; known fields: {', '.join(sorted(self.fields))}"
+                faults.append(Fault(at, f"{shown(name)} is not a known field{hint}", "unknown_field"))
         for name, known in self.fields.items():
             if known.required and name not in value:
                 faults.append(Fault(f"{pointer}/{escape(name)}", "is missing", known.missing_code))
@@ -452,8 +435,8 @@ class Object:
     def json_schema(self) -> dict[str, Any]:
         """The JSON Schema.
 
-        A ``refers`` member stands under ``x-also-accepts``, which validators and generators do not read:
-        a generated document cannot know what exists, and one that names it is not wrong by its form.
+        Fields that ``refers`` are listed under ``x-also-accepts``, which validators and request generators ignore. A
+        generator cannot know which values exist.
         """
 
         def one(f: Field) -> dict[str, Any]:
@@ -486,22 +469,22 @@ class Object:
 
 @dataclass(frozen=True)
 class Checker:
-    """A schema made ready for use."""
+    """A schema with its compiled predicate."""
 
     schema: Schema
 
     @cached_property
     def accepts(self) -> Predicate:
-        """Compiled at its first use: a node has about eighty checkers and uses few of them."""
+        """Compiled on first use, because a node has about eighty checkers and uses few of them."""
         return self.schema.predicate()
 
     def faults(self, value: object, pointer: str = "") -> list[Fault]:
-        """Every fault of ``value``, at most ``FAULTS_MAX``; empty when it fits."""
+        """All faults of ``value``, up to ``FAULTS_MAX``; empty if it is valid."""
         if self.accepts(value):
             return []
         found: list[Fault] = []
         self.schema.explain(value, pointer, found)
-        assert found, f"the checker refuses {shown(value)} but cannot say why"
+        assert found, f"the predicate rejects {shown(value)}, but explain() reports no fault"
         return found[:FAULTS_MAX]
 
 

@@ -1,7 +1,7 @@
-"""Bringing final items here that retired before this voter had the log: read from the others' archives, once.
+"""Copies archived items from other voters to a voter that started from a snapshot.
 
-A voter that begins with a snapshot has never seen what had retired by then. It reads the archives of the others
-until one of them lacks nothing itself, or all have been read.
+Such a voter never saw the items that were retired before the snapshot. It reads the other voters' archives once, until
+it has read a complete one or all of them.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ from ringraft.base.schema import Field, Integer
 log = logging.getLogger(__name__)
 
 ARCHIVE_SYNC_S: Final = 60.0
-"""How often the others are asked while something is lacking; a voter whose archive is whole asks nobody."""
+"""The retry interval while the archive is incomplete. A voter with a complete archive sends no requests."""
 ARCHIVE_SYNC_DEADLINE_S: Final = 900.0
-"""What was read stays when it is broken off, and the next run goes on behind it."""
+"""An interrupted run keeps its rows, and the next run continues after them."""
 PAGE_ROWS: Final = 500
 PAGE_BYTES: Final = 1024 * 1024
-"""Bodies of a page; one alone may be longer."""
+"""The total size of a page's bodies. A single body may exceed it."""
 
 
 class ArchiveSync:
-    """Of one voter."""
+    """Completes one voter's archive."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._places: dict[str, int] = {}
 
     async def run(self) -> None:
-        """Read what is lacking, if anything is."""
+        """Fetch the missing rows, if there are any."""
         archive = self._service.node.archive
         if not archive.is_lacking:
             return
@@ -55,20 +55,22 @@ class ArchiveSync:
                     unread.clear()
                     break
             except (PeerError, ArchiveBusy, TimeoutError, aiohttp.ClientError, OSError, sqlite3.Error) as fault:
-                log.info("an archive was not read to its end action=archive_unread from=%s fault=%r", node_id, fault)
+                log.info(
+                    "could not finish reading a voter's archive action=archive_unread from=%s fault=%r", node_id, fault
+                )
                 unread.append(node_id)
         if others and not unread:
             await archive.filled()
-            log.info("the archive lacks nothing that others have action=archive_filled")
+            log.info("the archive is complete action=archive_filled")
 
     async def _read(self, node_id: str) -> bool:
-        """Take in what a voter has; whether it lacks nothing itself."""
+        """Copy one voter's archive. Returns whether that archive is complete."""
         while True:
             after = self._places.get(node_id, 0)
             reported = await ask_voter(self._service, node_id, "/work/archive", {"after": after})
             rows, last = rows_of(reported), reported.get("last")
             if type(last) is not int or last < after:
-                raise PeerError(f"{node_id} sends pages that lead nowhere")
+                raise PeerError(f"{node_id} returned an invalid page position")
             await self._service.node.archive.add(rows)
             self._places[node_id] = last
             if last == after:
@@ -76,7 +78,7 @@ class ArchiveSync:
 
 
 async def page(call: Call) -> Reply:
-    """Rows of this voter's archive, in the order in which they came."""
+    """Return rows of this voter's archive in insertion order."""
     archive = call.node.archive
     after = call.query.get("after", 0)
     try:
@@ -88,27 +90,26 @@ async def page(call: Call) -> Reply:
 
 
 def rows_of(reported: dict[str, Any]) -> list[Sealed]:
-    """The rows of a page. Raises NotTold."""
+    """Decode the rows of a page. Raises PeerError."""
     found = []
     try:
         for key, state, work_type, group, node_id, finished_wall_ms, body in reported["rows"]:
             texts = (key, state, work_type, group or "", node_id or "", body)
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
-                raise PeerError("a row of an archive has another form")
+                raise PeerError("malformed archive row")
             packed = base64.b64decode(body, validate=True)
             found.append(Sealed(key, state, work_type, group, node_id, finished_wall_ms, packed))
     except (KeyError, TypeError, ValueError, binascii.Error) as fault:
-        raise PeerError(f"a page of an archive cannot be read: {fault!r}") from None
+        raise PeerError(f"malformed archive page: {fault!r}") from None
     return found
 
 
 def routes() -> list[Route]:
-    """The row of archives."""
     return [
-        Route("GET", "/work/archive", page, (Role.PEER,), "What this voter has archived", "work", is_local=True,
-              answers=[Answer(200, "A page of rows, and the place of the last.",
+        Route("GET", "/work/archive", page, (Role.PEER,), "Read this voter's archive", "work", is_local=True,
+              answers=[Answer(200, "A page of rows and the position of the last one.",
                               shape({"rows": listed(ANY), "last": COUNT, "is_whole": FLAG}),
                               {"rows": [], "last": 0, "is_whole": True})],
               problems=("rate_limited",),
-              query={"after": Field(Integer(0, 2**53), "The place of the last row that was read.")}),
+              query={"after": Field(Integer(0, 2**53), "The position of the last row already read.")}),
     ]  # fmt: skip

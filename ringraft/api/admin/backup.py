@@ -1,4 +1,4 @@
-"""The cluster's state as a stream, while it runs."""
+"""Streams a backup of a running cluster."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ log = logging.getLogger(__name__)
 
 CONTENT_TYPE = "application/octet-stream"
 SLICE_S = 0.004
-"""How long a backup holds the loop at a time …"""
+"""How long a backup may hold the event loop at a time."""
 PAUSE_S = 0.004
-"""… and how long it leaves the loop alone in between."""
+"""The pause between two time slices."""
 STALL_S = 30.0
-"""A reader that takes nothing for so long is let go: what it has not read yet is kept in memory for it."""
+"""A reader that stalls for this long is disconnected, because its snapshot holds memory."""
 PAGE_ROWS = 100
 
 
 async def backup(call: Call) -> Reply | web.StreamResponse:
-    """The state at one index, then the archive as it was before."""
+    """Stream the state at one log index, followed by the archive as it was just before."""
     service = call.service
     if not service.has_log:
         voter = next(iter(call.node.cluster_addresses), None)
         if voter is None:
-            raise Problem("no_leader", "this node keeps no log and knows no voter yet")
+            raise Problem("no_leader", "this node keeps no log and does not know a voter yet")
         return Reply(b"", 307, headers={"Location": f"{voter.rstrip('/')}{call.request.raw_path}"})
     if service.is_backing_up:
-        raise Problem("rate_limited", "another backup is being read from this node; ask another node, or later")
+        raise Problem("rate_limited", "another backup is being read from this node; use another node or retry later")
     service.is_backing_up = True
     try:
         if call.query.get("consistency") != Consistency.STALE:
@@ -53,7 +53,7 @@ async def backup(call: Call) -> Reply | web.StreamResponse:
 
 
 async def _catch_up(call: Call) -> None:
-    """Wait until everything acknowledged before this call is applied here."""
+    """Wait until this node has applied every write acknowledged before the call."""
     leaders = call.service.leaders
     while True:
         since = leaders.changes
@@ -73,7 +73,7 @@ async def _stream(call: Call) -> web.StreamResponse:
     sent = 0
     try:
         async with asyncio.timeout(STALL_S) as stall_timeout, aclosing(_frames(call)) as frames:
-            # The image is taken with the first frame, before anybody is told that there is one.
+            # The first frame takes the snapshot, before the response headers are sent.
             first = await anext(frames)
             await response.prepare(call.request)
             await response.write(first)
@@ -84,8 +84,8 @@ async def _stream(call: Call) -> web.StreamResponse:
     except (TimeoutError, ArchiveBusy, sqlite3.Error) as error:
         if not response.prepared:
             raise Problem("rate_limited", f"the archive cannot be read now: {error}") from error
-        # Cut off: a reader sees that the end is missing.
-        log.error("backup broken off action=backup_failed by=%s error=%r", call.principal.name, error)
+        # Abort, so that the reader notices the missing end.
+        log.error("backup aborted action=backup_failed by=%s error=%r", call.principal.name, error)
         if call.request.transport is not None:
             call.request.transport.abort()
         return response
@@ -133,14 +133,14 @@ async def _frames(call: Call) -> AsyncGenerator[bytes, None]:
 
 
 def routes() -> list[Route]:
-    """The row of backups."""
     return [
-        Route("GET", "/admin/backup", backup, (Role.ADMIN,), "The state as a stream", "admin", is_local=True,
-              redirects="At a node that keeps no log: a voter has what is asked for.",
-              answers=[Answer(200, "A backup file; see `ringraft backup`. Without its last record it was cut off.",
+        Route("GET", "/admin/backup", backup, (Role.ADMIN,), "Download a backup", "admin", is_local=True,
+              redirects="On a node without a log: redirects to a voter.",
+              answers=[Answer(200, "A backup file; see `ringraft backup`. A file without its end record is truncated.",
                               TEXT, "ringback…", CONTENT_TYPE)],
               problems=("rate_limited", "no_leader", "no_quorum", "starting", "shutting_down"),
               query={"consistency": Field(Choice((Consistency.LINEARIZABLE, Consistency.STALE)),
-                                          "linearizable (when left out): with all that was acknowledged before."),
-                     "archive": Field(Boolean(), "With this node's archive of final items; true when left out.")}),
+                                          "`linearizable`, the default, includes every write acknowledged before the "
+                                          "request."),
+                     "archive": Field(Boolean(), "Include this node's archive of final items. Default: true.")}),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Settings over REST: what a node was told and by whom, and changing what holds for the whole cluster."""
+"""Routes that show a node's settings and change the cluster-wide ones."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ log = logging.getLogger(__name__)
 MODE = "consensus.mode"
 MEMBERSHIP = "membership.mode"
 RETRY_S = 0.05
-"""Between two tries of a change that another one went before."""
+"""The pause before retrying a change that conflicted with another one."""
 
 Body = dict[str, Any]
 
 
 def _limit_schema(key: str) -> Schema:
-    """What ``config/defaults.yaml`` may say for it."""
+    """The schema of a setting, from its declared bounds."""
     hint = setting_types()[key]
     assert get_origin(hint) is Annotated, f"{key} has no bounds"
     kind, condition = get_args(hint)
@@ -45,9 +45,9 @@ def _limit_schema(key: str) -> Schema:
 
 CHANGE = Object(
     {
-        MODE: Field(Choice(MODES), "How it is decided who leads."),
-        MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "How it is judged who is alive."),
-        # Only the limits there are tell whether another one fits them.
+        MODE: Field(Choice(MODES), "The consensus mode."),
+        MEMBERSHIP: Field(Choice(MEMBERSHIP_MODES), "The failure detection mode."),
+        # Whether a limit is valid depends on the other current limits.
         **{key: Field(_limit_schema(key), "See config/defaults.yaml.", refers=True) for key in LIMIT_OF},
     }
 )
@@ -55,7 +55,7 @@ FORMS = ({"required": [MODE], "maxProperties": 1}, {"required": [MEMBERSHIP], "m
 
 
 async def config(call: Call) -> Reply:
-    """What this node was told and by whom; where the log's value counts, that one."""
+    """Return this node's settings with their origins. Values in the log override local ones."""
     settings = call.node.settings
     found = {
         f"{section}.{name}": {"value": value, "origin": settings.origin(f"{section}.{name}"), "changes": "restart"}
@@ -75,10 +75,12 @@ async def config(call: Call) -> Reply:
 
 
 async def change_config(call: Call) -> Reply:
-    """Change what holds for the whole cluster, through the log."""
+    """Change cluster-wide settings through the log."""
     modes = [name for name in (MODE, MEMBERSHIP) if name in call.body]
     if not call.body or (modes and len(call.body) > 1):
-        raise Problem("invalid_field", f"name {MODE} alone, {MEMBERSHIP} alone, or limits such as queue.items_max")
+        raise Problem(
+            "invalid_field", f"give either {MODE} alone, {MEMBERSHIP} alone, or limits such as queue.items_max"
+        )
     return await (_change_mode(call, modes[0]) if modes else _change_limits(call))
 
 
@@ -101,12 +103,12 @@ async def _change_limits(call: Call) -> Reply:
         raise _in_settings(problem) from None
     if isinstance(outcome, Reply):
         return outcome
-    log.info("limits were changed action=limits_set %s by=%s", call.body, call.principal.name)
+    log.info("changed limits action=limits_set %s by=%s", call.body, call.principal.name)
     return Reply(_answer(outcome.value, None, call.body))
 
 
 def _in_settings(problem: Problem) -> Problem:
-    """The refusal with the names that settings have."""
+    """Replace the internal names of limits in an error with the names of their settings."""
 
     key_of = {limit: key for key, limit in LIMIT_OF.items()}
 
@@ -136,7 +138,7 @@ async def _change_mode(call: Call, name: str) -> Reply:
             continue
         if isinstance(outcome, Reply):
             return outcome
-        log.info("%s was changed action=mode_set mode=%s by=%s", name, mode, call.principal.name)
+        log.info("changed %s action=mode_set mode=%s by=%s", name, mode, call.principal.name)
         return Reply({"status": outcome.value["status"], name: mode})
 
 
@@ -146,18 +148,19 @@ def _mode(call: Call, name: str) -> str:
 
 
 def routes() -> list[Route]:
-    """The rows of settings."""
     example = {"value": "raft", "origin": "log", "changes": "cluster"}
     return [
-        Route("GET", "/admin/config", config, (Role.ADMIN,), "The settings of this node", "admin", is_local=True,
+        Route("GET", "/admin/config", config, (Role.ADMIN,), "Get this node's settings", "admin", is_local=True,
               answers=[Answer(200, "Every setting with its origin; secrets are hidden.",
                               shape({"node_id": TEXT, "settings": {"type": "object"}}),
                               {"node_id": "n1", "settings": {MODE: example}})],
-              doc="`changes` says how: `cluster`: by POST, for all nodes; `restart`: where the node is started."),
-        Route("POST", "/admin/config", change_config, (Role.ADMIN,), "Change settings of the cluster", "admin",
-              answers=[Answer(200, "It is so in the log.", shape({"status": TEXT}),
+              doc="`changes` says how a setting is changed: `cluster` by POST for all nodes, `restart` by restarting "
+                  "the node with a new value."),
+        Route("POST", "/admin/config", change_config, (Role.ADMIN,), "Change cluster-wide settings", "admin",
+              answers=[Answer(200, "The change was committed.", shape({"status": TEXT}),
                               {"status": "set", MODE: "bully"})],
               problems=("conflict", "idempotency_mismatch", "queue_full"), writes=True, body=CHANGE, body_forms=FORMS,
               body_example={MODE: "bully"},
-              doc="A mode alone, or any of the settings that `config/defaults.yaml` calls cluster-wide: all or none."),
+              doc="Give one mode, or any of the settings that `config/defaults.yaml` marks as cluster-wide. The "
+                  "change is atomic."),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""What only an administrator asks of one node."""
+"""Routes that shut down a node, change its log level, and reset the node or the queue."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ log = logging.getLogger(__name__)
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 SHUTDOWN_DELAY_S = 0.05
-"""The answer leaves before the node begins to stop."""
+"""Lets the response go out before the shutdown starts."""
 
 
 async def shutdown(call: Call) -> Reply:
-    """End this node."""
+    """Shut this node down."""
     graceful = call.body.get("graceful", True)
-    log.info("shutdown asked for action=shutdown graceful=%s by=%s", graceful, call.principal.name)
+    log.info("shutdown requested action=shutdown graceful=%s by=%s", graceful, call.principal.name)
     asyncio.get_running_loop().call_later(SHUTDOWN_DELAY_S, lambda: call.node.request_shutdown(graceful=graceful))
     return Reply({"status": "shutting_down", "node_id": call.service.node_id, "graceful": graceful})
 
 
 async def loglevel(call: Call) -> Reply:
-    """How much this node writes to its log; with a body another level, until it ends."""
+    """Return this node's log level. With a body, first change it until the node restarts."""
     package = logging.getLogger("ringraft")
     if call.body:
         package.setLevel(call.body["level"])
@@ -42,35 +42,40 @@ async def loglevel(call: Call) -> Reply:
 
 
 def _process_routes() -> list[Route]:
-    """The rows of administration."""
-    level = Answer(200, "The level.", shape({"node_id": TEXT, "level": TEXT}), {"node_id": "n1", "level": "INFO"})
+    level = Answer(
+        200, "The current log level.", shape({"node_id": TEXT, "level": TEXT}), {"node_id": "n1", "level": "INFO"}
+    )
     return [
-        Route("POST", "/admin/shutdown", shutdown, (Role.ADMIN,), "End this node", "admin", is_local=True,
-              answers=[Answer(200, "It ends.", shape({"status": TEXT, "node_id": TEXT, "graceful": FLAG}),
+        Route("POST", "/admin/shutdown", shutdown, (Role.ADMIN,), "Shut this node down", "admin", is_local=True,
+              answers=[Answer(200, "The node is shutting down.",
+                              shape({"status": TEXT, "node_id": TEXT, "graceful": FLAG}),
                               {"status": "shutting_down", "node_id": "n1", "graceful": True})],
-              body=Object({"graceful": Field(Boolean(), "Drain and hand over first; true when left out.")}),
+              body=Object({"graceful": Field(Boolean(), "Drain and transfer leadership first. Default: true.")}),
               body_example={"graceful": True}),
-        Route("GET", "/admin/loglevel", loglevel, (Role.ADMIN,), "How much this node logs", "admin", is_local=True,
+        Route("GET", "/admin/loglevel", loglevel, (Role.ADMIN,), "Get this node's log level", "admin", is_local=True,
               answers=[level]),
-        Route("POST", "/admin/loglevel", loglevel, (Role.ADMIN,), "Log more or less", "admin", is_local=True,
-              answers=[level], body=Object({"level": Field(Choice(LEVELS), "Until this node ends.", required=True)}),
+        Route("POST", "/admin/loglevel", loglevel, (Role.ADMIN,), "Set this node's log level", "admin", is_local=True,
+              answers=[level],
+              body=Object({"level": Field(Choice(LEVELS), "Applies until the node restarts.", required=True)}),
               body_example={"level": "DEBUG"}),
     ]  # fmt: skip
 
 
 RESET = Object(
     {
-        "scope": Field(Choice(("queue", "node")), "What is to begin anew.", required=True),
-        "confirm": Field(ID, "The cluster's id, as /status shows it: so that the wrong cluster stays.", required=True),
+        "scope": Field(Choice(("queue", "node")), "The part to reset.", required=True),
+        "confirm": Field(
+            ID, "The cluster id from /status. It guards against resetting the wrong cluster.", required=True
+        ),
     }
 )
 
 
 async def reset(call: Call) -> Reply:
-    """Cancel all work, or empty this node's directory and end it."""
+    """Cancel all work, or shut this node down and empty its data directory."""
     confirm, cluster_id = call.body["confirm"], call.node.identity.cluster_id
     if confirm != cluster_id:
-        raise Problem("conflict", f"confirm is {confirm}, and this cluster is {cluster_id}: nothing was done")
+        raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
     return await _reset_queue(call) if call.body["scope"] == "queue" else await _reset_node(call)
 
 
@@ -79,7 +84,7 @@ async def _reset_queue(call: Call) -> Reply:
         return await forward_to_cluster(call, Forwarded("POST", "/admin/reset", {}, call.body))
     count, after_seq = 0, -1
     while True:
-        # A stretch at a time. Each is one entry, and a repeat of the whole finds less to do.
+        # Each log entry cancels one range of items. A retry of the whole request finds fewer to cancel.
         forwarded = Forwarded("POST", "/admin/reset", {}, call.body)
         outcome = await submit(call, Command(ResetQueue(after_seq)), forwarded)
         if isinstance(outcome, Reply):
@@ -91,13 +96,15 @@ async def _reset_queue(call: Call) -> Reply:
 
 
 async def _reset_node(call: Call) -> Reply:
-    """Only where nothing is lost that nobody else has, and the cluster goes on meanwhile."""
+    """Reset this node, unless it holds the only copy of some data or the cluster needs it for a quorum."""
     node = call.node
     faults = [*_voter_faults(call), *_worker_faults(node)]
     if faults:
-        raise Problem("conflict", f"{call.service.node_id} keeps its directory: {'; '.join(faults)}")
+        raise Problem("conflict", f"{call.service.node_id} was not reset: {'; '.join(faults)}")
     await node.reset_at_start()
-    log.warning("this node ends and empties its directory at its next start action=reset by=%s", call.principal.name)
+    log.warning(
+        "shutting down; the data directory will be emptied at the next start action=reset by=%s", call.principal.name
+    )
     node.request_shutdown(graceful=True)
     return Reply({"status": "reset", "scope": "node", "count": 0})
 
@@ -109,10 +116,10 @@ def _voter_faults(call: Call) -> list[str]:
     others = reached_voters(status, call.node.membership.members()) - {status.node_id}
     voters = voter_ids(status)
     if status.standing == "member" and (not status.has_quorum or 2 * len(others) <= len(voters)):
-        message = f"{len(others)} of the {len(voters)} voters would be left, which is no majority"
+        message = f"{len(others)} of the {len(voters)} voters would be left, which is not a majority"
         faults.append(f"without it {message}")
     if call.node.local_adds is not None and len(call.node.local_adds):
-        faults.append("it keeps adds that no majority has taken yet (/work/local)")
+        faults.append("it has offline adds that are not submitted yet (/work/local)")
     return faults
 
 
@@ -122,26 +129,26 @@ def _worker_faults(node: Any) -> list[str]:
     reported = node.worker.status()
     faults = []
     if reported["running"]:
-        faults.append(f"it runs {len(reported['running'])} items: drain it first")
+        faults.append(f"it is running {len(reported['running'])} items: drain it first")
     if reported["spooled"]:
-        faults.append(f"{reported['spooled']} results are not handed in")
+        faults.append(f"{reported['spooled']} results are not delivered yet")
     return faults
 
 
 def _reset_routes() -> list[Route]:
-    """The row of resetting."""
     done = shape({"status": word("reset"), "scope": TEXT, "count": COUNT})
     return [
-        Route("POST", "/admin/reset", reset, (Role.ADMIN,), "Begin anew", "admin", is_local=True, writes=True,
+        Route("POST", "/admin/reset", reset, (Role.ADMIN,), "Reset the queue or this node", "admin", is_local=True,
+              writes=True,
               body=RESET, problems=("conflict",),
-              answers=[Answer(200, "`count`: items cancelled.", done,
+              answers=[Answer(200, "`count` is the number of items cancelled.", done,
                               {"status": "reset", "scope": "queue", "count": 3})],
               body_example={"scope": "queue", "confirm": "c-1f2e3d4c5b6a7980"},
-              doc="`queue`: every item that is not final is cancelled, through the log; what is final stays for its "
-                  "retention. `node`: this node ends, and at its next start empties its directory of log, snapshots "
-                  "and archive; it keeps its name and files, and comes back as a learner. Refused with `conflict` "
-                  "unless `confirm` is the cluster's id, a majority of the voters is left without it, and nothing is "
-                  "lost that only this node has."),
+              doc="`queue` cancels every item that is not final; final items stay for their retention time. `node` "
+                  "shuts this node down. At its next start it deletes its log, snapshots and archive, keeps its id "
+                  "and files, and rejoins as a learner. The request fails with `conflict` if `confirm` is not the "
+                  "cluster id, if the other voters are not a majority, or if this node holds the only copy of some "
+                  "data."),
     ]  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Tokens: credentials that an administrator makes, lists and revokes."""
+"""Routes that create, list and revoke API tokens."""
 
 from __future__ import annotations
 
@@ -30,14 +30,17 @@ Body = dict[str, Any]
 TOKEN_ID = String(32, 1, r"^[A-Za-z0-9][A-Za-z0-9.-]*$", "an id without underscores")
 CREATE = Object(
     {
-        "role": Field(Choice(ROLES), "What it opens.", required=True),
-        "node_id": Field(NODE_ID, "For `worker`, and needed there: the node that it speaks for, and no other."),
+        "role": Field(Choice(ROLES), "The token's role.", required=True),
+        "node_id": Field(NODE_ID, "The only node that the token may act for. Required for the role `worker`, and not "
+                                  "allowed otherwise."),
         "name": Field(String(NAME_CHARS_MAX, 1, r"^[ -~]+$", "printable characters"),
-                      "What it is for. Tokens of one role and name are one principal, so a new one can take over."),
-        "expires_in_s": Field(Number(0, EXPIRES_S_MAX, above=True), "It never expires when left out."),
-        "token_id": Field(TOKEN_ID, "Of a token that was made elsewhere; with `sha256`."),
+                      "The token's purpose. Tokens with the same role and name are one principal, so a new one can "
+                      "replace an old one."),
+        "expires_in_s": Field(Number(0, EXPIRES_S_MAX, above=True), "Default: the token never expires."),
+        "token_id": Field(TOKEN_ID, "The id of a token that the client generated. Requires `sha256`."),
         "sha256": Field(String(64, 64, r"^[0-9a-f]{64}$", "64 hexadecimal digits"),
-                        "Of a token `rrt_ID_…` that was made elsewhere: then nobody but its maker ever has it."),
+                        "The hash of a token `rrt_ID_…` that the client generated. The cluster then never sees the "
+                        "token at creation."),
     }
 )  # fmt: skip
 _BY_ROLE: tuple[Body, ...] = (
@@ -56,8 +59,8 @@ FORMS = tuple(
     for whose in _BY_ROLE
     for made in _BY_ORIGIN
 )
-"""A worker's token names its node, no other does; a token is made here or elsewhere."""
-REVOKE = Object({"token_id": Field(TOKEN_ID, "As the list shows it.", required=True)})
+"""Only a worker token has a node id. A token is generated either by the server or by the client."""
+REVOKE = Object({"token_id": Field(TOKEN_ID, "The id from the token list.", required=True)})
 
 
 def _create(body: Body, principal: Principal) -> Op:
@@ -82,12 +85,12 @@ REVOKED = Verb("tokens/revoke", Role.ADMIN, True, False, Checker(REVOKE), _revok
 
 
 async def create(call: Call) -> Reply:
-    """Make a token, or take note of one that was made elsewhere."""
+    """Generate a token, or register one that the client generated."""
     if call.service.credentials.is_open:
-        raise Problem("conflict", "this cluster has no secret, so it asks for no token: set auth.secret_file first")
+        raise Problem("conflict", "this cluster has no secret, so it does not use tokens: set auth.secret_file first")
     asked = call.body
     if ("token_id" in asked) != ("sha256" in asked):
-        raise Problem("invalid_field", "token_id and sha256 belong together: give both, or neither to have one made")
+        raise Problem("invalid_field", "give both token_id and sha256, or neither to have a token generated")
     token = None
     if "sha256" in asked:
         body = asked
@@ -95,7 +98,7 @@ async def create(call: Call) -> Reply:
         token_id = secrets.token_hex(TOKEN_ID_BYTES)
         token = make_token(token_id)
         body = {**asked, "token_id": token_id, "sha256": digest_of(token).hex()}
-    # A repeat asks for the same, however its token was made.
+    # A retry is the same request even though it generates another token.
     keyed = {name: value for name, value in asked.items() if name not in ("token_id", "sha256")}
     command = call.command(CREATED, _create(body, call.principal), keyed)
     outcome = await submit(call, command, Forwarded("POST", "/admin/tokens", {}, body), CREATED)
@@ -112,9 +115,9 @@ async def create(call: Call) -> Reply:
             "sha256": value["sha256"].hex(),
             "role": asked["role"],
             "node_id": asked.get("node_id"),
-            "expires_at": None if expires_at is None else rfc3339(expires_at),
+            "expires_at": rfc3339(expires_at),
         }
-    # A repeat is told of the first one, and what was told once is told to nobody again.
+    # A retry gets the first token's id, but never the token itself.
     is_first = fields["sha256"] == body["sha256"]
     if not is_first and token is None and not call.is_forwarded:
         raise Problem("idempotency_mismatch", "the key was used for another token: use a new one")
@@ -123,14 +126,14 @@ async def create(call: Call) -> Reply:
 
 
 async def revoke(call: Call) -> Reply:
-    """End a token on every node."""
+    """Revoke a token on every node."""
     forwarded = Forwarded("POST", "/admin/tokens/revoke", {}, call.body)
     outcome = await submit(call, call.command(REVOKED, _revoke(call.body, call.principal)), forwarded, REVOKED)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
 async def tokens(call: Call) -> Reply:
-    """A page of the tokens, by id."""
+    """Return a page of tokens, sorted by id."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     stored = call.node.replica.machine.tables.tokens
     found = nsmallest(limit + 1, (one for one in stored if cursor is None or one > cursor))
@@ -145,14 +148,13 @@ def _view(call: Call, one: TokenRecord) -> Body:
         "node_id": one.node_id or None,
         "name": one.name or None,
         "created_at": rfc3339(one.created_wall_ms),
-        "expires_at": None if one.expires_wall_ms is None else rfc3339(one.expires_wall_ms),
+        "expires_at": rfc3339(one.expires_wall_ms),
         "is_expired": is_over(one, call.service.wall_ms()),
         "by": one.by,
     }
 
 
 def routes() -> list[Route]:
-    """The rows of tokens."""
     created = {"token_id": TEXT, "token": TEXT_OR_NULL, "sha256": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL,
                "expires_at": TEXT_OR_NULL}  # fmt: skip
     row = {"token_id": TEXT, "role": word(*ROLES), "node_id": TEXT_OR_NULL, "name": TEXT_OR_NULL, "created_at": TEXT,
@@ -160,21 +162,23 @@ def routes() -> list[Route]:
     example = {"token_id": "4c1f09ab77", "role": "worker", "node_id": "w1", "name": None, "created_at": AT,
                "expires_at": None, "is_expired": False, "by": "admin"}  # fmt: skip
     return [
-        Route("GET", "/admin/tokens", tokens, (Role.ADMIN,), "The tokens there are", "admin",
-              answers=[Answer(200, "A page, by id; nobody can read a token itself.", page(shape(row)),
+        Route("GET", "/admin/tokens", tokens, (Role.ADMIN,), "List tokens", "admin",
+              answers=[Answer(200, "A page, sorted by id. The tokens themselves cannot be read.", page(shape(row)),
                               {"items": [example], "next_cursor": None})],
               query=PAGING, consistency=Consistency.STALE),
-        Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Make a token", "admin", writes=True, body=CREATE,
+        Route("POST", "/admin/tokens", create, (Role.ADMIN,), "Create a token", "admin", writes=True, body=CREATE,
               body_forms=FORMS,
-              answers=[Answer(200, "It is valid on every node. `token` is told this once, and null for a repeat.",
+              answers=[Answer(200, "The token is valid on every node. `token` is returned only once, and is null for "
+                                   "a retry.",
                               shape(created), {"token_id": "4c1f09ab77", "token": "rrt_4c1f09ab77_…",
                                                "sha256": "0" * 64,
                                                "role": "worker",
                                                "node_id": "w1", "expires_at": None})],
               problems=("conflict", "idempotency_mismatch", "queue_full"),
               body_example={"role": "worker", "node_id": "w1", "expires_in_s": 2_592_000}),
-        Route("POST", "/admin/tokens/revoke", revoke, (Role.ADMIN,), "End a token", "admin", writes=True, body=REVOKE,
-              answers=[Answer(200, "No node takes it any more.", shape({"status": word("revoked"), "token_id": TEXT}),
+        Route("POST", "/admin/tokens/revoke", revoke, (Role.ADMIN,), "Revoke a token", "admin", writes=True,
+              body=REVOKE,
+              answers=[Answer(200, "The token is revoked.", shape({"status": word("revoked"), "token_id": TEXT}),
                               {"status": "revoked", "token_id": "4c1f09ab77"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), body_example={"token_id": "4c1f09ab77"}),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""The dashboard's files, served as they are, and who it speaks for."""
+"""Serves the dashboard's static files and ``/whoami``."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ POLICY = "; ".join(
         "form-action 'none'",
         "frame-ancestors 'none'",
         "object-src 'none'",
-        # What the network says is inserted as text; the browser refuses a place that would take it as HTML.
+        # Data from the API is inserted as text. The browser rejects any assignment that would parse it as HTML.
         "require-trusted-types-for 'script'",
         "trusted-types 'none'",
     )
@@ -36,13 +36,13 @@ HEADERS = {
     "Content-Security-Policy": POLICY,
     "Referrer-Policy": "no-referrer",
     "X-Frame-Options": "DENY",
-    # Asked for again each time, so that a page never mixes two versions; unchanged files are not sent again.
+    # Revalidated on each load, so that a page never mixes two versions. Unchanged files get 304.
     "Cache-Control": "no-cache",
 }
 
 
 async def whoami(call: Call) -> Reply:
-    """Whom the credential belongs to, so that a page offers only what its role allows."""
+    """Return the credential's principal, so that the dashboard offers only what its role allows."""
     principal = call.principal
     includes = sorted(INCLUDES[principal.role] - {Role.OPEN})
     return Reply({"name": principal.name, "role": principal.role, "node_id": principal.node_id, "includes": includes})
@@ -63,7 +63,7 @@ def _serve(file: Traversable) -> Handler:
 
 
 def routes() -> list[Route]:
-    """A row for every file, so that a path that names none is no route; and whoami."""
+    """One route per static file, so that any other path is a 404, and ``/whoami``."""
     open_to_all = (Role.OPEN,)
     found = sorted((file for file in (files("ringraft") / "web").iterdir()), key=lambda file: file.name)
     page = next(file for file in found if file.name == PAGE)
@@ -76,9 +76,9 @@ def routes() -> list[Route]:
     roles = word(*Role)
     table += [
         Route("GET", "/", _serve(page), open_to_all, "The dashboard", "health", is_local=True,
-              answers=[Answer(200, "A page.", TEXT, "<!doctype html>", "text/html")]),
-        Route("GET", "/whoami", whoami, (Role.READER,), "Whom the credential belongs to", "health", is_local=True,
-              answers=[Answer(200, "`includes`: the roles it may act in.",
+              answers=[Answer(200, "A page.", TEXT, "The HTML page.", "text/html")]),
+        Route("GET", "/whoami", whoami, (Role.READER,), "Get the caller's identity", "health", is_local=True,
+              answers=[Answer(200, "`includes` lists the roles that the caller has.",
                               shape({"name": TEXT, "role": roles, "node_id": TEXT_OR_NULL, "includes": listed(roles)}),
                               example)]),
     ]  # fmt: skip

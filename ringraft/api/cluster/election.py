@@ -1,4 +1,4 @@
-"""Who leads, and asking for a change."""
+"""Routes that show the leader, start an election and transfer leadership."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ REASON_DEFAULT = "external_request"
 
 
 async def election_status(call: Call) -> Reply:
-    """Who leads, who could, and how it came to that."""
+    """Return the leader, the candidates and the recent elections."""
     status = call.service.status()
     rows = voters(call)
     ranked = sorted(rows, key=lambda row: (row["priority"] or 0, row["node_id"].lower()), reverse=True)
@@ -56,27 +56,29 @@ async def election_status(call: Call) -> Reply:
 
 
 async def vote(call: Call) -> Reply:
-    """This voter's grant for a candidate."""
+    """Grant the leader lease to a candidate."""
     reported = await ask_leader_lease(call, "request")
     if not reported["granted"]:
         raise Problem(
-            "lease_held", f"{reported['holder'] or 'nobody else'} has this voter's grant", members=dict(reported)
+            "lease_held",
+            f"this voter has granted the lease to {reported['holder'] or 'nobody else'}",
+            members=dict(reported),
         )
     return Reply(reported)
 
 
 async def coordinator(call: Call) -> Reply:
-    """Another says that it holds the lease."""
+    """Handle another voter's announcement that it holds the lease."""
     return Reply(leader_lease(call).announced(call.body))
 
 
 async def heartbeat(call: Call) -> Reply:
-    """Another says that it is there."""
+    """Handle another voter's heartbeat."""
     return Reply(leader_lease(call).greeted(call.body))
 
 
 async def election_start(call: Call) -> Reply:
-    """Another leader, please: a transfer, or a campaign when nobody leads."""
+    """Change the leader: transfer leadership, or start an election if there is no leader."""
     service = call.service
     reason = call.body.get("reason") or REASON_DEFAULT
     status = service.status()
@@ -86,28 +88,30 @@ async def election_start(call: Call) -> Reply:
         if without.code == "no_quorum":
             raise Problem("conflict", f"an election cannot succeed now: {without.detail}")
         call.node.consensus.campaign(reason)
-        log.info("election asked for action=election_start kind=campaign by=%s", call.principal.name)
+        log.info("election requested action=election_start kind=campaign by=%s", call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
     if leader == service.node_id:
         try:
             following = await call.node.consensus.transfer(None, deadline_s=call.left_s())
         except NotLeader:
-            raise Problem("conflict", "leadership changed meanwhile") from None
+            raise Problem("conflict", "the leader changed during the request") from None
         except (Unavailable, Indeterminate) as error:
             raise Problem("conflict", f"leadership stays at {leader}: {error}") from None
-        log.info("election asked for action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
+        log.info("election requested action=election_start kind=transfer to=%s by=%s", following, call.principal.name)
         return Reply({"started": True, "reason": reason}, 202)
     url = service.leader_url(leader)
     if call.is_forwarded or url is None:
-        raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile")
+        raise Problem("conflict", f"the leader changed to {leader} during the request")
     try:
         return await forward_to_node(call, leader, url, Forwarded("POST", "/election/start", {}, call.body))
     except (NotSent, NoAnswer):
-        raise Problem("conflict", f"the leader {leader} did not answer; an election starts by itself") from None
+        raise Problem(
+            "conflict", f"the leader {leader} did not respond; an election will start automatically"
+        ) from None
 
 
 async def election_transfer(call: Call) -> Reply:
-    """Hand leadership to one voter; answered when it leads."""
+    """Transfer leadership to a voter, and respond once that voter leads."""
     service, to = call.service, call.body["to"]
     to = next((voter for voter in voter_ids(service.status()) if voter.lower() == to.lower()), to)
     while (leader := service.status().acting_leader_id) is None:
@@ -115,7 +119,7 @@ async def election_transfer(call: Call) -> Reply:
             raise service.no_leader()
         await service.leaders.wait(call.left_s(), since=service.leaders.changes)
     if call.node.replica.is_drained(to):
-        raise Problem("conflict", f"{to} is drained and would hand leadership on: undrain it first")
+        raise Problem("conflict", f"{to} is drained and would transfer leadership again: undrain it first")
     if leader == to:
         return Reply({"leader_id": leader, "term": service.status().epoch.number})
     if leader != service.node_id:
@@ -123,40 +127,40 @@ async def election_transfer(call: Call) -> Reply:
     try:
         following = await call.node.consensus.transfer(to, deadline_s=call.left_s())
     except NotLeader:
-        raise Problem("conflict", "leadership changed meanwhile: ask again") from None
+        raise Problem("conflict", "the leader changed during the request; retry") from None
     except Unavailable as error:
         raise Problem("conflict", str(error)) from None
     except Indeterminate as error:
-        raise Problem("commit_unknown", f"{error}; GET /election/status says who leads") from None
-    log.info("leadership handed over action=election_transfer to=%s by=%s", following, call.principal.name)
+        raise Problem("commit_unknown", f"{error}; GET /election/status shows the leader") from None
+    log.info("transferred leadership action=election_transfer to=%s by=%s", following, call.principal.name)
     return Reply({"leader_id": following, "term": service.status().epoch.number})
 
 
 async def _transfer_by(call: Call, leader: str) -> Reply:
-    """Have the leader hand over."""
+    """Forward the transfer request to the leader."""
     url = call.service.leader_url(leader)
     if call.is_forwarded or url is None:
-        raise Problem("conflict", f"{leader} leads, and leadership changed meanwhile: ask again")
+        raise Problem("conflict", f"the leader changed to {leader} during the request; retry")
     try:
         return await forward_to_node(call, leader, url, Forwarded("POST", "/election/transfer", {}, call.body))
     except NotSent as error:
-        raise Problem("conflict", f"the leader {leader} takes no request now: {error}") from None
+        raise Problem("conflict", f"the leader {leader} did not accept the request: {error}") from None
     except NoAnswer:
-        message = f"the leader {leader} did not answer; GET /election/status says who leads"
+        message = f"the leader {leader} did not respond; GET /election/status shows the leader"
         raise Problem("commit_unknown", message) from None
 
 
 def _lease_routes() -> list[Route]:
-    """The rows of elections by leases. Voters use the log's links for the same."""
+    """The HTTP form of the lease election. Voters themselves send these messages over the Raft transport."""
     reported = shape({"node_id": TEXT, "priority": COUNT, "epoch": responses.COUNT_OR_NULL, "leader_id": TEXT_OR_NULL},
                  optional={"accepted": FLAG})  # fmt: skip
     contacts = {"node_id": "n1", "priority": 0, "epoch": None, "leader_id": "n2"}
     grant = shape({"granted": FLAG, "holder": TEXT, "epoch": COUNT, "expires_in_s": NUMBER, "voter_id": TEXT})
     granted = {"granted": True, "holder": "n2", "epoch": 4, "expires_in_s": 10.0, "voter_id": "n1"}
     sender = Field(NODE_ID, "The sender.", required=True)
-    own = {"priority": Field(Integer(0, PRIORITY_MAX), "Of the sender.", required=True)}
-    epoch = Field(Integer(1, EPOCH_MAX), "Of its lease.", required=True)
-    ttl_s = Field(Number(0.1, TTL_S_MAX), "For how long.", required=True)
+    own = {"priority": Field(Integer(0, PRIORITY_MAX), "The sender's priority.", required=True)}
+    epoch = Field(Integer(1, EPOCH_MAX), "The epoch of the sender's lease.", required=True)
+    ttl_s = Field(Number(0.1, TTL_S_MAX), "The lease duration.", required=True)
 
     def row(name: str, handler: Any, summary: str, fields: dict[str, Field], answer: Answer) -> Route:
         return Route("POST", f"/election/{name}", handler, (Role.PEER,), summary, "election", answers=[answer],
@@ -164,18 +168,18 @@ def _lease_routes() -> list[Route]:
                      body_example={field: EXAMPLES[field] for field in fields})  # fmt: skip
 
     return [
-        row("vote", vote, "Ask a voter for the leader's lease", {"holder": sender, **own, "ttl_s": ttl_s},
-            Answer(200, "Granted.", grant, granted)),
-        row("coordinator", coordinator, "Say that one holds the leader's lease",
+        row("vote", vote, "Request the leader lease from a voter", {"holder": sender, **own, "ttl_s": ttl_s},
+            Answer(200, "The lease was granted.", grant, granted)),
+        row("coordinator", coordinator, "Announce holding the leader lease",
             {"holder": sender, **own, "epoch": epoch},
-            Answer(200, "Heard; `accepted` false: a newer epoch is known.", reported, {"accepted": True, **contacts})),
-        row("heartbeat", heartbeat, "Say that one is there", {"node_id": sender, **own},
-            Answer(200, "What this voter says in turn.", reported, contacts)),
+            Answer(200, "`accepted` is false if this voter knows a newer epoch.", reported,
+                   {"accepted": True, **contacts})),
+        row("heartbeat", heartbeat, "Send a voter's heartbeat", {"node_id": sender, **own},
+            Answer(200, "This voter's own state.", reported, contacts)),
     ]  # fmt: skip
 
 
 def routes() -> list[Route]:
-    """The rows of elections."""
     voter = shape(
         {
             "node_id": TEXT,
@@ -213,15 +217,18 @@ def routes() -> list[Route]:
     }
     return [
         *_lease_routes(),
-        Route("GET", "/election/status", election_status, (Role.READER,), "Who leads and who could", "election",
-              answers=[Answer(200, "The view.", status, example)], consistency=Consistency.LINEARIZABLE),
-        Route("POST", "/election/start", election_start, (Role.ADMIN,), "Ask for another leader", "election",
-              answers=[Answer(202, "It is under way.", shape({"started": FLAG, "reason": TEXT}),
+        Route("GET", "/election/status", election_status, (Role.READER,), "Get the leader and the candidates",
+              "election",
+              answers=[Answer(200, "The election status.", status, example)], consistency=Consistency.LINEARIZABLE),
+        Route("POST", "/election/start", election_start, (Role.ADMIN,), "Change the leader", "election",
+              answers=[Answer(202, "The election or transfer has started.", shape({"started": FLAG, "reason": TEXT}),
                               {"started": True, "reason": REASON_DEFAULT})],
-              problems=("conflict",), body=Object({"reason": Field(String(REASON_CHARS_MAX), "For the log.")}),
+              problems=("conflict",),
+              body=Object({"reason": Field(String(REASON_CHARS_MAX), "A note for the node's log.")}),
               body_required=False, body_example={"reason": "maintenance"}, writes=True),
-        Route("POST", "/election/transfer", election_transfer, (Role.ADMIN,), "Hand leadership to a voter", "election",
-              answers=[Answer(200, "It leads.", shape({"leader_id": TEXT, "term": COUNT}),
+        Route("POST", "/election/transfer", election_transfer, (Role.ADMIN,), "Transfer leadership to a voter",
+              "election",
+              answers=[Answer(200, "The voter is now the leader.", shape({"leader_id": TEXT, "term": COUNT}),
                               {"leader_id": "n2", "term": 4})],
               problems=("conflict",), body=Object({"to": Field(NODE_ID, "A voter.", required=True)}),
               body_example={"to": "n2"}, writes=True),

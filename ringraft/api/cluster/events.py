@@ -1,4 +1,4 @@
-"""What happened, from the log: as pages, long polls and server-sent events."""
+"""Serves the log's events as pages, long polls and server-sent events."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Any
 
 from aiohttp import web
 
-from ringraft.api.server import rfc3339
 from ringraft.api.server.bodies import WAIT_S_MAX
 from ringraft.api.server.query import PAGE_DEFAULT, PAGE_MAX
 from ringraft.api.server.responses import COUNT, EVENT_EXAMPLE, FLAG, TEXT, listed, ref, shape
@@ -18,21 +17,22 @@ from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.schema import ID, Array, Boolean, Fault, Field, Integer, Number
 from ringraft.replica.events import EventPage
 from ringraft.state.model import Event
+from ringraft.state.view import rfc3339
 
 SSE_TYPE = "text/event-stream"
 KEEPALIVE_S = 15.0
 POLL_S = 1.0
-"""How soon a reader without news notices that this node stops."""
+"""How soon an idle stream notices that this node is shutting down."""
 
 WITHOUT_MAX = 16
-"""Words that one reader may leave out."""
+"""The maximum number of prefixes in ``without``."""
 
 READERS_MAX = 1024
-"""Event streams of one node."""
+"""The maximum number of event streams per node."""
 
 
 async def events(call: Call) -> Reply | web.StreamResponse:
-    """A page; with ``Accept: text/event-stream`` what happens from now on."""
+    """Return a page of events, or stream them with ``Accept: text/event-stream``."""
     if SSE_TYPE in call.request.headers.get("Accept", ""):
         return await _stream(call)
     ring = call.node.replica.events
@@ -55,7 +55,7 @@ def event_view(event: Event) -> dict[str, Any]:
         "seq": event.seq,
         "index": event.index,
         "type": str(event.type),
-        "at": rfc3339.text(event.at_wall_ms),
+        "at": rfc3339(event.at_wall_ms),
         "data": event.data,
     }
 
@@ -64,7 +64,7 @@ async def _stream(call: Call) -> web.StreamResponse:
     service, ring, loop = call.service, call.node.replica.events, asyncio.get_running_loop()
     seq = _resumed_at(call)
     if service.event_readers >= READERS_MAX:
-        raise Problem("rate_limited", f"{READERS_MAX} readers follow the events of this node already")
+        raise Problem("rate_limited", f"this node already has {READERS_MAX} event streams")
     response = web.StreamResponse(headers={"Content-Type": SSE_TYPE, "Cache-Control": "no-store"})
     await response.prepare(call.request)
     service.event_readers += 1
@@ -80,7 +80,7 @@ async def _stream(call: Call) -> web.StreamResponse:
                 written_s = loop.time()
                 await response.write(b"".join(map(_as_sse, wanted)))
             elif loop.time() - written_s >= KEEPALIVE_S:
-                # Also while much happens that this reader left out: a silent stream counts as a dead one.
+                # Also sent while all events are filtered out, because clients treat a silent stream as dead.
                 written_s = loop.time()
                 await response.write(b": still here\n\n")
             if not found.events:
@@ -107,29 +107,28 @@ def _as_sse(event: Event) -> bytes:
 
 
 def routes() -> list[Route]:
-    """The row of the events."""
     return [
         Route(
-            "GET", "/events", events, (Role.READER,), "What happened", "events",
+            "GET", "/events", events, (Role.READER,), "List or stream events", "events",
             answers=[
                 Answer(
-                    200, "A page; `next` is what to ask `since` with.",
+                    200, "A page. Pass `next` as `since` to continue.",
                     shape({"items": listed(ref("Event")), "next": COUNT}, optional={"lost": FLAG}),
                     {"items": [EVENT_EXAMPLE], "next": EVENT_EXAMPLE["seq"], "lost": False},
                 ),
-                Answer(200, "What happens from now on.", TEXT, f"id: {EVENT_EXAMPLE['seq']}\nevent: WORK_ADDED\n"
-                       "data: {}\n\n", SSE_TYPE),
+                Answer(200, "What happens from now on.", TEXT, "A stream of new events.", SSE_TYPE),
             ],
             problems=("rate_limited",),
             query={
-                "since": Field(Integer(), "Only events with a higher number; all that are kept when left out."),
-                "limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
+                "since": Field(Integer(),
+                               "Return only events with a higher sequence number. Default: all retained events."),
+                "limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
                 "newest": Field(Boolean(), "Return the last page instead of the first."),
                 "without": Field(
                     Array(ID, WITHOUT_MAX, 1),
-                    "Leave out the types that begin with one of these words (`WORK,LOCK`); `next` counts them all.",
+                    "Omit event types with one of these prefixes (`WORK,LOCK`). `next` still counts them.",
                 ),
-                "wait_s": Field(Number(0, WAIT_S_MAX), "How long to wait for one.", refers=True),
+                "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for an event.", refers=True),
             },
             consistency=Consistency.STALE,
         )

@@ -1,4 +1,4 @@
-"""Soft state that nodes whisper to each other. Nobody leads, votes or loses a lease by it."""
+"""Routes of gossip and of the SWIM failure detector. Gossip never affects leadership, votes or leases."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from ringraft.membership.base import MemberState
 
 
 async def exchange(call: Call) -> Reply:
-    """Take what another node says, and answer with what it lacks.
+    """Merge another node's gossip and return the entries that it lacks.
 
-    A worker's credential speaks for that node only; a peer's may pass on what others said.
+    A worker token may send only its own node's entry. A peer may relay the entries of other nodes.
     """
     call.principal.check_node(call.body["sender"])
     try:
@@ -25,17 +25,16 @@ async def exchange(call: Call) -> Reply:
         raise Problem("invalid_field", str(error)) from None
     own = call.node.identity.cluster_id
     if message.cluster_id is not None and own is not None and message.cluster_id != own:
-        raise Problem("conflict", f"{message.sender} is of cluster {message.cluster_id}, this is {own}")
+        raise Problem("conflict", f"{message.sender} belongs to cluster {message.cluster_id}, not {own}")
     return Reply(call.node.gossip.receive(message, relays=call.principal.role is not Role.WORKER))
 
 
 async def peers(call: Call) -> Reply:
-    """Whose words are known here, how old they are, and which promoted models those nodes have."""
+    """Return the nodes known through gossip, with the age of their entries and their promoted models."""
     return Reply({"items": call.node.gossip.peers()})
 
 
 def _gossip_routes() -> list[Route]:
-    """The rows of gossip."""
     held = shape({"config": TEXT, "version": COUNT, "sha256": TEXT})
     row = shape({"node_id": TEXT, "incarnation": COUNT, "sequence": COUNT, "age_s": NUMBER, "models": listed(held)})
     row_example = {"node_id": "w1", "incarnation": 3, "sequence": 12, "age_s": 4.2,
@@ -51,11 +50,13 @@ def _gossip_routes() -> list[Route]:
     )
     example = {"cluster_id": "c-1f2e3d4c5b6a7980", "sender": "n1", "incarnation": 3, "want": ["w1"]}
     return [
-        Route("POST", "/gossip", exchange, (Role.PEER, Role.WORKER), "Exchange soft state", "nodes",
-              answers=[Answer(200, "What the sender lacks, and what it is asked for.", answer, example)],
+        Route("POST", "/gossip", exchange, (Role.PEER, Role.WORKER), "Exchange gossip", "nodes",
+              answers=[Answer(200, "The entries that the sender lacks, and those that it should send.", answer,
+                              example)],
               problems=("conflict",), body=MESSAGE, is_local=True,
               body_example={"sender": "w1", "incarnation": 3, "versions": {"w1": [3, 12]}}),
-        Route("GET", "/gossip/peers", peers, (Role.READER,), "Whose soft state is known here", "nodes", is_local=True,
+        Route("GET", "/gossip/peers", peers, (Role.READER,), "List the nodes known through gossip", "nodes",
+              is_local=True,
               answers=[Answer(200, "Sorted by id.", shape({"items": listed(row)}), {"items": [row_example]})]),
     ]  # fmt: skip
 
@@ -64,7 +65,7 @@ STATES = tuple(state.value for state in MemberState)
 
 
 async def swim_status(call: Call) -> Reply:
-    """Whether SWIM runs here, and how it fares."""
+    """Return whether SWIM runs on this node, and its counters."""
     detection = call.node.detection
     swim = detection.swim
     counts = Counter(one.state.value for one in swim.sightings.all().values()) if swim is not None else Counter()
@@ -80,7 +81,7 @@ async def swim_status(call: Call) -> Reply:
 
 
 async def swim_members(call: Call) -> Reply:
-    """Every node that SWIM met, without this one."""
+    """Return the other nodes that SWIM knows."""
     swim = call.node.detection.swim
     sightings = swim.sightings.all().values() if swim is not None else ()
     now_s = call.node.clock.monotonic_s()
@@ -101,7 +102,7 @@ async def swim_members(call: Call) -> Reply:
 
 
 def _swim_routes() -> list[Route]:
-    """The rows of SWIM; in the mode ``http`` they say that there is none."""
+    """In the membership mode ``http`` these routes report that SWIM is disabled."""
     counts = {"alive": 4, "suspect": 0, "dead": 1, "left": 0}
     row = shape(
         {
@@ -150,10 +151,10 @@ def _swim_routes() -> list[Route]:
     }
     listing = shape({"items": listed(row), "next_cursor": TEXT_OR_NULL})
     return [
-        Route("GET", "/swim/status", swim_status, (Role.READER,), "How SWIM fares here", "membership",
-              answers=[Answer(200, "Counters are the protocol's own.", overview, reported)], is_local=True),
-        Route("GET", "/swim/members", swim_members, (Role.READER,), "Whom SWIM met", "membership",
-              answers=[Answer(200, "Sorted by id, whole.", listing, {"items": [example], "next_cursor": None})],
+        Route("GET", "/swim/status", swim_status, (Role.READER,), "Get this node's SWIM status", "membership",
+              answers=[Answer(200, "The status and the protocol's counters.", overview, reported)], is_local=True),
+        Route("GET", "/swim/members", swim_members, (Role.READER,), "List the nodes known to SWIM", "membership",
+              answers=[Answer(200, "All nodes, sorted by id.", listing, {"items": [example], "next_cursor": None})],
               is_local=True),
     ]  # fmt: skip
 

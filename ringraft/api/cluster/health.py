@@ -1,4 +1,4 @@
-"""Whether this node and the cluster are well: nothing here waits for anything."""
+"""Health and status routes. They never wait for another node."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ from ringraft.settings.tree import NodeEntry
 from ringraft.state.view import rfc3339
 
 SLICE_MS = 4
-"""How long the state is hashed at a time."""
+"""The time slice for hashing the state."""
 
 DISK_PERCENT_MAX = 95.0
-"""Above this a node counts as degraded: snapshots and the archive need room."""
+"""Above this disk usage a node is degraded, because snapshots and the archive need space."""
 
 READY = frozenset({"process", "log", "leader", "quorum", "voter", "cluster"})
-"""What has to be well before requests should come here."""
+"""The checks that ``/readyz`` requires."""
 
 Check = tuple[str, bool, str]
 
 
 def checks(call: Call) -> list[Check]:
-    """What is looked at: (name, ok, what was seen), the vital ones first."""
+    """Run the health checks. Returns (name, ok, detail) for each, the most vital first."""
     out: list[Check] = []
     service = call.service
     is_up = not service.stopping.is_set()
@@ -56,7 +56,9 @@ def checks(call: Call) -> list[Check]:
         else:
             contact_s = status.leader_contact_s
             out.append(("leader", False, "none yet" if contact_s is None else f"none for {contact_s:.1f} s"))
-        out.append(("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority hears a leader"))
+        out.append(
+            ("quorum", status.has_quorum, "reached" if status.has_quorum else "no majority is in contact with a leader")
+        )
         out.append(_standing(status))
     else:
         leader = call.node.leader_url()
@@ -67,7 +69,7 @@ def checks(call: Call) -> list[Check]:
     if call.node.worker is not None:
         worker = call.node.worker.status()
         unhealthy, wrong, notes = worker["unhealthy"], worker["gpu_problems"], worker["gpu_notes"]
-        out.append(("machine", not unhealthy, "; ".join(unhealthy) or "well enough for work"))
+        out.append(("machine", not unhealthy, "; ".join(unhealthy) or "healthy"))
         if wrong or notes:
             out.append(("gpus", not wrong, "; ".join([*wrong, *notes])))
     faults = call.node.loops.faults()
@@ -76,19 +78,19 @@ def checks(call: Call) -> list[Check]:
 
 
 def _standing(status: Status) -> Check:
-    """Whether this node's copy counts; a learner's does not yet."""
+    """Check that this node is a voter. A learner is not one yet."""
     if status.standing == "learner":
         behind = max(0, status.leader_last_index - status.applied_index)
         return ("voter", False, f"learner: catching up, {behind} entries behind")
     if status.standing == "fresh":
-        return ("voter", False, "new: waits for the other voters, or to be added")
+        return ("voter", False, "new: waiting for the other voters, or to be added")
     if status.has_vote_floor:
-        return ("voter", False, "the end of its journal was cut off: waits for a leader, or for all other voters")
+        return ("voter", False, "its log was truncated: waiting for a leader, or for all other voters")
     return ("voter", status.standing == "member", status.standing)
 
 
 async def health(call: Call) -> Reply:
-    """For load balancers: 503 only when this node can do nothing for anyone."""
+    """The health check for load balancers. It returns 503 only while the node is shutting down."""
     found = checks(call)
     is_unavailable = not found[0][1]
     is_healthy = all(ok for _, ok, _ in found)
@@ -126,30 +128,31 @@ def _leadership(call: Call) -> dict[str, Any]:
 
 
 def shown_role(call: Call) -> LogRole:
-    """This node's role. Whoever leads no majority is about to step down, and a leader to nobody; on a side
-    without one all are followers, since standing for election gets nobody anywhere there."""
+    """The role to report.
+
+    A leader without a quorum is about to step down, so it is reported as a follower. So is a candidate on a minority
+    side, which cannot win.
+    """
     status = call.service.status()
     lacks_quorum = status.role is LogRole.LEADER and not status.has_quorum
     return LogRole.FOLLOWER if lacks_quorum or is_cut_off(status, call.node.membership.members()) else status.role
 
 
 def local_leader(call: Call) -> str | None:
-    """Who stands first on this node's side."""
+    """The local leader on this node's side of a partition."""
     status, members = call.service.status(), call.node.membership.members()
     priorities = {node_id: _priority(call, members.get(node_id), node_id) for node_id in voter_ids(status)}
     return local_leader_id(status, members, priorities)
 
 
 async def livez(call: Call) -> Reply:
-    """Whether the process should go on."""
+    """The liveness probe."""
     return _lines(checks(call)[:1])
 
 
 async def readyz(call: Call) -> Reply:
-    """Whether requests should come here."""
-    return _lines(
-        [check for check in checks(call) if check[0] in ("process", "log", "leader", "quorum", "voter", "cluster")]
-    )
+    """The readiness probe."""
+    return _lines([check for check in checks(call) if check[0] in READY])
 
 
 def _lines(found: list[Check]) -> Reply:
@@ -160,7 +163,7 @@ def _lines(found: list[Check]) -> Reply:
 
 
 async def status(call: Call) -> Reply:
-    """Everything an operator asks first."""
+    """Return an overview of the cluster."""
     if call.service.has_log:
         await in_slices(call.node.replica.machine.hash_slowly(), call.node.clock, SLICE_MS)
     return Reply(cluster_status(call))
@@ -232,13 +235,13 @@ def _log_fields(call: Call) -> dict[str, Any]:
 
 
 def voters(call: Call) -> list[dict[str, Any]]:
-    """One row per configured voter, this node included."""
+    """One row per configured voter, including this node."""
     service = call.service
     status = service.status()
     known = {voter.node_id: voter for voter in status.voters}
     members = call.node.membership.members()
     rows = []
-    # A node that joins is no voter yet.
+    # A joining node is not a voter yet.
     own = {service.node_id} if status.standing == "member" else set()
     for node_id in sorted({*known, *own}):
         voter, member, is_own = known.get(node_id), members.get(node_id), node_id == service.node_id
@@ -260,7 +263,7 @@ def voters(call: Call) -> list[dict[str, Any]]:
 
 
 def progress_of(call: Call, node_id: str) -> tuple[int, float | None, bool]:
-    """(held, last contact in seconds, connected) of a node that keeps the log, learners too."""
+    """(last log index, seconds since the last contact, connected) of a voter or learner."""
     status = call.service.status()
     member = call.node.membership.members().get(node_id)
     known = {one.node_id: one for one in (*status.voters, *status.learners)}.get(node_id)
@@ -270,7 +273,7 @@ def progress_of(call: Call, node_id: str) -> tuple[int, float | None, bool]:
 
 
 def _progress(status: Status, voter: VoterStatus | None, member: Member | None, node_id: str) -> tuple[int, int]:
-    """(applied, held) of a voter's log: the leader knows of all, the others what they heard with heartbeats."""
+    """(applied index, last log index) of a voter. The leader knows them exactly; followers use heartbeats."""
     if node_id == status.node_id:
         return status.applied_index, status.last_index
     if status.role is LogRole.LEADER:
@@ -283,14 +286,14 @@ def _progress(status: Status, voter: VoterStatus | None, member: Member | None, 
 
 
 def last_contact_s(voter: VoterStatus | None, member: Member | None) -> float | None:
-    """By the log or by a heartbeat: followers hear each other by the log in elections only."""
+    """The latest contact by Raft or by heartbeat. Followers exchange Raft messages only during elections."""
     contacts = (voter.last_contact_s if voter is not None else None, member.last_seen_s if member is not None else None)
     latest_s = min((age_s for age_s in contacts if age_s is not None), default=None)
     return None if latest_s is None else round(latest_s, 3)
 
 
 def _priority(call: Call, member: Member | None, node_id: str) -> int | None:
-    """What the voter says of itself; before it was heard, what the configuration says of it, which may be nothing."""
+    """The priority that the voter reports, else the configured one, else None."""
     if member is not None and member.priority is not None:
         return member.priority
     entry: NodeEntry | None = call.node.settings.cluster.nodes.get(node_id)
@@ -298,17 +301,17 @@ def _priority(call: Call, member: Member | None, node_id: str) -> int | None:
 
 
 async def peers(call: Call) -> Reply:
-    """Every node that is known."""
+    """Return all known nodes."""
     return Reply([_peer(call, member) for _, member in sorted(call.node.membership.members().items())])
 
 
 def _peer(call: Call, member: Member) -> dict[str, Any]:
-    """A member as the membership has it; its load from gossip where the membership was not told any."""
+    """A member's view, with missing resource data filled in from gossip."""
     view, reported = member.view(), call.node.gossip.content(member.node_id)
     for name in ("resources", "gpus", "addresses"):
         if not view[name] and name in reported:
             view[name] = reported[name]
-    # A node without a log knows nobody's.
+    # A node without a log does not know which nodes are drained.
     view["drained"] = call.node.replica.is_drained(member.node_id) if call.service.has_log else None
     return view
 
@@ -447,26 +450,25 @@ STATUS_EXAMPLE = {
     "version": "0.1.0",
     "config_version": 4,
 }
-LINES_OK = Answer(200, "All is well, a line each.", TEXT, "[+]log ok\n", "text/plain")
-LINES_FAILED = Answer(503, "Something is not, a line each.", TEXT, "[-]leader none for 3.1 s\n", "text/plain")
+LINES_OK = Answer(200, "All checks pass; one line per check.", TEXT, "[+]log ok\n", "text/plain")
+LINES_FAILED = Answer(503, "A check fails; one line per check.", TEXT, "[-]leader none for 3.1 s\n", "text/plain")
 
 
 def routes() -> list[Route]:
-    """The rows of health and status."""
     open_to_all = (Role.OPEN,)
     return [
-        Route("GET", "/health", health, open_to_all, "Whether this node is well", "health", is_local=True,
-              answers=[Answer(200, "It serves.", HEALTH, HEALTH_EXAMPLE),
-                       Answer(503, "It can do nothing for anyone.", HEALTH, {**HEALTH_EXAMPLE, "status": "unavailable",
+        Route("GET", "/health", health, open_to_all, "Check this node's health", "health", is_local=True,
+              answers=[Answer(200, "The node is serving.", HEALTH, HEALTH_EXAMPLE),
+                       Answer(503, "The node is shutting down.", HEALTH, {**HEALTH_EXAMPLE, "status": "unavailable",
                                                                              "healthy": False})]),
-        Route("GET", "/livez", livez, open_to_all, "Whether the process should go on", "health", is_local=True,
+        Route("GET", "/livez", livez, open_to_all, "Liveness probe", "health", is_local=True,
               answers=[LINES_OK, LINES_FAILED]),
-        Route("GET", "/readyz", readyz, open_to_all, "Whether requests should come here", "health", is_local=True,
+        Route("GET", "/readyz", readyz, open_to_all, "Readiness probe", "health", is_local=True,
               answers=[LINES_OK, LINES_FAILED]),
-        Route("GET", "/status", status, (Role.READER,), "The cluster as this node sees it", "health", is_local=True,
-              answers=[Answer(200, "The view.", STATUS, STATUS_EXAMPLE)], consistency=Consistency.STALE,
-              doc="`config_version`: the log entry that changed the settings of the whole cluster last; it rises with "
-                  "each change, and where it is equal they are. 0 at a node without a log."),
-        Route("GET", "/peers", peers, (Role.READER,), "Every known node", "health", consistency=Consistency.STALE,
+        Route("GET", "/status", status, (Role.READER,), "Get this node's view of the cluster", "health", is_local=True,
+              answers=[Answer(200, "The cluster status.", STATUS, STATUS_EXAMPLE)], consistency=Consistency.STALE,
+              doc="`config_version` is the index of the log entry that last changed the cluster-wide settings. Nodes "
+                  "with the same value have the same settings. It is 0 on a node without a log."),
+        Route("GET", "/peers", peers, (Role.READER,), "List all known nodes", "health", consistency=Consistency.STALE,
               answers=[Answer(200, "Sorted by id.", listed(ref("Peer")), [PEER_EXAMPLE])]),
     ]  # fmt: skip

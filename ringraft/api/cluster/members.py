@@ -1,4 +1,4 @@
-"""Who keeps the log: the voters and learners, adding one, removing one."""
+"""Routes that list, add and remove voters and learners."""
 
 from __future__ import annotations
 
@@ -27,18 +27,20 @@ log = logging.getLogger(__name__)
 
 WAIT_S_MAX = 60
 RETRY_S = 0.05
-"""Between two tries while another change of the voters is under way."""
+"""The pause before a retry while another membership change is in progress."""
 ADDRESS_CHARS_MAX = 261
 """The longest host name, a colon and a port."""
 PORT_PATTERN = r"([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
 ADDRESS_PATTERN = rf"^(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9][A-Za-z0-9._-]*):{PORT_PATTERN}$"
 ADDRESS_FORM = "host:port, with a port from 1 to 65535"
-ID = {"id": Field(NODE_ID, "A node's id.")}
-WAIT = {"wait_s": Field(Number(0, WAIT_S_MAX), "Answer when it votes, or after this long.", refers=True)}
+ID = {"id": Field(NODE_ID, "The node's id.")}
+WAIT = {
+    "wait_s": Field(Number(0, WAIT_S_MAX), "Wait up to this many seconds for the node to become a voter.", refers=True)
+}
 
 
 async def members(call: Call) -> Reply:
-    """Every node that keeps the log, as this node's log has it."""
+    """Return the voters and learners according to this node's log."""
     table = call.node.replica.voter_table
     rows = sorted(table.voters.values(), key=lambda record: record.node_id)
     return Reply(
@@ -53,7 +55,7 @@ async def members(call: Call) -> Reply:
 
 
 def member(call: Call, record: VoterRecord) -> dict[str, Any]:
-    """One node that keeps the log."""
+    """One voter or learner as the API shows it."""
     reached, last_contact_s, is_connected = progress_of(call, record.node_id)
     return {
         "node_id": record.node_id,
@@ -69,25 +71,25 @@ def member(call: Call, record: VoterRecord) -> dict[str, Any]:
 
 
 async def add(call: Call) -> Reply:
-    """Let a node keep the log: it is sent it as a learner, and votes once it has caught up."""
+    """Add a node as a learner. It becomes a voter once it has caught up."""
     node_id, wait_s = call.params["id"], call.wait_s
     query = {"wait_s": wait_s} if wait_s else {}
     forwarded = Forwarded("POST", f"/raft/members/{node_id}", query, call.body, wait_s)
-    # The wait is for the admission; the entry itself is due without it.
+    # ``wait_s`` applies to the promotion, not to committing the entry.
     call.wait_s = 0.0
     outcome = await _change(call, lambda basis: AddLearner(node_id, call.body["address"], basis), forwarded)
     if isinstance(outcome, Reply):
         return outcome
-    log.info("a node was added action=member_add node=%s by=%s", node_id, call.principal.name)
+    log.info("added a node action=member_add node=%s by=%s", node_id, call.principal.name)
     await _wait_admitted(call, node_id, wait_s)
     record = _record(call, node_id)
     if record is None:
-        raise Problem("conflict", f"{node_id} was removed again meanwhile")
+        raise Problem("conflict", f"{node_id} was removed again during the request")
     return Reply(member(call, record), 200 if record.is_voter else 202)
 
 
 async def _change(call: Call, make: Callable[[int], Op], forwarded: Forwarded) -> Done | Reply:
-    """Have the log decide a change on its voters as they are now, again while another one goes first."""
+    """Commit a change to the current voter configuration, retrying while another change is in progress."""
     while True:
         basis = call.node.replica.voter_table.changed_index
         try:
@@ -99,7 +101,7 @@ async def _change(call: Call, make: Callable[[int], Op], forwarded: Forwarded) -
 
 
 async def _wait_admitted(call: Call, node_id: str, wait_s: float) -> None:
-    """Wait until the node votes, is removed, or the time is over."""
+    """Wait until the node is a voter or is removed, at most ``wait_s`` seconds."""
     replica, loop = call.node.replica, asyncio.get_running_loop()
     until_s = loop.time() + min(wait_s, call.left_s())
     while (record := _record(call, node_id)) is not None and not record.is_voter and loop.time() < until_s:
@@ -115,11 +117,11 @@ def _record(call: Call, node_id: str) -> VoterRecord | None:
 
 
 async def remove(call: Call) -> Reply:
-    """Let a node keep the log no longer. A leader hands over first."""
+    """Remove a voter or learner. A leader transfers leadership before it is removed."""
     service, node_id = call.service, call.params["id"]
     confirm, cluster_id = call.query.get("confirm"), call.node.identity.cluster_id
     if confirm is not None and confirm != cluster_id:
-        raise Problem("conflict", f"confirm is {confirm}, and this cluster is {cluster_id}: nothing was done")
+        raise Problem("conflict", f"confirm is {confirm}, but this cluster is {cluster_id}; nothing was changed")
     forwarded = Forwarded("DELETE", f"/raft/members/{node_id}", {}, None)
     status = service.status()
     voters = [one for one in call.node.replica.voter_table.voters.values() if one.is_voter]
@@ -129,17 +131,16 @@ async def remove(call: Call) -> Reply:
         except NotLeader:
             following = None
         except (Unavailable, Indeterminate) as error:
-            raise Problem("conflict", f"{node_id} leads and could not hand over: {error}") from None
-        log.info("handed over before leaving action=member_hand_over node=%s to=%s", node_id, following)
+            raise Problem("conflict", f"{node_id} is the leader and could not transfer leadership: {error}") from None
+        log.info("transferred leadership before leaving action=member_hand_over node=%s to=%s", node_id, following)
     outcome = await _change(call, lambda basis: RemoveVoter(node_id, basis), forwarded)
     if isinstance(outcome, Reply):
         return outcome
-    log.info("a node was removed action=member_remove node=%s by=%s", node_id, call.principal.name)
+    log.info("removed a node action=member_remove node=%s by=%s", node_id, call.principal.name)
     return Reply({"status": "removed", "node_id": node_id, "index": outcome.value["index"]})
 
 
 def routes() -> list[Route]:
-    """The rows of those who keep the log."""
     row = shape(
         {
             "node_id": TEXT,
@@ -181,25 +182,27 @@ def routes() -> list[Route]:
         "changed_index": 3,
     }
     body = Object(
-        {"address": Field(String(ADDRESS_CHARS_MAX, 3, ADDRESS_PATTERN, ADDRESS_FORM), "Where it is reached.",
+        {"address": Field(String(ADDRESS_CHARS_MAX, 3, ADDRESS_PATTERN, ADDRESS_FORM), "The node's address.",
                           required=True)}
     )  # fmt: skip
     return [
-        Route("GET", "/raft/members", members, (Role.READER,), "Who keeps the log", "raft",
+        Route("GET", "/raft/members", members, (Role.READER,), "List voters and learners", "raft",
               answers=[Answer(200, "Sorted by id.", listing, listing_example)], consistency=Consistency.STALE),
         Route("POST", "/raft/members/{id}", add, (Role.ADMIN,), "Add a voter", "raft",
-              answers=[Answer(200, "It votes.", row, example),
-                       Answer(202, "It is sent the log and votes once it has caught up.", row,
+              answers=[Answer(200, "The node is a voter.", row, example),
+                       Answer(202, "The node is a learner, and becomes a voter once it has caught up.", row,
                               {**example, "role": "learner", "data_id": None, "behind": 45})],
               problems=("conflict", "rate_limited"), path_fields=ID, query=WAIT, body=body,
               body_example={"address": "127.0.0.1:8773"}, writes=True,
-              doc="Start the node with `--voter --join`, in either order. A repeat answers how far it is."),
+              doc="Start the node with `--voter --join`, before or after this request. Repeating the request returns "
+                  "the node's progress."),
         Route("DELETE", "/raft/members/{id}", remove, (Role.ADMIN,), "Remove a voter or learner", "raft",
-              answers=[Answer(200, "It keeps the log no longer, and ends.",
+              answers=[Answer(200, "The node was removed and shuts down.",
                               shape({"status": TEXT, "node_id": TEXT, "index": COUNT}),
                               {"status": "removed", "node_id": "n3", "index": 46})],
               problems=("conflict", "not_found"), path_fields=ID, writes=True,
-              query={"confirm": Field(String(ADDRESS_CHARS_MAX), "The cluster's id, as /status shows it: another "
-                                      "cluster keeps its voter.")},
-              doc="A leader hands over first. The last voter stays, and one without whom too few would answer."),
+              query={"confirm": Field(String(ADDRESS_CHARS_MAX), "The cluster id from /status. It guards against "
+                                                                 "removing a voter from the wrong cluster.")},
+              doc="A leader transfers leadership first. The last voter cannot be removed, nor a voter without which "
+                  "the reachable voters would not be a majority."),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""How nodes present themselves to the cluster."""
+"""Routes that register nodes, receive their heartbeats and drain them."""
 
 from __future__ import annotations
 
@@ -49,20 +49,22 @@ _REPORT = {
     "version": Field(String(TEXT_MAX), required=True),
     "resources": Field(Map(Anything(), RESOURCES_MAX), required=True),
     "gpus": Field(Array(Anything(), GPUS_MAX), required=True),
-    "left": Field(Boolean(), "It says goodbye."),
-    "priority": Field(Nullable(Integer()), "Who is asked first to lead when a choice exists."),
-    "applied_index": Field(Nullable(Integer()), "How far its log is applied."),
-    "swim": Field(String(TEXT_MAX), "Where its SWIM listens; empty where none runs."),
-    "relay": Field(String(TEXT_MAX), "Which voter holds its connection; empty where others connect to it."),
+    "left": Field(Boolean(), "The node is leaving the cluster."),
+    "priority": Field(Nullable(Integer()), "The node's election priority."),
+    "applied_index": Field(Nullable(Integer()), "The node's applied log index."),
+    "swim": Field(String(TEXT_MAX), "The node's SWIM address; empty if SWIM is disabled."),
+    "relay": Field(
+        String(TEXT_MAX), "The voter that holds the node's relay connection; empty if it is directly reachable."
+    ),
 }
 HEARTBEAT = Object(
     {
         **_REPORT,
         "cluster_id": Field(Nullable(String(TEXT_MAX))),
-        "view": Field(Nullable(String(TEXT_MAX)), "The newest view of the members it has."),
+        "view": Field(Nullable(String(TEXT_MAX)), "The id of the newest member list that the node has."),
         "heard": Field(
             Array(Object({**_REPORT, "age_s": Field(Number(), required=True)}), HEARD_MAX),
-            "Whom it heard.",
+            "The nodes that it has heard from.",
             required=True,
         ),
     }
@@ -80,7 +82,7 @@ REPORT_EXAMPLE = {
 
 
 async def register(call: Call) -> Reply:
-    """Enter a node, or a new incarnation of one, into the log."""
+    """Register a node, or a new incarnation of one, in the log."""
     body = call.body
     call.principal.check_node(body["node_id"])
     types = body.get("work_types")
@@ -105,11 +107,11 @@ async def register(call: Call) -> Reply:
 
 
 async def heartbeat(call: Call) -> Reply:
-    """Hear a node and tell it who is there."""
+    """Record a node's heartbeat and return the member list."""
     call.principal.check_node(call.body["node_id"])
     if call.principal.role is Role.WORKER and "voter" in call.body["roles"]:
-        # Nodes show their credentials to whom they take for a voter.
-        raise Problem("forbidden", f"{call.principal.name} is a worker's credential, and no voter's")
+        # Nodes send their credentials to voters, so a worker must not be able to pose as one.
+        raise Problem("forbidden", f"{call.principal.name} is a worker's credential and cannot be used by a voter")
     try:
         answer = call.node.membership.heartbeat(call.body)
     except BadHeartbeat as error:
@@ -118,7 +120,6 @@ async def heartbeat(call: Call) -> Reply:
 
 
 def _membership_routes() -> list[Route]:
-    """The rows of membership."""
     answer = shape(
         {
             "accepted": FLAG,
@@ -155,22 +156,23 @@ def _membership_routes() -> list[Route]:
         "swim": "",
     }
     return [
-        Route("POST", "/nodes/register", register, (Role.WORKER, Role.PEER), "A node presents itself", "nodes",
-              answers=[Answer(200, "Entered.", shape({"status": word("registered"), "freed": responses.ANY},
+        Route("POST", "/nodes/register", register, (Role.WORKER, Role.PEER), "Register a node", "nodes",
+              answers=[Answer(200, "The node is registered.",
+                              shape({"status": word("registered"), "freed": responses.ANY},
                                                      optional={"hop_key": TEXT, "knows_games": FLAG}),
                               {"status": "registered", "freed": 0})],
               problems=("conflict", "queue_full"), body=REGISTRATION, writes=True,
               body_example={"node_id": "w1", "incarnation": 3, "roles": ["worker"], "work_types": ["selfplay"],
                             "capabilities": {"cpus": 8}, "addresses": ["127.0.0.1:8780"], "version": "0.1.0"}),
-        Route("POST", "/nodes/heartbeat", heartbeat, (Role.WORKER, Role.PEER), "A node says that it is there", "nodes",
-              answers=[Answer(200, "Heard.", answer, example)], body=HEARTBEAT,
+        Route("POST", "/nodes/heartbeat", heartbeat, (Role.WORKER, Role.PEER), "Send a node's heartbeat", "nodes",
+              answers=[Answer(200, "The cluster's current membership.", answer, example)], body=HEARTBEAT,
               body_example={**REPORT_EXAMPLE, "cluster_id": None, "view": None, "heard": []}),
     ]  # fmt: skip
 
 
 Body = dict[str, Any]
 
-NODE = Object({"node_id": Field(NODE_ID, "A node that the cluster knows.", required=True)})
+NODE = Object({"node_id": Field(NODE_ID, "A registered node.", required=True)})
 
 
 def _drain(body: Body, principal: Principal) -> Op:
@@ -197,21 +199,20 @@ async def set_drained(call: Call) -> Reply:
 
 
 def _drain_routes() -> list[Route]:
-    """The rows of draining."""
 
     def one(name: str, status: str, summary: str, doc: str) -> Route:
         return Route("POST", f"/admin/{name}", set_drained, (Role.ADMIN,), summary, "admin", writes=True, body=NODE,
-                     answers=[Answer(200, "It is so in the log.", shape({"status": word(status), "node_id": TEXT}),
+                     answers=[Answer(200, "The change was committed.", shape({"status": word(status), "node_id": TEXT}),
                                      {"status": status, "node_id": "w1"})],
                      problems=("not_found", "conflict", "idempotency_mismatch", "queue_full"),
                      body_example={"node_id": "w1"}, doc=doc)  # fmt: skip
 
     return [
-        one("drain", "drained", "Give a node no more work",
-            "It is granted nothing until it is undrained, over restarts too; what it holds goes on. A claim of it is "
-            "answered at once with the reason `node_draining`. A leader hands leadership to a voter that is not "
-            "drained. `/peers` and `/status` say `drained`."),
-        one("undrain", "undrained", "Give a node work again", "A node that is not drained stays so."),
+        one("drain", "drained", "Drain a node",
+            "The node gets no new leases until it is undrained, even after a restart. Its current leases continue. "
+            "Its claims return at once with the reason `node_draining`. A drained leader transfers leadership to a "
+            "voter that is not drained. `/peers` and `/status` report `drained`."),
+        one("undrain", "undrained", "Undrain a node", "Has no effect if the node is not drained."),
     ]  # fmt: skip
 
 

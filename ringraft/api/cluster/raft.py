@@ -1,4 +1,4 @@
-"""The log as operators and tests see it, and the way in for the other voters."""
+"""Routes that inspect the Raft log, and the endpoint of the Raft transport."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 
 async def raft_status(call: Call) -> Reply:
-    """This node's log."""
+    """Return this node's Raft status."""
     status = call.service.status()
     return Reply(
         {
@@ -53,7 +53,7 @@ async def raft_status(call: Call) -> Reply:
 
 
 async def raft_digest(call: Call) -> Reply:
-    """The state's digest, at an index when one is asked for."""
+    """Return the state digest, at the given index if there is one."""
     index = call.query.get("index")
     replica = call.node.replica
     if index is not None:
@@ -65,29 +65,31 @@ async def raft_digest(call: Call) -> Reply:
             if not is_reached:
                 raise Problem(
                     "not_reached",
-                    f"index {index} is not applied here yet, {replica.machine.index} is",
+                    f"index {index} is not applied on this node yet; the applied index is {replica.machine.index}",
                     members={"index": replica.machine.index},
                 )
         if replica.machine.index > index:
             raise Problem(
                 "digest_passed",
-                f"index {index} lies behind {replica.machine.index}, and digests are not kept",
+                f"index {index} is behind the applied index {replica.machine.index}, and old digests are not kept",
                 members={"index": replica.machine.index},
             )
     return Reply({"index": replica.machine.index, "sha256": replica.machine.digest()})
 
 
 async def connect(call: Call) -> web.StreamResponse:
-    """A voter's connection. It proves its node id and the secret before its first frame counts."""
+    """Accept another voter's connection. The voter must prove its node id and the secret before its frames count."""
     if call.request.headers.get("Upgrade", "").lower() != "websocket":
-        raise Problem("bad_json", "this is for the other voters: a WebSocket")
+        raise Problem("bad_json", "this route is a WebSocket for other voters")
     if call.node.consensus is None:
         raise Problem("not_found", "this node keeps no log")
     try:
         response: web.StreamResponse = await call.node.consensus.accept_peer(call.request)
     except NoVoter as fault:
-        # Closed as it is: nothing that it sent for the log was read, and it gets no answer.
-        log.warning("no voter on the voters' connection action=peer_refused from=%s: %s", call.request.remote, fault)
+        # Abort without a response. None of the peer's Raft messages were read.
+        log.warning(
+            "rejected a Raft connection from a non-voter action=peer_refused from=%s: %s", call.request.remote, fault
+        )
         if call.request.transport is not None:
             call.request.transport.abort()
         return web.Response(status=403)
@@ -95,7 +97,7 @@ async def connect(call: Call) -> web.StreamResponse:
 
 
 async def raft_log(call: Call) -> Reply:
-    """Entries of this node's log, committed or not."""
+    """Return entries of this node's log, including uncommitted ones."""
     consensus = call.node.consensus
     status = call.service.status()
     limit = call.query.get("limit") or LOG_DEFAULT
@@ -119,7 +121,7 @@ async def raft_log(call: Call) -> Reply:
 
 
 def entry_view(logged: LoggedEntry) -> dict[str, Any]:
-    """An entry as people read it: what was asked and of which item or node, not the data itself."""
+    """Summarise an entry: its commands and the items or nodes that they concern, without payloads."""
     entry = logged.entry
     view: dict[str, Any] = {"index": logged.index, "term": logged.term, "bytes": logged.size_bytes}
     if entry is None:
@@ -134,7 +136,7 @@ def entry_view(logged: LoggedEntry) -> dict[str, Any]:
 
 
 def command_view(command: Command) -> dict[str, Any]:
-    """Kind and ids of one command."""
+    """The kind and ids of one command."""
     op = command.op
     view: dict[str, Any] = {"kind": TAGS[type(op)]}
     named = op.item if isinstance(op, Add) else op
@@ -152,12 +154,12 @@ def command_view(command: Command) -> dict[str, Any]:
 
 
 async def raft_snapshot(call: Call) -> Reply:
-    """Make a snapshot of this node's state now; a repeat of the key finds the one that was made."""
+    """Take a snapshot now. A retry with the same idempotency key returns the same snapshot."""
     try:
         async with asyncio.timeout(call.left_s()):
             made = await _snapshot_once(call)
     except TimeoutError:
-        raise Problem("not_reached", "the snapshot is being made and was not whole in time; ask again") from None
+        raise Problem("not_reached", "the snapshot did not finish in time and is still being written; retry") from None
     except Unavailable as error:
         raise Problem(error.code, str(error)) from None
     return Reply({"node_id": call.service.node_id, "index": made.index, "bytes": made.size_bytes, "ms": made.took_ms})
@@ -179,19 +181,19 @@ async def _snapshot_once(call: Call) -> SnapshotInfo:
         known[name] = making
         while len(known) > SNAPSHOT_KEYS_MAX:
             del known[next(iter(known))]
-    # Whoever repeats waits for the same one, also when the first has lost its patience.
+    # A retry waits for the same snapshot, even if the first request has timed out.
     return await asyncio.shield(making)
 
 
 SNAPSHOT_KEYS_MAX = 64
-"""Keys of asked snapshots that a node remembers; an operator's repeat comes soon."""
+"""The number of snapshot idempotency keys that a node remembers."""
 LOG_DEFAULT, LOG_MAX = 100, 1000
 COMMANDS_SHOWN = 64
-"""Commands of an entry, and items of a command, that are shown; their number is told."""
+"""The number of commands per entry, and of items per command, that are listed. The totals are reported too."""
 COMMAND_IDS = (
     "work_id", "work_type", "group", "node_id", "token", "incarnation", "up", "max_items", "leader_id", "formation_id",
 )  # fmt: skip
-"""What a command is about, where it has it."""
+"""The command fields that a summary includes."""
 
 DIGEST_EXAMPLE = {"index": 45, "sha256": "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"}
 
@@ -245,7 +247,6 @@ LOG_EXAMPLE = {
 
 
 def routes() -> list[Route]:
-    """The rows of the log."""
     status = shape(
         {
             "node_id": TEXT,
@@ -285,24 +286,26 @@ def routes() -> list[Route]:
         "voters": [VOTER_EXAMPLE],
     }
     return [
-        Route("GET", "/raft/status", raft_status, (Role.READER,), "This node's log", "raft",
-              answers=[Answer(200, "The view.", status, example)], consistency=Consistency.STALE),
-        Route("GET", "/raft/digest", raft_digest, (Role.READER,), "The digest of the state", "raft",
-              answers=[Answer(200, "Equal on all nodes at equal index.", shape({"index": COUNT, "sha256": TEXT}),
+        Route("GET", "/raft/status", raft_status, (Role.READER,), "Get this node's Raft status", "raft",
+              answers=[Answer(200, "The Raft status.", status, example)], consistency=Consistency.STALE),
+        Route("GET", "/raft/digest", raft_digest, (Role.READER,), "Get the state digest", "raft",
+              answers=[Answer(200, "The digest. It is equal on all nodes at the same index.",
+                              shape({"index": COUNT, "sha256": TEXT}),
                               DIGEST_EXAMPLE)],
               problems=("not_reached", "digest_passed", "rate_limited"), consistency=Consistency.STALE,
               query={"index": Field(Integer(), "Wait for this index.", refers=True)}),
-        Route("GET", "/raft/log", raft_log, (Role.READER,), "Entries of this node's log", "raft",
-              answers=[Answer(200, "Oldest first, the newest ones when from is left out.", LOG, LOG_EXAMPLE)],
+        Route("GET", "/raft/log", raft_log, (Role.READER,), "List entries of this node's log", "raft",
+              answers=[Answer(200, "Entries, oldest first. Without `from`, the newest entries.", LOG, LOG_EXAMPLE)],
               consistency=Consistency.STALE,
-              query={"from": Field(Integer(0), "The first index wanted."),
-                     "limit": Field(Integer(1, LOG_MAX), f"How many; {LOG_DEFAULT} when left out.")}),
-        Route("POST", "/raft/snapshot", raft_snapshot, (Role.ADMIN,), "Make a snapshot now", "raft",
-              answers=[Answer(200, "It is on this node's disk.",
+              query={"from": Field(Integer(0), "The first index to return."),
+                     "limit": Field(Integer(1, LOG_MAX), f"Page size. Default: {LOG_DEFAULT}.")}),
+        Route("POST", "/raft/snapshot", raft_snapshot, (Role.ADMIN,), "Take a snapshot", "raft",
+              answers=[Answer(200, "The snapshot is on this node's disk.",
                               shape({"node_id": TEXT, "index": COUNT, "bytes": COUNT, "ms": COUNT}),
                               {"node_id": "n1", "index": 45, "bytes": 4096, "ms": 12})],
               problems=("not_reached", "starting", "shutting_down"), is_keyed=True),
-        Route("GET", "/raft/connect", connect, (Role.OPEN,), "Another voter's connection", "raft",
+        Route("GET", "/raft/connect", connect, (Role.OPEN,), "Open a Raft connection from another voter", "raft",
               upgrades=True, is_local=True,
-              doc="Open because it carries its own proof: a challenge and response under the cluster secret."),
+              doc="No bearer token is needed: the connection is authenticated by a challenge and response under the "
+                  "cluster secret."),
     ]  # fmt: skip

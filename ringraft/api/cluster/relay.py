@@ -1,4 +1,4 @@
-"""Reaching a node through another: by the connection it keeps, through who holds that, or straight."""
+"""Routes of the relay, through which a node behind NAT is reached over its own outbound connection."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ CONNECT_PATH: Final = "/relay/connect"
 PATH_CHARS_MAX: Final = 2048
 TARGET_CHARS_MAX: Final = 4096
 JSON_DEPTH_MAX: Final = 8
-"""No body that only administrators send is deeper."""
-PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="a path in ASCII")
+"""No audited request body nests deeper."""
+PATH: Final = String(PATH_CHARS_MAX, 1, "^[!-~]+$", what="an ASCII path")
 
 
 async def connect(call: Call) -> Reply | web.StreamResponse:
-    """Hold a connection of a node that this one cannot reach."""
+    """Accept the relay connection of a node that is not directly reachable."""
     service, query = call.service, call.query
     node_id, relay = query["node_id"], call.request.app[RELAY]
     call.principal.check_node(node_id)
     if not service.has_log:
-        raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; ask a voter")
+        raise Problem("conflict", f"{service.node_id} keeps no log and holds no relay connections; use a voter")
     member = service.node.membership.members().get(node_id)
     if member is None or "voter" in member.roles:
-        raise Problem("not_found", f"no node {node_id} without a log is known here: it has to be heard first")
+        raise Problem("not_found", f"no worker {node_id} is known here; it must send a heartbeat first")
     try:
         relay.holder.check(node_id, query["incarnation"])
     except Refused as fault:
@@ -50,7 +50,7 @@ async def connect(call: Call) -> Reply | web.StreamResponse:
     if not query.get("always") and await relay.reaches(member):
         return Reply({"node_id": node_id, "reachable_via": "direct"})
     if call.request.headers.get("Upgrade", "").lower() != "websocket":
-        raise Problem("bad_json", "this is a WebSocket: connect with Upgrade: websocket")
+        raise Problem("bad_json", "this route is a WebSocket: connect with Upgrade: websocket")
     socket = web.WebSocketResponse(heartbeat=relay.config.ping_s, max_msg_size=FRAME_BYTES_MAX, compress=False)
     await socket.prepare(call.request)
     link = Link(socket, streams_max=relay.config.streams_max)
@@ -71,16 +71,16 @@ async def _close_at_end(service: Service, link: Link) -> None:
 
 
 async def to(call: Call) -> web.StreamResponse:
-    """Pass a request on to a node, and its answer back as it comes."""
+    """Relay a request to a node and stream its response back."""
     service, request = call.service, call.request
     node_id, relay = call.params["node_id"], call.request.app[RELAY]
     if not service.has_log:
-        raise Problem("conflict", f"{service.node_id} keeps no log and relays nothing; ask a voter")
+        raise Problem("conflict", f"{service.node_id} keeps no log and cannot relay; use a voter")
     target = request.raw_path.partition(PREFIX)[2].partition("/")[2]
-    # A query that is empty is none: the same request has to be spelled the same everywhere it is signed.
+    # Drop an empty query, because the signed target must be identical on every node.
     target = f"/{target}".removesuffix("?")
     route = relay.route(request.method, target.partition("?")[0])
-    # The target decides; what it would refuse need not travel.
+    # The target authorises the request again. This check only saves the round trip.
     authorise(call, route)
     check_replay(call, route)
     if Role.ADMIN in route.roles and not call.is_forwarded:
@@ -88,7 +88,7 @@ async def to(call: Call) -> web.StreamResponse:
     if len(target) > TARGET_CHARS_MAX:
         raise Problem("too_large", f"the path and query have more than {TARGET_CHARS_MAX} characters")
     if is_audited(route) and not call.is_forwarded:
-        # The node itself sees a request that another one vouches for, and takes it as entered.
+        # The target treats a signed request as already audited.
         await audit_request(call, route, target.partition("?")[0], _document(call.body), node_id)
     headers = only(request.headers, REQUEST_HEADERS)
     try:
@@ -101,7 +101,7 @@ async def to(call: Call) -> web.StreamResponse:
 
 
 def _document(raw: bytes) -> Any:
-    """What a relayed body says, for the audit log; its node decides whether it takes it."""
+    """Parse a relayed body for the audit log. The target node validates it."""
     try:
         return strictjson.parse(raw, depth_max=JSON_DEPTH_MAX)
     except strictjson.NotStrict:
@@ -109,7 +109,7 @@ def _document(raw: bytes) -> Any:
 
 
 async def status(call: Call) -> Reply:
-    """What goes through this node, and how it is reached itself."""
+    """Return the relay connections that this node holds, and how this node is reached."""
     service, outgoing = call.service, call.node.outgoing
     config = call.request.app[RELAY].config
     via = {"reachable_via": "direct", "holder": None, "requests": 0, "under_way": 0, "last_fault": None}
@@ -126,7 +126,6 @@ async def status(call: Call) -> Reply:
 
 
 def routes() -> list[Route]:
-    """The rows of relaying."""
     held = shape({"node_id": TEXT, "incarnation": COUNT, "age_s": NUMBER, "requests": COUNT, "under_way": COUNT})
     own = shape({"reachable_via": word("unknown", "direct", "relay"), "holder": TEXT_OR_NULL, "requests": COUNT,
                  "under_way": COUNT, "last_fault": TEXT_OR_NULL})  # fmt: skip
@@ -141,24 +140,26 @@ def routes() -> list[Route]:
         "streams_max": 32,
     }
     forwarded = Route(
-        "GET", PREFIX + "{node_id}/{path}", to, (Role.READER,), "Ask another node through this one", "relay",
-        answers=[Answer(200, "What the node answered, with its own status.", ANY, {"status": "ok"})],
+        "GET", PREFIX + "{node_id}/{path}", to, (Role.READER,), "Send a request to another node through this one",
+        "relay",
+        answers=[Answer(200, "The target node's response, with its status.", ANY, {"status": "ok"})],
         problems=("not_found", "method_not_allowed", "conflict", "too_large", "rate_limited", "unreachable"),
-        path_fields={"node_id": Field(NODE_ID, "Whom to ask."),
-                     "path": Field(PATH, "A path of that node.")},
+        path_fields={"node_id": Field(NODE_ID, "The target node."),
+                     "path": Field(PATH, "A path on the target node.")},
         takes_bytes=True, is_proxy=True, is_local=True,
-        doc="The node decides by the caller's own role. Paths that no node has, WebSockets and further relays are "
-            "refused. `X-Ringraft-Served-By` names who answered; 503 when it cannot be reached now.",
+        doc="The target node authorises the request by the caller's role. Unknown paths, WebSockets and nested relays "
+            "are rejected. `X-Ringraft-Served-By` names the node that responded. The status is 503 if the target is "
+            "unreachable.",
     )  # fmt: skip
     writes = ("bad_json", "commit_unknown")
     return [
-        Route("GET", CONNECT_PATH, connect, (Role.WORKER, Role.PEER), "Keep a connection for a node behind NAT",
+        Route("GET", CONNECT_PATH, connect, (Role.WORKER, Role.PEER), "Open the relay connection of a node behind NAT",
               "relay", upgrades=True, is_local=True,
-              query={"node_id": Field(NODE_ID, "Who connects.", required=True),
-                     "incarnation": Field(Integer(), "In which of its lives.", required=True),
-                     "always": Field(Boolean(), "Hold it even if the node can be reached.")}),
-        Route("GET", "/relay/status", status, (Role.READER,), "What goes through this node", "relay", is_local=True,
-              answers=[Answer(200, "Connections held, and its own.", fields, example)]),
+              query={"node_id": Field(NODE_ID, "The connecting node.", required=True),
+                     "incarnation": Field(Integer(), "The node's incarnation.", required=True),
+                     "always": Field(Boolean(), "Keep the connection even if the node is directly reachable.")}),
+        Route("GET", "/relay/status", status, (Role.READER,), "Get this node's relay status", "relay", is_local=True,
+              answers=[Answer(200, "The connections that this node holds, and its own.", fields, example)]),
         *(replace(forwarded, method=method, problems=(*forwarded.problems, *(writes if method != "GET" else ())))
           for method in sorted(METHODS)),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Files by content: read in ranges, brought in pieces, listed."""
+"""Routes that download, upload, list and pin content-addressed files."""
 
 from __future__ import annotations
 
@@ -33,15 +33,15 @@ CONTENT_TYPE = "application/octet-stream"
 CONTENT_RANGE = re.compile(r"bytes (\d{1,15})-(\d{1,15})/(\d{1,15})\Z")
 RANGE = re.compile(r"bytes=(\d{1,15})-(\d{1,15})?\Z")
 REPLICATE_S = 45.0
-"""How long one request makes copies; the next goes on where it stopped. A silent node is given up before that."""
+"""How long one request replicates; the next request resumes. An unresponsive node times out sooner."""
 SHA256 = Field(String(64, 64, "^[0-9a-f]{64}$", what="a SHA-256 of 64 hexadecimal digits"), "The content's SHA-256.")
 EXAMPLE = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
 
 class OpenFile(web.FileResponse):
-    """Sends a file that is open, and closes it.
+    """Sends an open file and closes it.
 
-    By its number: a link that work on this machine puts in its place is not followed, now or in a moment.
+    The file is addressed by its descriptor, so a symlink that a local job puts in its place is never followed.
     """
 
     def __init__(self, file: BinaryIO, **options: Any) -> None:
@@ -54,7 +54,7 @@ class OpenFile(web.FileResponse):
 
 
 async def read(call: Call) -> Reply | web.StreamResponse:
-    """The file, or the range of it that was asked for."""
+    """Return the file, or the requested range of it."""
     sha256, files = call.params["sha256"], call.node.files
     skip = call.query["skip"].split(",") if "skip" in call.query else []
     try:
@@ -73,7 +73,7 @@ def _headers(sha256: str, name: FileName | None) -> dict[str, str]:
 
 
 async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.StreamResponse:
-    """One piece for a range, else the whole file. Nothing is stored here."""
+    """Proxy the range, or the whole file, from another node without storing it."""
     transfers, asked = call.node.transfers, RANGE.match(call.request.headers.get("Range", ""))
     first = int(asked[1]) if asked else 0
     length = int(asked[2]) - first + 1 if asked and asked[2] else PIECE_BYTES
@@ -105,7 +105,7 @@ async def _from_another_node(call: Call, sha256: str, skip: list[str]) -> web.St
 
 
 async def replicate(call: Call) -> Reply:
-    """Copy a file of this node to others, as an artifact is before its item completes."""
+    """Copy a local file to other nodes, as is done for an artifact before its item completes."""
     sha256, node = call.body["sha256"], call.node
     if not await node.files.use(sha256):
         raise Problem("not_found", f"file {sha256} is not on this node; PUT it here first")
@@ -124,15 +124,15 @@ async def replicate(call: Call) -> Reply:
 
 
 async def write(call: Call) -> Reply:
-    """Take the file, or the next piece of it."""
+    """Store the file, or its next chunk."""
     sha256, body = call.params["sha256"], call.body
     first, size = 0, len(body)
     reported = call.request.headers.get("Content-Range")
     if reported is not None:
         found = CONTENT_RANGE.match(reported)
         if found is None or int(found[2]) - int(found[1]) + 1 != len(body) or int(found[2]) >= int(found[3]):
-            message = f"Content-Range {reported[:80]!r} does not say where these {len(body)} bytes belong"
-            raise Problem("conflict", f"{message}; it is bytes FIRST-LAST/SIZE")
+            message = f"Content-Range {reported[:80]!r} does not match the body of {len(body)} bytes"
+            raise Problem("conflict", f"{message}; the format is bytes FIRST-LAST/SIZE")
         first, size = int(found[1]), int(found[3])
     try:
         taken = await call.node.files.append(
@@ -148,7 +148,7 @@ async def write(call: Call) -> Reply:
 
 
 async def catalog(call: Call) -> Reply:
-    """A page of the files that this node holds, by name."""
+    """Return a page of this node's files, sorted by hash."""
     after, limit = call.query.get("cursor", ""), call.query.get("limit", PAGE_DEFAULT)
     found = await call.node.files.listing(after, limit + 1)
     items: list[dict[str, Any]] = [{"sha256": each.sha256, "size_bytes": each.size_bytes} for each in found[:limit]]
@@ -156,50 +156,51 @@ async def catalog(call: Call) -> Reply:
 
 
 def _file_routes() -> list[Route]:
-    """The rows of files."""
     entry = shape({"sha256": TEXT, "size_bytes": COUNT})
     taken = shape({"sha256": TEXT, "size_bytes": COUNT, "offset": COUNT, "is_whole": FLAG})
     listed = {"items": [{"sha256": EXAMPLE, "size_bytes": 4}], "next_cursor": None}
     readers = (Role.READER, Role.WORKER, Role.PEER)
     return [
-        Route("GET", "/data/file/{sha256}", read, readers, "A file by its content", "data",
+        Route("GET", "/data/file/{sha256}", read, readers, "Download a file by its hash", "data",
               answers=[Answer(200, "The whole file.", TEXT, "test", CONTENT_TYPE),
-                       Answer(206, "The range that `Range` asked for.", TEXT, "te", CONTENT_TYPE),
-                       Answer(416, "There is no such range.", TEXT, "", CONTENT_TYPE)],
+                       Answer(206, "The requested range.", TEXT, "te", CONTENT_TYPE),
+                       Answer(416, "The range is not satisfiable.", TEXT, "", CONTENT_TYPE)],
               doc="`Content-Disposition` has the file's original name, if it has one.",
-              query={"anywhere": Field(Boolean(), "Read it from another node when this one lacks it; a range then "
-                                                  f"gives at most {PIECE_BYTES} bytes."),
-                     "skip": Field(String(4096, 1), "Ids of nodes, with commas, whose copies are damaged.")},
+              query={"anywhere": Field(Boolean(), "Read from another node if this one lacks the file. A range then "
+                                                  f"returns at most {PIECE_BYTES} bytes."),
+                     "skip": Field(String(4096, 1), "Comma-separated ids of nodes whose copies are corrupt.")},
               problems=("not_found",), path_fields={"sha256": SHA256}, is_local=True),
         Route("PUT", "/data/file/{sha256}", write, (Role.SUBMITTER, Role.WORKER, Role.PEER),
-              "Bring a file, whole or piece by piece", "data", takes_bytes=True, is_local=True,
-              doc="A piece says with `Content-Range: bytes FIRST-LAST/SIZE` where it belongs; 409 `conflict` names the "
-                  "`offset` to go on from. A file is stored once all of it has come and matches the hash. "
-                  "`Content-Disposition` gives the original name of a file that has none yet.",
-              answers=[Answer(200, "How far it is.", taken,
+              "Upload a file, whole or in chunks", "data", takes_bytes=True, is_local=True,
+              doc="A chunk gives its position as `Content-Range: bytes FIRST-LAST/SIZE`. A 409 `conflict` has the "
+                  "`offset` to resume from. The file is stored once it is complete and matches the hash. "
+                  "`Content-Disposition` sets the original name if the file has none yet.",
+              answers=[Answer(200, "The upload's progress.", taken,
                               {"sha256": EXAMPLE, "size_bytes": 4, "offset": 4, "is_whole": True})],
               problems=("conflict", "disk_full", "too_large"), path_fields={"sha256": SHA256}),
         Route("POST", "/data/replicate", replicate, (Role.SUBMITTER, Role.WORKER), "Copy a file to other nodes",
               "data", is_local=True,
-              doc=f"Ask the node that has the file. It answers within {REPLICATE_S:g} s: ask until `is_replicated`.",
+              doc=f"Send this to a node that has the file. It responds within {REPLICATE_S:g} s; repeat until "
+                  "`is_replicated` is true.",
               body=Object({"sha256": Field(SHA256.type, "The content's SHA-256.", required=True),
-                           "name": Field(String(NAME_BYTES_MAX), "Its original name; it replaces an earlier one.")}),
+                           "name": Field(String(NAME_BYTES_MAX),
+                                         "The file's original name. It replaces an earlier name.")}),
               body_example={"sha256": EXAMPLE, "name": "net.onnx"},
-              answers=[Answer(200, "Whether the copies are made.",
+              answers=[Answer(200, "Whether the copies are complete.",
                               shape({"sha256": TEXT, "is_replicated": FLAG, "copies": COUNT}),
                               {"sha256": EXAMPLE, "is_replicated": True, "copies": 3})],
               problems=("not_found", "no_quorum", "disk_full")),
-        Route("GET", "/data/catalog", catalog, readers, "The files this node holds", "data",
-              answers=[Answer(200, "A page, by SHA-256.", page(entry), listed)], is_local=True,
-              query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
-                     "cursor": Field(SHA256.type, "`next_cursor` of the page before.")}),
+        Route("GET", "/data/catalog", catalog, readers, "List this node's files", "data",
+              answers=[Answer(200, "A page, sorted by SHA-256.", page(entry), listed)], is_local=True,
+              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
+                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),
     ]  # fmt: skip
 
 
 Body = dict[str, Any]
 
 FILE = Field(SHA256.type, "The content's SHA-256.", required=True)
-PIN = Object({"sha256": FILE, "note": Field(String(NOTE_CHARS_MAX), "What it is, for people.")})
+PIN = Object({"sha256": FILE, "note": Field(String(NOTE_CHARS_MAX), "A human-readable description.")})
 UNPIN = Object({"sha256": FILE})
 
 
@@ -229,7 +230,7 @@ async def pin_or_unpin(call: Call) -> Reply:
 
 
 async def pins(call: Call) -> Reply:
-    """A page of the pins, by file."""
+    """Return a page of pins, sorted by hash."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     after = b"" if cursor is None else bytes.fromhex(cursor)
     stored = call.node.replica.machine.tables.pins
@@ -247,26 +248,26 @@ async def pins(call: Call) -> Reply:
 
 
 def _pin_routes() -> list[Route]:
-    """The rows of pins."""
     example = {"sha256": EXAMPLE, "note": "the best of May", "by": "admin", "at": AT}
 
     def one(name: str, summary: str, body: Object, *problems: str) -> Route:
         done = {"status": f"{name}ned", "sha256": EXAMPLE}
         return Route("POST", f"/data/{name}", pin_or_unpin, (Role.SUBMITTER,), summary, "data", writes=True, body=body,
-                     answers=[Answer(200, "It is so in the log.", shape({"status": word(f"{name}ned"), "sha256": TEXT}),
+                     answers=[Answer(200, "The change was committed.",
+                                     shape({"status": word(f"{name}ned"), "sha256": TEXT}),
                                      done)],
                      problems=(*problems, "idempotency_mismatch", "queue_full"),
                      body_example={"sha256": EXAMPLE})  # fmt: skip
 
     return [
-        Route("GET", "/data/pins", pins, (Role.READER,), "Files that stay", "data", consistency=Consistency.STALE,
-              answers=[Answer(200, "A page, by SHA-256.",
+        Route("GET", "/data/pins", pins, (Role.READER,), "List pinned files", "data", consistency=Consistency.STALE,
+              answers=[Answer(200, "A page, sorted by SHA-256.",
                               page(shape({"sha256": TEXT, "note": TEXT_OR_NULL, "by": TEXT, "at": TEXT})),
                               {"items": [example], "next_cursor": None})],
-              query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
-                     "cursor": Field(SHA256.type, "`next_cursor` of the page before.")}),
-        one("pin", "Keep a file, whatever its age", PIN, "conflict"),
-        one("unpin", "Let a file go when nothing else keeps it", UNPIN, "not_found"),
+              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
+                     "cursor": Field(SHA256.type, "`next_cursor` from the previous page.")}),
+        one("pin", "Pin a file, so that it is never deleted", PIN, "conflict"),
+        one("unpin", "Unpin a file", UNPIN, "not_found"),
     ]  # fmt: skip
 
 

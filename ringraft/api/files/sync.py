@@ -1,4 +1,4 @@
-"""Who has which file, and the copies that are made and taken away: what nodes tell the leader, and what it plans."""
+"""Routes of file replication: nodes announce their files, and the leader plans copies and removals."""
 
 from __future__ import annotations
 
@@ -15,74 +15,75 @@ from ringraft.data.plan import Plan
 from ringraft.duties.file_replication import Keeper
 
 SHOWN_MAX = 1000
-"""Copies and removals listed of a plan; they are all counted."""
+"""The number of copies and of removals that a plan lists. The totals count all of them."""
 AGE_S_MAX = 100 * 366 * 86_400
 
 STORED_FILE = Object(
     {
         "sha256": Field(SHA256.type, required=True),
         "size_bytes": Field(Integer(0), required=True),
-        "age_s": Field(Number(0, AGE_S_MAX), "Since it came.", required=True),
+        "age_s": Field(Number(0, AGE_S_MAX), "Seconds since the node stored the file.", required=True),
     }
 )
 FAULT = Object(
     {
         "sha256": Field(SHA256.type, required=True),
-        "detail": Field(String(FAULT_CHARS_MAX), "Why it was not fetched.", required=True),
+        "detail": Field(String(FAULT_CHARS_MAX), "The reason why the download failed.", required=True),
     }
 )
 ANNOUNCEMENT = Object(
     {
-        "node_id": Field(NODE_ID, "Whose files these are.", required=True),
+        "node_id": Field(NODE_ID, "The announcing node.", required=True),
         "catalog": Field(
-            Nullable(String(64)), "What the answer before said; null begins anew, and nothing told before counts."
+            Nullable(String(64)),
+            "The value from the previous response. null starts over and discards the node's earlier announcements.",
         ),
-        "is_all": Field(Boolean(), "Every file there is has been told of now.", required=True),
-        "room_bytes": Field(Integer(0), "What the node would still take.", required=True),
-        "files": Field(Array(STORED_FILE, FILES_PER_ANNOUNCEMENT), "Files that came."),
-        "gone": Field(Array(SHA256.type, FILES_PER_ANNOUNCEMENT), "Files that were told of and are no longer there."),
-        "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Copies that could not be made."),
+        "is_all": Field(Boolean(), "The node has now announced all its files.", required=True),
+        "room_bytes": Field(Integer(0), "The node's free space for files.", required=True),
+        "files": Field(Array(STORED_FILE, FILES_PER_ANNOUNCEMENT), "New files."),
+        "gone": Field(Array(SHA256.type, FILES_PER_ANNOUNCEMENT), "Announced files that the node no longer has."),
+        "faults": Field(Array(FAULT, FAULTS_ANNOUNCED_MAX), "Downloads that failed."),
     }
 )
 
 
 def leading(call: Call) -> Keeper:
-    """Who plans here. Raises Problem: this node does not lead."""
+    """The replication planner. Raises Problem if this node is not the leader."""
     keeper = call.node.keeper
     if keeper is None or not keeper.leads():
-        raise Problem("conflict", "only the leader knows where files lie; ask without consistency=stale")
+        raise Problem("conflict", "only the leader knows the locations of files; retry without consistency=stale")
     return keeper
 
 
 async def announce(call: Call) -> Reply:
-    """Take note of what lies at a node, and tell it what to do."""
+    """Record a node's files and return its instructions."""
     call.principal.check_node(call.body["node_id"])
     return Reply(await leading(call).take(call.body))
 
 
 async def where(call: Call) -> Reply:
-    """Who has a file."""
+    """Return the nodes that have a file."""
     sha256 = call.params["sha256"]
     found = leading(call).catalog.holders(sha256)
     if found is None:
-        raise Problem("not_found", f"no node has told of a file {sha256}")
+        raise Problem("not_found", f"no node has announced the file {sha256}")
     pins = call.node.replica.machine.tables.pins
     fields = {"sha256": sha256, "size_bytes": found[0], "nodes": sorted(found[1])}
     return Reply({**fields, "is_pinned": bytes.fromhex(sha256) in pins})
 
 
 async def preview(call: Call) -> Reply:
-    """The plan as it would be made now."""
+    """Compute a plan without executing it."""
     return Reply(_view(await leading(call).preview()))
 
 
 async def carry_out(call: Call) -> Reply:
-    """Make a plan now and have it done."""
+    """Compute a plan and execute it."""
     return Reply(_view(await leading(call).carry_out(looks=True)))
 
 
 async def status(call: Call) -> Reply:
-    """How it stands with copies."""
+    """Return the replication status."""
     return Reply(leading(call).status())
 
 
@@ -106,7 +107,6 @@ def _view(plan: Plan) -> dict[str, Any]:
 
 
 def routes() -> list[Route]:
-    """The rows of copies."""
     copy = shape({"sha256": TEXT, "size_bytes": COUNT, "from": TEXT, "to": TEXT})
     removal = shape({"sha256": TEXT, "size_bytes": COUNT, "at": TEXT, "why": word("expired", "surplus")})
     counts = ("copies_count", "copies_bytes", "removals_count", "removals_bytes", "lacking", "waiting")
@@ -127,29 +127,32 @@ def routes() -> list[Route]:
     located = shape({"sha256": TEXT, "size_bytes": COUNT, "nodes": listed(TEXT), "is_pinned": FLAG})
     movers, at_leader = (Role.SUBMITTER, Role.WORKER, Role.PEER), Consistency.LEADER
     return [
-        Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Tell the leader of files", "data",
-              answers=[Answer(200, "What the node is to fetch and to forget; `is_known` false: begin anew.", answered,
+        Route("POST", "/data/announce", announce, (Role.WORKER, Role.PEER), "Announce a node's files to the leader",
+              "data",
+              answers=[Answer(200, "The files to fetch and to remove. If `is_known` is false, the node must start "
+                                   "over.", answered,
                               {"catalog": "1-7", "is_known": True, "trainers": ["w1"], "fetch": [], "remove": []})],
               problems=("conflict",), consistency=at_leader, body=ANNOUNCEMENT,
               body_example={"node_id": "w1", "catalog": None, "is_all": True, "room_bytes": 10**9, "files": []},
-              doc="Nodes do so by themselves every `data.sync_s`. What is told counts for that node only."),
-        Route("GET", "/data/where/{sha256}", where, (Role.READER,), "Who has a file", "data",
-              answers=[Answer(200, "The nodes that have told of it.", located,
+              doc="Nodes announce automatically every `data.sync_s`. An announcement affects only its own node."),
+        Route("GET", "/data/where/{sha256}", where, (Role.READER,), "Locate a file", "data",
+              answers=[Answer(200, "The nodes that have announced the file.", located,
                               {"sha256": EXAMPLE, "size_bytes": 4, "nodes": ["n1", "n2", "w1"], "is_pinned": False})],
               problems=("not_found", "conflict"), consistency=at_leader, path_fields={"sha256": SHA256}),
-        Route("GET", "/sync/plan", preview, (Role.READER,), "What would be copied and removed now", "data",
-              answers=[Answer(200, "Nothing is done.", planned, plan_example)], problems=("conflict",),
+        Route("GET", "/sync/plan", preview, (Role.READER,), "Preview the replication plan", "data",
+              answers=[Answer(200, "The plan. It is not executed.", planned, plan_example)], problems=("conflict",),
               consistency=at_leader,
-              doc="A file is to lie at `data.copies` nodes, two of them voters. One older than `data.retention_s` goes "
-                  "unless an item, a campaign, a schedule or a pin names it, or it is one of the ten newest models of "
-                  "its config or what the newest was trained on."),
-        Route("POST", "/sync/plan", carry_out, movers, "Copy and remove now", "data",
-              answers=[Answer(200, "What the nodes are asked to do.", planned, plan_example)], problems=("conflict",),
+              doc="Each file is kept on `data.copies` nodes, two of them voters. A file older than `data.retention_s` "
+                  "is deleted unless an item, campaign, schedule or pin refers to it, it is one of the ten newest "
+                  "models of its config, or the newest model was trained on it."),
+        Route("POST", "/sync/plan", carry_out, movers, "Execute the replication plan now", "data",
+              answers=[Answer(200, "The instructions for the nodes.", planned, plan_example)], problems=("conflict",),
               consistency=at_leader, body=Object({}), body_required=False, body_example={},
-              doc="The leader does so by itself: copies every `data.sync_s`, removals every ten minutes."),
-        Route("GET", "/sync/status", status, (Role.READER,), "How it stands with copies", "data",
-              answers=[Answer(200, "`lacking`: files with too few copies; `waiting`: those of them that nothing can be "
-                                   "done for now. A new leader knows of no file until `is_settled`.", status_shape,
+              doc="The leader does this automatically: copies every `data.sync_s`, removals every ten minutes."),
+        Route("GET", "/sync/status", status, (Role.READER,), "Get the replication status", "data",
+              answers=[Answer(200, "`lacking` counts files with too few copies, and `waiting` those of them that "
+                                   "cannot be copied now. A new leader's data is incomplete until `is_settled`.",
+                              status_shape,
                               status_example)],
               problems=("conflict",), consistency=at_leader),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""What administrators ask for enters the log before it is done, and everybody can read who asked for what."""
+"""Records privileged requests in the replicated audit log before they are executed."""
 
 from __future__ import annotations
 
@@ -21,24 +21,26 @@ log = logging.getLogger(__name__)
 
 PATH = "/admin/audit"
 LOCAL_S = 1.0
-"""How long what goes not through the log waits for it: a node must be stoppable, and an election begin, without a
-leader."""
+"""How long a request that does not need the log waits for its audit entry.
+
+Stopping a node and starting an election must work without a leader.
+"""
 
 HIDDEN = frozenset({"token", "secret", "sha256"})
 
 
 def is_audited(route: Route) -> bool:
-    """Whether only an administrator or a developer may ask for it, and it changes something."""
+    """Whether the route changes something and requires the admin or developer role."""
     return route.is_privileged and route.method not in ("GET", "HEAD") and route.path != PATH
 
 
 async def audit_request(call: Call, route: Route, path: str, body: Any, node_id: str) -> None:
-    """Put into the log who asks ``node_id`` for what, before it is done. Raises Problem: then it is not done.
+    """Record a request to ``node_id`` in the audit log. If this raises Problem, the request must not be executed.
 
-    ``path`` and ``body`` are those for ``route``, which the call itself has only where it is not relayed.
+    ``path`` and ``body`` belong to ``route``. They differ from the call's own when the request is relayed.
     """
     if not call.service.has_log and not call.principal.may((Role.ADMIN,)):
-        # A worker passes the request on with the developer's own token, and the voter that takes it enters it.
+        # A worker forwards the request with the developer's token, and the receiving voter audits it.
         return
     body = {
         "action": f"{route.method} {path}"[:128],
@@ -48,23 +50,23 @@ async def audit_request(call: Call, route: Route, path: str, body: Any, node_id:
     now_s = asyncio.get_running_loop().time()
     needs_log = route.writes and not route.is_local and not route.path.startswith("/election/")
     end_s = call.end_s if needs_log else min(call.end_s, now_s + LOCAL_S)
-    # This node writes the entry in the caller's name, so the leader must take it from a developer's call too.
+    # This node writes the entry in the caller's name, so the leader must accept it for a developer too.
     writer = replace(call.principal, role=Role.ADMIN)
-    # Without the call's key, which stands for what is asked for.
+    # The idempotency key belongs to the audited request, not to the audit entry.
     own = replace(call, principal=writer, key=None, headers={}, body=body, end_s=end_s, wait_s=0.0)
     try:
         _check(await append_entry(own))
     except Problem as problem:
         if needs_log:
             raise
-        message = "not in the audit log: %s action=audit_missed by=%s asked=%s"
+        message = "could not write the audit entry: %s action=audit_missed by=%s asked=%s"
         log.warning(message, problem.detail, call.principal.name, body["action"])
-    log.info("asked by an administrator action=audit by=%s asked=%s detail=%s", call.principal.name, body["action"],
+    log.info("privileged request action=audit by=%s asked=%s detail=%s", call.principal.name, body["action"],
              body["detail"])  # fmt: skip
 
 
 def _check(answer: Reply) -> None:
-    """Raise the refusal that another node gave."""
+    """Raise the error in another node's response, if there is one."""
     if answer.status < 400:
         return
     try:
@@ -72,7 +74,7 @@ def _check(answer: Reply) -> None:
     except ValueError:
         reported = {}
     code = str(reported.get("code"))
-    detail = f"it could not be audited: {reported.get('detail', answer.status)}"
+    detail = f"the request could not be audited: {reported.get('detail', answer.status)}"
     raise Problem(code if code in KINDS else "no_leader", detail)
 
 

@@ -1,4 +1,4 @@
-"""What the bodies of the work queue look like: the declarative half of ``submission``."""
+"""Schemas of the work queue's request bodies. ``verbs`` turns validated bodies into commands."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ DETAIL_CHARS_MAX = 65_536
 PACES_MAX = 64
 GAMES_MAX = 256
 AMOUNT_MAX = 1e9
-"""The most cpus, gigabytes and the like; only to keep out what is no amount."""
+"""Upper bound for CPUs, gigabytes and similar amounts. It only rejects absurd values."""
 
 WORK_TYPE_ALIASES: Mapping[str, str] = {"gauntlet": "evaluation", "validation": "evaluation", "data_sync": "sync"}
 
@@ -63,10 +63,10 @@ SET_BY_CLUSTER: Mapping[str, str] = {
         "history",
     )
 }
-"""Members of a work item that nobody can submit."""
+"""Fields of a work item that a client cannot set."""
 
 ANY_OBJECT = Object({}, open=True)
-TIME = String(rfc3339.TEXT_CHARS_MAX, 1, what="a time as in RFC 3339", format="date-time", parse=rfc3339.wall_ms)
+TIME = String(rfc3339.TEXT_CHARS_MAX, 1, what="an RFC 3339 timestamp", format="date-time", parse=rfc3339.wall_ms)
 AMOUNT = Number(0, AMOUNT_MAX)
 LABELS = Map(String(128), LABELS_MAX, NAME)
 
@@ -86,7 +86,7 @@ class GpuCount:
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if not self.predicate()(value):
             allowed = f"a whole number from 1 to {GPUS_MAX}, or a fraction between 0 and 1 such as 0.25"
-            faults.append(Fault(pointer, f"is {shown(value)}, allowed is {allowed}"))
+            faults.append(Fault(pointer, f"is {shown(value)}, expected {allowed}"))
 
     def json_schema(self) -> dict[str, Any]:
         fraction = {"type": "number", "exclusiveMinimum": 0, "exclusiveMaximum": 1}
@@ -98,26 +98,26 @@ GPU_NEED = Object(
     {
         "names": Field(
             Nullable(Array(NAME, GPUS_MAX, 1)),
-            "Any of these. `A100` matches every A100, `A100-80GB` only those with 80 GB.",
+            "Any of these GPU models. `A100` matches every A100, `A100-80GB` only those with 80 GB.",
         ),
-        "count": Field(Nullable(GpuCount()), "How many, or a fraction of one that items share; 1 when left out."),
-        "min_vram_gb": Field(Nullable(AMOUNT), "The least memory of each."),
+        "count": Field(Nullable(GpuCount()), "The number of GPUs, or a fraction of one shared GPU. Default: 1."),
+        "min_vram_gb": Field(Nullable(AMOUNT), "Minimum memory per GPU."),
     }
 )
 REQUIREMENTS = Object(
     {
-        "gpu": Field(Nullable(Either((NAME, GPU_NEED), "a GPU's name or an object")), "A name, or what is needed."),
+        "gpu": Field(
+            Nullable(Either((NAME, GPU_NEED), "a GPU name or an object")), "A GPU name, or detailed requirements."
+        ),
         "cpus": Field(Nullable(AMOUNT)),
         "memory_gb": Field(Nullable(AMOUNT)),
-        "labels": Field(Nullable(LABELS), "All must be there with these values."),
+        "labels": Field(Nullable(LABELS), "The node must have all these labels with these values."),
     }
 )
 GPU = Object(
     {
         "name": Field(NAME, required=True),
-        "vram_gb": Field(
-            Nullable(AMOUNT), "When left out, as much as a GPU of this name is sold with, if that is known."
-        ),
+        "vram_gb": Field(Nullable(AMOUNT), "Default: the nominal memory of this GPU model, if known."),
     }
 )
 CAPABILITIES = Object(
@@ -132,11 +132,11 @@ CAPABILITIES = Object(
 
 @dataclass(frozen=True, slots=True)
 class Token(Integer):
-    """A lease's token. Leaving it out has a code of its own."""
+    """A lease's fencing token. A missing token has its own error code."""
 
     def explain(self, value: object, pointer: str, faults: list[Fault]) -> None:
         if value is None:
-            faults.append(Fault(pointer, "is missing: send the token of the claim", "token_required"))
+            faults.append(Fault(pointer, "is missing: send the token that the claim returned", "token_required"))
             return
         Integer.explain(self, value, pointer, faults)
 
@@ -144,13 +144,13 @@ class Token(Integer):
 TOKEN = Token()
 
 GANG_TIMEOUT_S = 60
-"""How long workers are gathered for a gang that names no time."""
+"""Default time for reserving a gang's workers."""
 
 GANG = Object(
     {
-        "size": Field(Integer(1, GANG_SIZE_MAX), "How many workers it needs at once.", required=True),
+        "size": Field(Integer(1, GANG_SIZE_MAX), "The number of workers needed at the same time.", required=True),
         "timeout_s": Field(
-            Nullable(Number(1, 3600)), f"How long they are gathered at first; {GANG_TIMEOUT_S} when left out."
+            Nullable(Number(1, 3600)), f"Initial time for reserving the workers. Default: {GANG_TIMEOUT_S}."
         ),
     }
 )
@@ -166,26 +166,28 @@ CHECKPOINT = Object(
 
 
 def item_object(limits: Limits, *, is_open: bool) -> Object:
-    """One item as submitted. ``is_open``: members that are no item field go into ``config``."""
+    """The schema of a submitted item. With ``is_open``, unknown fields are accepted and go into ``config``."""
     fields = {
-        "work_type": Field(ID, "What a worker must offer to run it.", required=True),
-        "config": Field(Nullable(ANY_OBJECT), "What the executor is told."),
-        "work_id": Field(Nullable(ID), "Unique ignoring case; one is made when left out."),
-        "priority": Field(Nullable(Integer(0, 100)), "100 goes first; 50 when left out."),
-        "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "3 when left out."),
-        "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "The longest run of one attempt."),
+        "work_type": Field(ID, "The work type that a worker must offer to run the item.", required=True),
+        "config": Field(Nullable(ANY_OBJECT), "The executor's input."),
+        "work_id": Field(Nullable(ID), "Unique, ignoring case. Default: a generated id."),
+        "priority": Field(Nullable(Integer(0, 100)), "Higher runs first. Default: 50."),
+        "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "Default: 3."),
+        "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
         "grace_s": Field(Nullable(Number(0, GRACE_S_MAX)), "The time between SIGTERM and SIGKILL when it is stopped."),
-        "depends_on": Field(Nullable(Array(ID, limits.depends_on_max)), "Items that must end first.", refers=True),
-        "on_dependency_failure": Field(Nullable(Choice(("cancel", "run", "wait"))), "cancel when left out."),
-        "not_before": Field(Nullable(TIME), "Held back until this time."),
-        "requirements": Field(Nullable(REQUIREMENTS), "What a node must have."),
-        "target_node": Field(Nullable(NODE_ID), "Only this node may run it."),
-        "excluded_nodes": Field(Nullable(Array(NODE_ID, limits.excluded_nodes_max)), "These nodes may not."),
-        "unique_key": Field(Nullable(NAME), "At most one live item has it."),
-        "group": Field(Nullable(NAME), "A name to list and cancel by."),
-        "gang": Field(Nullable(GANG), "Several workers at once, all or none."),
+        "depends_on": Field(Nullable(Array(ID, limits.depends_on_max)), "Items that must finish first.", refers=True),
+        "on_dependency_failure": Field(Nullable(Choice(("cancel", "run", "wait"))), "Default: cancel."),
+        "not_before": Field(Nullable(TIME), "The item is not leased before this time."),
+        "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
+        "target_node": Field(Nullable(NODE_ID), "Only this node may run the item."),
+        "excluded_nodes": Field(
+            Nullable(Array(NODE_ID, limits.excluded_nodes_max)), "These nodes may not run the item."
+        ),
+        "unique_key": Field(Nullable(NAME), "At most one live item can have this key."),
+        "group": Field(Nullable(NAME), "A name by which items can be listed and cancelled together."),
+        "gang": Field(Nullable(GANG), "Run the item on several workers at once, all or none."),
         "strict": Field(
-            Nullable(Boolean()), "Refuse what would get a warning, such as what no node could run.", refers=True
+            Nullable(Boolean()), "Reject the item instead of warning, for example if no node could run it.", refers=True
         ),
     }
     return Object(fields, open=is_open, refused=SET_BY_CLUSTER)
@@ -195,11 +197,11 @@ def _completion(limits: Limits) -> dict[str, Field]:
     item = item_object(limits, is_open=False)
     return {
         "work_id": Field(ID, required=True),
-        "token": Field(TOKEN, "The claim's.", required=True, missing_code="token_required"),
+        "token": Field(TOKEN, "The token that the claim returned.", required=True, missing_code="token_required"),
         "result": Field(Anything(), "At most 64 KiB."),
-        "artifacts": Field(Anything(), "What was made and where it lies."),
+        "artifacts": Field(Anything(), "The files that were produced, and their locations."),
         "spawn": Field(Nullable(Array(item, limits.batch_items_max)), "Items to add in the same log entry."),
-        "then": Field(Nullable(item), "An item that depends on all the spawned."),
+        "then": Field(Nullable(item), "An item that depends on all spawned items."),
     }
 
 
@@ -207,18 +209,18 @@ def _by_token(**more: Field) -> Object:
     return Object(
         {
             "work_id": Field(ID, required=True),
-            "token": Field(TOKEN, "The claim's.", required=True, missing_code="token_required"),
+            "token": Field(TOKEN, "The token that the claim returned.", required=True, missing_code="token_required"),
             **more,
         }
     )
 
 
 def bodies(limits: Limits) -> dict[str, Object]:
-    """The body of each verb, bounded by ``limits``."""
+    """The body schema of each verb, bounded by ``limits``."""
     completion = _completion(limits)
     lease_s = Number(limits.lease_min_ms / 1000, limits.lease_max_ms / 1000)
     renewal = _by_token(progress=Field(Anything(), "At most 64 KiB.")).fields
-    choice = {"work_id": Field(ID, "This item."), "group": Field(NAME, "All items of this group.")}
+    choice = {"work_id": Field(ID, "One item."), "group": Field(NAME, "All items of this group.")}
     return {
         "add": item_object(limits, is_open=True),
         "add_batch": Object(
@@ -226,16 +228,17 @@ def bodies(limits: Limits) -> dict[str, Object]:
         ),
         "claim": Object(
             {
-                "node_id": Field(NODE_ID, "Who will run it.", required=True),
-                "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "Only these; all when left out."),
-                "max_items": Field(Nullable(Integer(1, limits.claim_items_max)), "1 when left out."),
-                "lease_s": Field(Nullable(lease_s), "How long without a renewal; 30 when left out."),
-                "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "How long to wait for something.", refers=True),
-                "capabilities": Field(Nullable(CAPABILITIES), "What all of it has; the registered ones when left out."),
-                "games": Field(Nullable(GAMES), "Only these games; left out: those it registered, else any."),
+                "node_id": Field(NODE_ID, "The node that will run the items.", required=True),
+                "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "Claim only these types. Default: all."),
+                "max_items": Field(Nullable(Integer(1, limits.claim_items_max)), "Default: 1."),
+                "lease_s": Field(Nullable(lease_s), "Lease duration without a renewal. Default: 30."),
+                "wait_s": Field(Nullable(Number(0, WAIT_S_MAX)), "Seconds to wait for an item.", refers=True),
+                "capabilities": Field(Nullable(CAPABILITIES),
+                                      "The node's total resources. Default: the registered ones."),
+                "games": Field(Nullable(GAMES), "Claim only these games. Default: the registered ones, or else any."),
                 "unit_s": Field(
                     Nullable(Map(Number(0, TIMEOUT_S_MAX, above=True), PACES_MAX, NAME)),
-                    "Seconds that this node needs for a unit of a campaign, by `TYPE/CONFIG`; else as measured.",
+                    "Seconds that this node needs per campaign unit, by `TYPE/CONFIG`. Default: the measured time.",
                 ),
             }
         ),
@@ -251,8 +254,8 @@ def bodies(limits: Limits) -> dict[str, Object]:
             {"items": Field(Array(Object(completion), limits.batch_items_max, 1), required=True)}
         ),
         "fail": _by_token(
-            error=Field(String(limits.error_chars_max), "For people.", required=True),
-            retryable=Field(Nullable(Boolean()), "false fails it for ever; true when left out."),
+            error=Field(String(limits.error_chars_max), "A human-readable message.", required=True),
+            retryable=Field(Nullable(Boolean()), "If false, the item fails permanently. Default: true."),
         ),
         "release": _by_token(),
         "checkpoint": _by_token(
@@ -263,12 +266,12 @@ def bodies(limits: Limits) -> dict[str, Object]:
         "cancel": Object(choice, one_of=("work_id", "group")),
         "retry": Object(choice, one_of=("work_id", "group")),
         "priority": Object(
-            {**choice, "priority": Field(Integer(0, 100), "100 goes first.", required=True)},
+            {**choice, "priority": Field(Integer(0, 100), "Higher runs first.", required=True)},
             one_of=("work_id", "group"),
         ),
         "local_refused": Object(
             {
-                "node_id": Field(NODE_ID, "Who kept it.", required=True),
+                "node_id": Field(NODE_ID, "The node that stored the add.", required=True),
                 "verb": Field(ID, required=True),
                 "key": Field(NAME, required=True),
                 "code": Field(ID, required=True),
@@ -281,16 +284,17 @@ def bodies(limits: Limits) -> dict[str, Object]:
 REGISTRATION = Object(
     {
         "node_id": Field(NODE_ID, required=True),
-        "incarnation": Field(Integer(), "Rises by one with each start of the node.", required=True),
+        "incarnation": Field(Integer(), "Increases by one at each start of the node.", required=True),
         "roles": Field(Array(Choice(("voter", "worker")), 2, 1), required=True),
-        "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "What its executors run; all when null."),
+        "work_types": Field(Nullable(Array(ID, WORK_TYPES_MAX)), "The work types that the node runs; null means all."),
         "capabilities": Field(Nullable(CAPABILITIES)),
         "games": Field(
-            Nullable(Map(GAMES, WORK_TYPES_MAX, ID)), "By work type, the games that it plays; any for an absent type."
+            Nullable(Map(GAMES, WORK_TYPES_MAX, ID)),
+            "The games that the node plays, by work type. An absent type means any game.",
         ),
-        "allow_code": Field(Nullable(Boolean()), "It runs the bundles of registered games."),
+        "allow_code": Field(Nullable(Boolean()), "The node runs the bundles of registered games."),
         "secrets": Field(Nullable(Array(run_config.VARIABLE, run_config.MEMBERS_MAX)), "The names of its secrets."),
-        "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "Where its API answers."),
+        "addresses": Field(Nullable(Array(String(256, 1, what="host:port"), 16)), "The addresses of the node's API."),
         "version": Field(Nullable(String(64))),
     }
 )

@@ -1,10 +1,12 @@
-"""Connections as such: how many, how long one may take over a request's head, and what is no HTTP.
+"""The listener: connection limits, the TLS handshake, the header timeout and malformed HTTP.
 
-aiohttp closes a connection that idles, and the gate bounds the time of a body. Between the two lies
-the head: a client that sends it byte by byte holds a place for as long as it likes. And nothing
-bounds how many connections there are: at the process's limit of open files nobody gets in, not even
-the peers. So a new connection beyond the bounds may only ask what must always be answered, and only
-as many may as the reserve has places.
+aiohttp closes idle connections, and the middleware limits the time for a body. Neither limits the time for the headers,
+so a client that sends them byte by byte could hold a connection forever. aiohttp does not limit the number of
+connections either, and at the limit of open files even peers could not connect. Connections beyond the limits therefore
+share a small reserve and may only send ``RESERVED_REQUESTS``.
+
+This module starts the TLS handshake itself. A connection then counts against the limits during its handshake, and
+always gets the current certificate.
 """
 
 from __future__ import annotations
@@ -28,11 +30,11 @@ from ringraft.settings.tree import HttpSettings
 from ringraft.tls.contexts import Contexts
 
 TLS_SHUTDOWN_S: Final = 1.0
-"""How long the other side may take to say goodbye; a connection is closed then without."""
+"""How long to wait for the peer's TLS close_notify before closing anyway."""
 
 
 class _EarlyData(asyncio.Protocol):
-    """What came together with the end of the handshake, until there is somebody to read it."""
+    """Buffers data that arrives with the end of the handshake, until the HTTP protocol is attached."""
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []
@@ -42,7 +44,7 @@ class _EarlyData(asyncio.Protocol):
 
 
 class Handshake(asyncio.Protocol):
-    """Turns a connection that shakes hands in time into one of those that ``make`` makes, and closes every other."""
+    """Runs the TLS handshake and hands the connection to the protocol from ``make``, or closes it on failure."""
 
     def __init__(self, make: Callable[[], asyncio.Protocol], limiter: ConnectionLimiter, contexts: Contexts) -> None:
         self._make = make
@@ -75,13 +77,13 @@ class Handshake(asyncio.Protocol):
             )
         except OSError as fault:
             self._limiter.count("handshake")
-            # One that only went away was a load balancer's, or a scanner's.
+            # A plain disconnect usually comes from a load balancer or a port scanner.
             level = logging.INFO if isinstance(fault, ssl.SSLError) else logging.DEBUG
             log.log(level, "connection refused action=tls_refused from=%s: %s", address, fault or type(fault).__name__)
             return
         finally:
             self._limiter.release(address, reserved=is_reserved)
-        if secured is None:  # It ended in the same moment.
+        if secured is None:  # The connection closed as the handshake ended.
             return
         connection = self._make()
         secured.set_protocol(connection)
@@ -96,29 +98,29 @@ RESERVED_REQUESTS = (
     b"GET /health ", b"HEAD /health ", b"GET /livez ", b"HEAD /livez ", b"GET /readyz ", b"HEAD /readyz ",
     b"GET /raft/connect", b"POST /nodes/heartbeat ",
 )  # fmt: skip
-"""How a request begins that may use the reserve: whether this node is well, and what keeps the cluster together."""
+"""Request lines that may use the reserve: health checks, Raft connections and heartbeats."""
 
 DETAIL_CHARS_MAX = 200
 
 
 class ConnectionLimiter:
-    """Counts the connections of one node and decides who gets in."""
+    """Counts a node's connections and admits or rejects new ones."""
 
     def __init__(self, settings: HttpSettings, service: Service, *, connections_max: int) -> None:
-        """``connections_max`` is the setting, or less where the machine allows no more."""
+        """``connections_max`` is the setting, or less if the limit of open files is lower."""
         self._connections_max = connections_max
         self.header_timeout_s = settings.header_timeout_s
         self._settings = settings
         self._service = service
         self._open: Counter[str] = Counter()
-        """Connections by address."""
+        """Open connections by remote address."""
         self._reserved = 0
 
     def __len__(self) -> int:
         return self._open.total()
 
     def acquire(self, address: str) -> bool | None:
-        """Take a place: False an ordinary one, True one of the reserve, None when there is none."""
+        """Admit a connection. Returns False for an ordinary slot, True for a reserved one, None if both are full."""
         settings = self._settings
         is_over = (
             self._open.total() - self._reserved >= self._connections_max
@@ -131,18 +133,18 @@ class ConnectionLimiter:
         return is_over
 
     def release(self, address: str, *, reserved: bool) -> None:
-        """Give the place back."""
+        """Free the slot of a closed connection."""
         self._open[address] -= 1
         if not self._open[address]:
             del self._open[address]
         self._reserved -= reserved
 
     def count(self, reason: str) -> None:
-        """A connection was closed by this node."""
+        """Count a connection that this node closed."""
         self._service.node.metrics.connection_closed(reason)
 
     def problem(self, problem: Problem) -> tuple[bytes, dict[str, str]]:
-        """Body and headers of a refusal that no route gives."""
+        """The body and headers of an error that occurs before routing."""
         request_id = secrets.token_hex(8)
         headers = {
             "Content-Type": PROBLEM_TYPE,
@@ -156,11 +158,12 @@ class ConnectionLimiter:
         return strictjson.dump(document(problem, instance=request_id, where=self._service.where())), headers
 
     def full(self) -> bytes:
-        """The whole answer to a connection that has no place."""
+        """The complete HTTP response for a rejected connection."""
         settings = self._settings
         detail = (
-            f"this node has as many connections as it may (http.connections_max {self._connections_max}, "
-            f"http.connections_per_address_max {settings.connections_per_address_max}); use fewer, or ask another node"
+            f"this node has reached its connection limit (http.connections_max {self._connections_max}, "
+            f"http.connections_per_address_max {settings.connections_per_address_max}); use fewer connections or "
+            "another node"
         )
         body, headers = self.problem(Problem("rate_limited", detail))
         headers |= {"Content-Length": str(len(body)), "Connection": "close"}
@@ -169,8 +172,6 @@ class ConnectionLimiter:
 
 
 class Connection(web.RequestHandler):
-    """One client's connection."""
-
     __slots__ = ("_address", "_deadline", "_is_reserved", "_left_bytes", "_limiter", "_serving")
 
     def __init__(self, server: web.Server, limiter: ConnectionLimiter, **options: Any) -> None:
@@ -181,10 +182,10 @@ class Connection(web.RequestHandler):
         self._deadline: asyncio.TimerHandle | None = None
         self._left_bytes: int | None = None
         self._serving: asyncio.Task[None] | None = None
-        """Reads requests and answers them; goes on for a moment when the connection is lost."""
+        """aiohttp's request loop. It outlives the connection briefly."""
 
     def limit_incoming(self, bytes_max: int | None) -> None:
-        """End the connection when more than ``bytes_max`` come from now on; None: as many come as will."""
+        """Close the connection if more than ``bytes_max`` further bytes arrive. None removes the limit."""
         self._left_bytes = bytes_max
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -208,10 +209,10 @@ class Connection(web.RequestHandler):
         super().connection_lost(exc)
 
     async def shutdown(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 -- aiohttp's signature
-        """End the request under way when it has had ``timeout`` seconds to end by itself.
+        """Give the current request ``timeout`` seconds to finish, then cancel it.
 
-        aiohttp's own way has the request answer a future, and fails the request when the wait for that
-        future was given up in the same turn of the loop.
+        aiohttp's own method waits on a future that the request resolves. The request fails if that wait times out in
+        the same iteration of the event loop.
         """
         self.close()
         serving = self._serving
@@ -244,16 +245,16 @@ class Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """What could not be read as HTTP, in the form of every other refusal."""
+        """Report malformed HTTP as a problem document, like every other error."""
         if request.writer is not None and request.writer.output_size > 0:
-            raise ConnectionResetError("a part of another answer was sent already")
+            raise ConnectionResetError("another response was already partly sent")
         if isinstance(exc, HttpProcessingError):
-            log.debug("not HTTP action=bad_request from=%s error=%r", request.remote, exc)
+            log.debug("malformed HTTP request action=bad_request from=%s error=%r", request.remote, exc)
             reported = (message or exc.message or "malformed").strip().partition("\n")[0].rstrip(":")
-            problem = Problem("bad_json", f"this is no HTTP request: {reported[:DETAIL_CHARS_MAX]}")
+            problem = Problem("bad_json", f"malformed HTTP request: {reported[:DETAIL_CHARS_MAX]}")
         else:
             log.error("request failed action=request_failed from=%s", request.remote, exc_info=exc)
-            problem = Problem("internal", "a fault of this program; its log says more")
+            problem = Problem("internal", "internal error; see the node's log")
         body, headers = self._limiter.problem(problem)
         response = web.Response(body=body, status=problem.kind.status, headers=headers)
         response.force_close()
@@ -261,7 +262,7 @@ class Connection(web.RequestHandler):
 
     @property
     def _is_between_requests(self) -> bool:
-        """No request is being served: what has come in since is at most the beginning of a head."""
+        """Whether no request is being served, so that buffered data is at most an incomplete header."""
         return self._waiter is not None and not self._waiter.done()
 
     def _served(self, _serving: asyncio.Task[None]) -> None:
@@ -299,7 +300,7 @@ async def listen(
     backlog: int,
     **options: Any,
 ) -> asyncio.Server:
-    """Serve what comes in at ``bound``, by TLS with ``contexts``; ``options`` are those of aiohttp's connections."""
+    """Serve on ``bound``, with TLS if ``contexts`` is given. ``options`` go to aiohttp's ``RequestHandler``."""
     loop = asyncio.get_running_loop()
 
     def make() -> Connection:

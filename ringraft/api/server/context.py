@@ -1,4 +1,4 @@
-"""What the API asks of the node it serves; ``node.app.Node`` is one, tests have smaller ones."""
+"""The interface that the API needs from its node. ``node.app.Node`` implements it, and tests use fakes."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from ringraft.tls.channel import Channel
 
 
 class LeaderLease(Protocol):
-    """This voter's part in the leader's lease, where leaders are elected by leases.
+    """This voter's side of the leader lease, in modes that elect by lease.
 
-    Each takes the body that ``/lease/…`` has checked and gives what to answer; ``granted: False`` is a refusal,
-    with the ``holder``.
+    Each method takes a validated request body and returns the response body. A refusal has ``granted: False`` and names
+    the ``holder``.
     """
 
     async def request(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
@@ -40,20 +40,20 @@ class LeaderLease(Protocol):
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]: ...
 
     def left_s(self) -> float:
-        """How long the lease lasts without a renewal: as the holder counts it, or as this voter granted it."""
+        """Seconds until the lease expires, as its holder counts them or as this voter granted them."""
         ...
 
     def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Another says that it holds the lease."""
+        """Handle another voter's announcement that it holds the lease."""
         ...
 
     def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Another voter says that it is there."""
+        """Handle another voter's heartbeat."""
         ...
 
 
 def founding_id_of(node: ServedNode) -> str | None:
-    """Which of the clusters of its id this node belongs to; None while it does not know."""
+    """The id that distinguishes clusters with the same cluster id; None while this node does not know it."""
     if node.replica is None:
         return node.identity.founding_id
     return founding_id(node.replica.voter_table.formation_id) or None
@@ -62,8 +62,8 @@ def founding_id_of(node: ServedNode) -> str | None:
 class ServedNode(Protocol):
     """The node behind the API.
 
-    ``replica``, ``consensus`` and ``archive`` are None where no log is kept, ``worker`` where nothing
-    is run. The parts are those of ``ringraft.node``; the API takes what they offer and holds none.
+    ``replica``, ``consensus`` and ``archive`` are None on a node without a log. ``worker`` is None on a node that runs
+    no items. These parts can be replaced, so the API looks them up on each use.
     """
 
     @property
@@ -89,7 +89,7 @@ class ServedNode(Protocol):
 
     @property
     def book(self) -> Book:
-        """How the addresses of other nodes answered."""
+        """Records which addresses of other nodes respond."""
         ...
 
     @property
@@ -97,12 +97,12 @@ class ServedNode(Protocol):
 
     @property
     def results(self) -> Results | None:
-        """The log of games' results; None where no log is kept."""
+        """The log of game results; None on a node without a log."""
         ...
 
     @property
     def keeper(self) -> Keeper | None:
-        """Who plans copies of files while this node leads; None where no log is kept."""
+        """Plans file replication while this node leads; None on a node without a log."""
         ...
 
     @property
@@ -110,16 +110,16 @@ class ServedNode(Protocol):
 
     @property
     def local_adds(self) -> LocalAdds | None:
-        """What is kept for a majority that is away; None where no log is kept."""
+        """Adds that are stored until a quorum is reachable; None on a node without a log."""
         ...
 
     @property
     def files(self) -> Files:
-        """The files this node holds."""
+        """This node's content store."""
 
     @property
     def transfers(self) -> Transfers:
-        """Moves files between this node and others."""
+        """Transfers files between this node and others."""
         ...
 
     @property
@@ -127,12 +127,12 @@ class ServedNode(Protocol):
 
     @property
     def consensus_mode(self) -> str:
-        """How it is decided who leads."""
+        """The current consensus mode."""
         ...
 
     @property
     def leader_lease(self) -> LeaderLease | None:
-        """This voter's part in the leader's lease; None in modes that have none."""
+        """This voter's side of the leader lease; None in modes without one."""
         ...
 
     @property
@@ -146,12 +146,12 @@ class ServedNode(Protocol):
 
     @property
     def channel(self) -> Channel:
-        """How it speaks to other nodes."""
+        """The scheme and TLS options for requests to other nodes."""
         ...
 
     @property
     def cluster_addresses(self) -> Sequence[str]:
-        """URLs of nodes that may be asked for the cluster, the likeliest first."""
+        """URLs of nodes to forward requests to, best first."""
         ...
 
     def leader_url(self) -> str | None: ...
@@ -162,21 +162,21 @@ class ServedNode(Protocol):
 
     @property
     def outgoing(self) -> Outgoing | None:
-        """The connection by which others reach this node; None at one that keeps a log."""
+        """The outbound relay connection through which others reach this node; None on a node with a log."""
         ...
 
     def voter_addresses(self) -> Mapping[str, str]:
-        """Who keeps the log and where, ``host:port``."""
+        """The ``host:port`` of each node with a log."""
         ...
 
     def way_to(self, node_id: str) -> Way | None:
-        """How to ask a node, through another one where it takes no connections; None when nobody knows."""
+        """How to reach a node, through a relay if necessary; None if unknown."""
         ...
 
     def peer_url(self, node_id: str) -> str | None: ...
 
     async def reset_at_start(self) -> None:
-        """Have this node's directory emptied when it is started next."""
+        """Mark the data directory to be emptied at the next start."""
         ...
 
     def request_shutdown(self, *, graceful: bool = True) -> None: ...

@@ -1,9 +1,9 @@
-"""Who is served next when submitters ask for more than this node can do at once.
+"""Fair queueing of submitters' requests at one node.
 
-Requests cost processor time, and what came first would be served first: one submitter with a thousand
-requests under way would have everybody wait for all of them. So each has few places that are always
-its own, and what waits for one is not even parsed. More it has only while nobody is there who asks for
-little: what is under way is what they wait for.
+Requests cost CPU time. With first come, first served, one submitter with a thousand requests in flight would delay
+everyone else by all of them. Each submitter therefore has a few slots of its own, and a request is not parsed until it
+has a slot. The shared slots are available only while every active submitter has a backlog, because a light submitter
+has to wait for everything that is in flight. Workers and voters bypass the queue: leases and elections cannot wait.
 """
 
 from __future__ import annotations
@@ -18,60 +18,60 @@ from dataclasses import dataclass
 from ringraft.auth.problems import Problem
 
 OWN_SLOTS = 2
-"""What a submitter may always have under way; beside somebody's larger body as much as that takes."""
+"""Slots that each submitter always has. While a larger request is in flight, the share grows to that request's size."""
 SHARED_SLOTS = 64
-"""All of them together, beyond their own; more would not make the log faster."""
+"""The limit for all submitters together. More requests in flight would not make the log faster."""
 SLOT_BYTES = 2048
-"""A body takes one place, and another for each so many bytes."""
+"""A request takes one slot, plus one for each multiple of this size."""
 ACTIVE_S = 5.0
-"""Who asked so lately is still there."""
+"""A submitter counts as active for this long after its last request."""
 
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    """One request of ``account``, or a few small ones, from when it is asked for until the answer."""
+    """The place in the queue of one request, or of a few small stream calls, until they are answered."""
 
     fair_queue: FairQueue
     account: str
     slots: int
     calls: int
-    """How many of the calls that came together are without an answer."""
+    """The number of calls that are not answered yet."""
     granted: asyncio.Future[None]
-    """Done when it is this request's turn; cancelled when that was not waited for."""
+    """Resolved when the slots are granted; cancelled if the wait was abandoned."""
 
     def cancel(self) -> None:
-        """Wait no longer. What has its turn already keeps it."""
+        """Stop waiting. A ticket that was already granted keeps its slots."""
         if not self.granted.done():
             self.fair_queue.end(self)
 
     def answered(self) -> None:
-        """One of the calls is: after the last one others have the places."""
+        """Count one answered call, and free the slots after the last one."""
         self.calls -= 1
         if not self.calls:
             self.fair_queue.end(self)
 
     def refusal(self) -> Problem:
-        """429, for a turn that did not come in time."""
-        message = f"{self.account or 'the cluster'} asks for more than its turns at this node"
-        return Problem("rate_limited", f"{message}; put several items into one request, or ask again later")
+        """The 429 error for a ticket that was not granted in time."""
+        message = f"{self.account or 'the cluster'} exceeds its share of this node"
+        return Problem("rate_limited", f"{message}; batch several items per request, or retry later")
 
 
 class FairQueue:
-    """The submitters at this node."""
+    """Grants slots to the submitters at this node."""
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         self._now_s = now_s
         self._asked_s: dict[str, float] = {}
-        """When each account asked last, as far as that is not long ago."""
+        """The time of each active account's last request."""
         self._held: Counter[str] = Counter()
-        """Places by account; nobody without one."""
+        """Granted slots by account; no zero counts."""
         self._sizes: Counter[int] = Counter()
-        """Requests under way by the places that they take."""
+        """The number of granted tickets by their size in slots."""
         self._waiting: dict[str, deque[Ticket]] = {}
-        """Requests by account; nobody without one."""
+        """Waiting tickets by account; no empty queues."""
 
     def ask(self, account: str, body_bytes: int, calls: int = 1) -> Ticket:
-        """A turn for ``calls`` that came together, of ``body_bytes`` in all; it may be granted already."""
+        """Queue a ticket for ``calls`` calls of ``body_bytes`` in total. It may be granted at once."""
         granted = asyncio.get_running_loop().create_future()
         ticket = Ticket(self, account, 1 + body_bytes // SLOT_BYTES, calls, granted)
         self._asked_s[account] = self._now_s()
@@ -80,20 +80,20 @@ class FairQueue:
         return ticket
 
     def end(self, ticket: Ticket) -> None:
-        """What ``ticket`` holds, or waits for, is free again."""
+        """Free the ticket's slots, or remove it from the queue."""
         if ticket.granted.cancel():
             self._forget(ticket.account)
         elif not ticket.granted.cancelled():
-            # Only what is above zero stays.
+            # Counter subtraction drops zero counts.
             self._held -= Counter({ticket.account: ticket.slots})
             self._sizes -= Counter({ticket.slots: 1})
         self._grant()
 
     @asynccontextmanager
     async def ticket(self, account: str, body_bytes: int, *, end_s: float) -> AsyncIterator[None]:
-        """Hold places for one request of ``account`` while the block runs.
+        """Hold slots for one request of ``account`` while the block runs.
 
-        Raises Problem (429) when its turn has not come by ``end_s``, on the loop's clock.
+        Raises Problem (429) if they are not granted by ``end_s`` on the event loop's clock.
         """
         ticket = self.ask(account, body_bytes)
         try:
@@ -108,7 +108,7 @@ class FairQueue:
             ticket.answered()
 
     def _grant(self) -> None:
-        """Serve whoever waits and may be served; who has least under way comes first."""
+        """Grant waiting tickets that fit, starting with the account that has the fewest slots."""
         while self._waiting:
             bound, share = self._bound(), min(SHARED_SLOTS, max((OWN_SLOTS, *self._sizes)))
             for account in sorted(self._waiting, key=self._held.__getitem__):
@@ -125,15 +125,14 @@ class FairQueue:
             ticket.granted.set_result(None)
 
     def _bound(self) -> int:
-        """How many places there are together, beyond those that are somebody's own: none while one is there who has
-        nothing waiting."""
+        """The number of shared slots: zero while an active account has no waiting ticket."""
         since_s = self._now_s() - ACTIVE_S
         for account in [one for one, asked_s in self._asked_s.items() if asked_s < since_s]:
             del self._asked_s[account]
         return SHARED_SLOTS if self._asked_s.keys() <= self._waiting.keys() else 0
 
     def _forget(self, account: str) -> None:
-        """Leave out requests that were given up, and an account without any."""
+        """Drop cancelled tickets from the head of the account's queue, and the queue if it is empty."""
         waiting = self._waiting[account]
         while waiting and waiting[0].granted.cancelled():
             waiting.popleft()

@@ -1,4 +1,4 @@
-"""Passing a request on to another node: always a new request, with a fixed path and a canonical body."""
+"""Forwards a request to another node. It is always rebuilt, with a fixed path and a canonical body."""
 
 from __future__ import annotations
 
@@ -25,31 +25,31 @@ from ringraft.telemetry.trace import passed_on
 log = logging.getLogger(__name__)
 
 CONNECT_S_MAX = 1.0
-"""A node that takes no connection for this long is asked again later."""
+"""The connect timeout. The request is retried later."""
 
 ANSWER_MARGIN_S = 0.5
-"""How much longer than its own deadline the other node has for the answer to arrive."""
+"""Extra time after the deadline for the other node's response to arrive."""
 
 LEADERLESS_CODES = frozenset({"no_leader", "no_quorum", "shutting_down", "starting"})
-"""What the other node says when it did nothing and a new leader may."""
+"""Error codes that mean that nothing was applied and that a new leader may accept the request."""
 
 WHOLE_BYTES_MAX = 512 * 1024
-"""A larger body is sent piece by piece."""
+"""A larger body is sent in chunks."""
 
 RELAYED_HEADERS = ("X-Ringraft-Leader", "X-Ringraft-Term", "X-Ringraft-Index", "X-Ringraft-Lag", "Retry-After", "Allow")
 
 
 class NotSent(Exception):
-    """The other node never had the request, or says that it did nothing with it."""
+    """The other node did not receive the request, or reports that it did not apply it."""
 
 
 class NoAnswer(Exception):
-    """The other node may have done it: only a repeat with the same key can tell."""
+    """The other node may have applied the request. Only a retry with the same idempotency key can tell."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """A request as it is passed on."""
+    """A request in the form in which it is forwarded."""
 
     method: str
     path: str
@@ -59,7 +59,7 @@ class Forwarded:
 
     @property
     def target(self) -> str:
-        """Path and query, encoded here and nowhere else."""
+        """The encoded path and query. The signature covers this exact string."""
         text = quote(self.path, safe="/-._~")
         return f"{text}?{urlencode(_texts(self.query))}" if self.query else text
 
@@ -69,7 +69,7 @@ class Forwarded:
 
 
 async def forward_to_node(call: Call, node_id: str, url: str, forwarded: Forwarded) -> Reply:
-    """Ask ``node_id`` at ``url`` on behalf of the caller. Raises NotSent, NoAnswer."""
+    """Send the request to ``node_id`` at ``url``, signed on behalf of the caller. Raises NotSent, NoAnswer."""
     raw = forwarded.raw
     headers = _headers(call, forwarded)
     headers[SIGNATURE_HEADER] = call.service.sign(
@@ -79,9 +79,9 @@ async def forward_to_node(call: Call, node_id: str, url: str, forwarded: Forward
 
 
 async def forward_to_any(call: Call, urls: Sequence[str], forwarded: Forwarded) -> Reply:
-    """Ask one of the cluster's nodes as the caller, with the caller's own credential.
+    """Send the request to any node of the cluster, with the caller's own credential.
 
-    The first of ``urls`` is asked first, unless it is known to be silent; who is silent is asked last.
+    The first of ``urls`` is tried first, unless it recently failed. Addresses that failed are tried last.
     """
     raw = forwarded.raw
     headers = _headers(call, forwarded) | passed_on(call.request_id)
@@ -136,18 +136,18 @@ async def _send(
             return _reply(answer, body)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
         book.failed(address)
-        log.debug("node not reached action=forward_not_sent url=%s error=%r", url, error)
-        raise NotSent(f"{url} takes no connection") from error
+        log.debug("could not connect action=forward_not_sent url=%s error=%r", url, error)
+        raise NotSent(f"cannot connect to {url}") from error
     except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError, OSError) as error:
         if not isinstance(error, TimeoutError) or time.monotonic() - begun_s >= CONNECT_S_MAX + forwarded.wait_s:
-            # A caller in a hurry says nothing about the node.
+            # A timeout caused by a short deadline is not counted against the node.
             book.failed(address)
-        log.info("no answer to a forwarded request action=forward_no_answer url=%s error=%r", url, error)
-        raise NoAnswer(f"{url} gave no answer") from error
+        log.info("no response to a forwarded request action=forward_no_answer url=%s error=%r", url, error)
+        raise NoAnswer(f"{url} did not respond") from error
 
 
 def _payload(raw: bytes) -> bytes | io.BytesIO | None:
-    # A large body is sent in pieces, so that the loop is not held up.
+    # A large body is sent in chunks so that it does not block the event loop.
     return io.BytesIO(raw) if len(raw) > WHOLE_BYTES_MAX else raw or None
 
 
@@ -165,7 +165,7 @@ def _reply(answer: aiohttp.ClientResponse, body: bytes) -> Reply:
 
 
 def _as_answer_to(call: Call, reply: Reply) -> Reply:
-    """A problem names the request it answers: the caller's, where the other node gave it a number of its own."""
+    """Replace the request id in another node's problem document with the caller's."""
     if reply.content_type != PROBLEM_TYPE:
         return reply
     return replace(reply, body={**strictjson.parse(reply.body, depth_max=64), "instance": call.request_id})

@@ -1,4 +1,4 @@
-"""The games that a cluster knows, and whether a request fits its game."""
+"""Looks up built-in and registered games, and validates a config against its game."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ from ringraft.training.game import BASELINES, BUNDLE, EXECUTOR
 
 BUILT_IN: Final = "built_in"
 RESERVED: Final = frozenset({*BOARDS, "maedn"})
-"""Names that no registered game may take: existing clusters have models and ratings under them."""
+"""Names that a registered game cannot use, because existing clusters have models and ratings under them."""
 MODEL: Final = re.compile(r"[0-9a-f]{64}")
 _is_built_in_agent = Checker(AGENT).accepts
 
 
 @dataclass(frozen=True, slots=True)
 class GameInfo:
-    """A game as requests are checked against it."""
+    """The facts about a game that requests are validated against."""
 
     name: str
     source: str
     players: tuple[int, ...] = ()
-    """The first is the default. Empty for the game of a declared executor, of which nothing is known."""
+    """The first is the default. Empty for a game of a worker's own executor, about which nothing is known."""
     stages: tuple[str, ...] = ()
     agents: tuple[str, ...] = ()
     params: Mapping[str, Any] = field(default_factory=dict)
     weights: tuple[float, ...] | None = None
-    """Where its ``tune`` stage starts."""
+    """The initial weights of the ``tune`` stage."""
 
 
 def description(manifest: Manifest) -> bytes:
-    """What the log keeps of a game.yaml for ``registered``."""
+    """The part of a game.yaml that is stored in the log. ``registered`` decodes it."""
     tune = manifest.stages.get("tune")
     reported = {"players": manifest.players, "stages": list(manifest.stages), "params": manifest.params}
     packed: bytes = msgpack.packb(reported | {"weights": None if tune is None else tune.weights})
@@ -53,7 +53,7 @@ def description(manifest: Manifest) -> bytes:
 
 @lru_cache(maxsize=256)
 def registered(record: GameRecord) -> GameInfo:
-    """A registered game."""
+    """Decode a registered game."""
     reported = msgpack.unpackb(record.description)
     weights = tuple(reported["weights"]) if reported["weights"] else None
     players, stages = tuple(reported["players"]), tuple(reported["stages"])
@@ -77,8 +77,11 @@ def built_in() -> Mapping[str, GameInfo]:
 
 
 def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> GameInfo | None:
-    """The game of this name: the registered one, else that of a worker's own executor for one of ``work_types``, else
-    the built-in one. A worker's own executor does not hide the reserved names."""
+    """Look up a game by name.
+
+    A registered game comes first, then a worker's own executor for one of ``work_types``, then the built-in game. A
+    worker's own executor does not shadow the reserved names.
+    """
     record = tables.games.get(name)
     if record is not None:
         return registered(record)
@@ -88,7 +91,7 @@ def find(tables: Tables, name: str, work_types: Iterable[str] = ()) -> GameInfo 
 
 
 def why_unknown(tables: Tables, name: str) -> str:
-    """What to tell somebody who names a game that ``find`` does not know."""
+    """The error message for a name that ``find`` does not know."""
     obstacle = openspiel.catalog().get(name)
     if isinstance(obstacle, str):
         return f"the built-in search cannot play OpenSpiel's {name}, because {obstacle}; add a game of your own"
@@ -99,7 +102,7 @@ def why_unknown(tables: Tables, name: str) -> str:
 
 @lru_cache(maxsize=1024)
 def _nearest_game(name: str, added: frozenset[str], offered: frozenset[str]) -> str | None:
-    """Cached, because each add of a game that only workers over REST know asks, and the search takes long."""
+    """Cached, because the search is slow and runs for each add of a game that only REST workers know."""
     return nearest(name, sorted({*built_in(), *added, *offered}))
 
 
@@ -113,7 +116,7 @@ def with_players(tables: Tables | None, config: dict[str, Any]) -> tuple[dict[st
 
 
 def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[str], at: str = "") -> list[Fault]:
-    """What in a config, whose fields have the right types, does not fit its game. ``at`` is the config's pointer."""
+    """The faults of a well-typed config with respect to its game. ``at`` is the config's JSON pointer."""
     if game.source == EXECUTOR:
         return []
     faults = [
@@ -136,7 +139,7 @@ def faults_of(game: GameInfo, config: Mapping[str, Any], work_types: Iterable[st
         for agent in reported if isinstance(reported, list) else [reported]:
             if isinstance(agent, str) and not _plays(game, agent):
                 hint = _hint(agent, game.agents, f"name a whole SHA-256, or one of {', '.join(game.agents)}")
-                faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is no agent of {game.name}; {hint}"))
+                faults.append(Fault(f"{at}/{member}", f"{shown(agent)} is not an agent of {game.name}; {hint}"))
     return faults
 
 

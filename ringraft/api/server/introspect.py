@@ -1,4 +1,4 @@
-"""At a node without a log: who a credential belongs to, as a node of the cluster says."""
+"""Token introspection: a node without a log asks a voter who owns a credential."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from ringraft.reach.book import bare
 log = logging.getLogger(__name__)
 
 KNOWN_S = 2.0
-"""How long an answer is believed: a revoked token opens nothing here that long after."""
+"""How long a result is cached. A revoked token keeps working on this node for at most this long."""
 
 KNOWN_MAX = 1024
 ASKED_MAX = 32
-"""Questions under way: whoever sends credentials of his own making must not make this node ask without end."""
+"""The limit on concurrent lookups, so that invented credentials cannot cause unbounded requests."""
 
 REQUEST_S = 2.0
 
 
 class Introspector:
-    """Asks, and believes the answer for a while."""
+    """Looks up credentials and caches the results briefly."""
 
     def __init__(self, node: ServedNode) -> None:
         self._node = node
@@ -36,7 +36,7 @@ class Introspector:
         self._asked = 0
 
     async def principal(self, authorization: str) -> Principal | None:
-        """Who it is; None when the cluster says nobody. Raises Problem: nobody could be asked."""
+        """The credential's owner, or None if it is unknown. Raises Problem if no voter responds."""
         if len(authorization) > CREDENTIAL_CHARS_MAX:
             return None
         digest, now_s = digest_of(authorization), asyncio.get_running_loop().time()
@@ -44,7 +44,7 @@ class Introspector:
         if now_s < until_s:
             return known
         if self._asked >= ASKED_MAX:
-            raise Problem("rate_limited", f"{ASKED_MAX} credentials are being looked up here already")
+            raise Problem("rate_limited", f"{ASKED_MAX} credential lookups are already in progress")
         self._asked += 1
         try:
             found = await self._ask(authorization)
@@ -71,13 +71,13 @@ class Introspector:
                     if answer.status == 200:
                         return _principal(await answer.json())
             except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-                log.debug("nobody to ask action=whoami_failed address=%s error=%r", address, error)
-        raise Problem("no_leader", "no node of the cluster could say whose credential this is")
+                log.debug("credential lookup failed action=whoami_failed address=%s error=%r", address, error)
+        raise Problem("no_leader", "no voter could be reached to verify this credential")
 
 
 def _principal(reported: Any) -> Principal:
-    """Raises ValueError for an answer that names nobody."""
+    """Parse a ``/whoami`` response. Raises ValueError."""
     if not isinstance(reported, dict) or not isinstance(reported.get("name"), str):
-        raise ValueError("not an answer of /whoami")
+        raise ValueError("not a /whoami response")
     node_id = reported.get("node_id")
     return Principal(reported["name"], Role(str(reported.get("role"))), node_id if isinstance(node_id, str) else None)

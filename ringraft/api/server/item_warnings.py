@@ -26,11 +26,11 @@ BOARD_TYPE: Final = "/config/board_type"
 TYPE_OF_STAGE: Final = {"train": "training", "match": "evaluation", "tune": "cmaes"}
 """The work types that people mean when they add a stage of game.yaml by its name."""
 PLAYERS_FIELD: Final = {"evaluation": "candidate", "tournament": "seats"}
-"""What an item names in place of the newest models."""
+"""The config field with which an item names its players instead of using the newest models."""
 
 
 def advise(tables: Tables, work_type: str, config: Mapping[str, Any], *, waits: bool = False) -> list[Fault]:
-    """What looks wrong with an item. ``waits``: it runs later, when there may be games and models that are not yet."""
+    """The probable mistakes in an item. ``waits``: the item runs later, when more games and models may exist."""
     work_type = WORK_TYPE_ALIASES.get(work_type, work_type)
     if work_type not in BUILT_IN_TYPES:
         return _of_type(tables, work_type)

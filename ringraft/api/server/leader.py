@@ -20,25 +20,25 @@ from ringraft.replica.replica import WaitersFull
 from ringraft.state.model import Command, Done, Outcome, Rejected
 
 RETRY_OUTCOMES = frozenset({"stale_epoch", "starting"})
-"""Refusals of the log itself that say nothing about the command: another leader, or a cluster that is being formed."""
+"""Rejections that do not concern the command itself: the leader changed, or the cluster is bootstrapping."""
 
 RETRY_ERRORS = frozenset({"no_leader", "no_quorum", "starting"})
-"""Refusals that a new leader ends; the others stay until somebody does something."""
+"""Errors that a new leader resolves. Other errors last until an operator acts."""
 
 ASK_LEADER_S = 1.0
-"""How long a read asks the leader before it looks at this node's own copy again."""
+"""How long a read waits for the leader before it checks this node's replica again."""
 
 OWN_VIEWS = frozenset(
     {"/status", "/peers", "/events", "/work/local", "/elo/sync/status"}
     | {"/raft/status", "/raft/digest", "/raft/log", "/raft/members"}
 )
-"""Reads that describe the node asked. No other node can answer them, and an outage must not take them away."""
+"""Reads that describe this node. No other node can serve them, and they must keep working during an outage."""
 
 
 async def submit_verb(call: Call, verb: Verb, command: Command) -> Reply:
-    """Have the log decide ``command``, here or at the leader, and answer.
+    """Submit the command of a ``/work/`` verb and build its response.
 
-    Raises Problem: a refusal, 503 when nobody could take it in time, 504 when it may have been done.
+    Raises Problem: a rejection, 503 if no leader accepted it in time, or 504 if it may have been applied.
     """
     forwarded = Forwarded("POST", f"/work/{verb.name}", {}, call.body, call.wait_s)
     outcome = await submit(call, command, forwarded, verb)
@@ -48,9 +48,9 @@ async def submit_verb(call: Call, verb: Verb, command: Command) -> Reply:
 
 
 async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb | None = None) -> Done | Reply:
-    """The outcome of a command decided here, or the leader's answer to ``forwarded``.
+    """Commit ``command`` and return its outcome, or on a follower the leader's response to ``forwarded``.
 
-    ``verb`` makes the command's key once the call has one; None where no key is needed.
+    ``verb`` derives the command's idempotency key after forwarding has minted one. It is None if no key is needed.
     """
     is_unknown = False
     while True:
@@ -66,7 +66,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
                 ) from None
             code = error.code
         except Indeterminate as error:
-            raise Problem("commit_unknown", f"{error}; repeat with the same key") from None
+            raise Problem("commit_unknown", f"{error}; retry with the same key") from None
         except WaitersFull as error:
             raise Problem("rate_limited", str(error), headers={"Retry-After": "1"}) from None
         else:
@@ -79,7 +79,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
                 raise mark_unknown(problem) if is_unknown and not _is_keyed(verb) else problem
             code = "starting" if outcome.code == "starting" else code
         if call.is_forwarded:
-            raise Problem(code, f"{call.service.node_id} does not lead")
+            raise Problem(code, f"{call.service.node_id} is not the leader")
         if leader is not None and leader != call.service.node_id:
             try:
                 reply = await _write_at_leader(call, leader, forwarded)
@@ -87,7 +87,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
             except NoAnswer:
                 is_unknown = True
                 if verb is not None:
-                    # It may have been done with the key that passing it on gave it: the same one from now on.
+                    # The leader may have applied it under the minted key, so all further attempts use that key.
                     command = call.command(verb, command.op)
             except NotSent:
                 pass
@@ -97,7 +97,7 @@ async def submit(call: Call, command: Command, forwarded: Forwarded, verb: Verb 
 
 
 async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarded) -> Reply | None:
-    """For a read that is not stale: make this node's copy fresh enough, or get the leader's answer instead."""
+    """Prepare a non-stale read. Returns None if this node can serve it, else the leader's response."""
     while True:
         leader: str | None = None
         since, code = call.service.leaders.changes, "no_leader"
@@ -130,10 +130,10 @@ async def ensure_fresh(call: Call, consistency: Consistency, forwarded: Forwarde
 
 
 async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool) -> Reply | None:
-    """None once this node's copy may answer a stale read; the leader's answer if this node lags. Raises Problem.
+    """Prepare a stale read. Returns None if this node can serve it, else the leader's response. Raises Problem.
 
-    ``forwarded`` is the linearizable form of the read. ``may_be_old``: the caller asked for ``consistency=stale``, and
-    gets this node's copy when no leader answers.
+    ``forwarded`` is the linearizable form of the read. ``may_be_old`` means that the caller asked for
+    ``consistency=stale``, and accepts this node's replica if no leader responds.
     """
     service = call.service
     index = service.acknowledged.needed_by(call.request.headers)
@@ -150,15 +150,15 @@ async def read_own_writes(call: Call, forwarded: Forwarded, *, may_be_old: bool)
         refusal = service.no_leader()
         raise Problem(
             refusal.code,
-            f"{service.node_id} has not applied the acknowledged write at index {index}, and {refusal.detail}; "
-            "ask another node, or add consistency=stale for this node's older copy",
+            f"{service.node_id} has not applied the acknowledged write at index {index}, and {refusal.detail}; use "
+            "another node, or add consistency=stale to read this node's older copy",
         )
     call.is_stale = True
     return None
 
 
 async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
-    """At a node without a log: any node of the cluster answers."""
+    """On a node without a log: forward the request to any voter, retrying until the deadline."""
     ensure_key(call, forwarded)
     is_unknown = False
     while True:
@@ -174,7 +174,7 @@ async def forward_to_cluster(call: Call, forwarded: Forwarded) -> Reply:
             return reply
         if call.left_s() <= 0:
             if is_unknown:
-                raise Problem("commit_unknown", "the cluster gave no answer in time; repeat with the same key")
+                raise Problem("commit_unknown", "the cluster did not respond in time; retry with the same key")
             raise Problem("no_leader", "no node of the cluster could be reached in time")
         await asyncio.sleep(min(0.1, call.left_s()))
 
@@ -191,7 +191,7 @@ async def _propose(call: Call, command: Command) -> Outcome:
 
 
 async def _write_at_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
-    """The leader's answer to a write, once the write is applied here too, unless this node lags."""
+    """Forward a write to the leader, then wait until it is applied here too, unless this node lags."""
     reply = await _ask_leader(call, leader, forwarded)
     call.service.acknowledged.note(reply.headers.get(INDEX_HEADER))
     if reply.status < 300:
@@ -212,32 +212,31 @@ async def _ask_leader(call: Call, leader: str, forwarded: Forwarded) -> Reply:
 
 def _timeout_problem(call: Call, is_unknown: bool, code: str) -> Problem:
     if is_unknown:
-        return Problem("commit_unknown", "the leader gave no answer in time; repeat with the same key")
+        return Problem("commit_unknown", "the leader did not respond in time; retry with the same key")
     return call.service.no_leader(code)
 
 
 def _is_keyed(verb: Verb | None) -> bool:
-    """Whether a repeat is told from a first try by its key; without a verb it is."""
+    """Whether a retry is recognised by its idempotency key. This is assumed if there is no verb."""
     return verb is None or verb.is_keyed
 
 
 def _with_unknown_outcome(reply: Reply) -> Reply:
-    """Another node's answer to a call whose first try may have been done."""
+    """Mark the outcome in another node's 409 response as unknown: an earlier attempt may have been applied."""
     if reply.status != 409 or not isinstance(reply.body, bytes):
         return reply
     return replace(reply, body=strictjson.dump(with_unknown_outcome(json.loads(reply.body))))
 
 
 def ensure_key(call: Call, forwarded: Forwarded) -> None:
-    """A write that is passed on has a key, the caller's or one of ours, and the caller is told it."""
-    # What may be kept locally is known by the caller's key or the items' ids: a key of ours would hide that
-    # it has none.
+    """Give a forwarded write an idempotency key if it has none, and return the key in a response header."""
+    # An offline add must be identified by the caller's key or item ids. A minted key would hide that it has neither.
     if call.key is None and forwarded.method == "POST" and not forwarded.query.get("local"):
         call.key = mint_key()
         call.headers["Idempotency-Key"] = call.key
 
 
 def redirect_target(call: Call) -> str:
-    """The path and query of the call without what was answered here."""
+    """The call's path and query without the ``redirect`` parameter."""
     forwarded = Forwarded("GET", call.request.path, {k: v for k, v in call.query.items() if k != "redirect"}, None)
     return forwarded.target

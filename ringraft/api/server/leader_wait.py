@@ -1,4 +1,4 @@
-"""Waiting until somebody leads."""
+"""Lets requests wait for a leader."""
 
 from __future__ import annotations
 
@@ -8,26 +8,26 @@ from collections.abc import AsyncIterator, Callable
 from ringraft.consensus.base import Leadership
 
 POLL_S = 0.02
-"""The pause between two tries at the same leader, and how often the consensus is looked at while nobody tells."""
+"""The pause between two attempts at the same leader, and the interval for polling the consensus."""
 
 
 class LeaderWait:
-    """Wakes requests that found no leader. One timer serves all of them, and only while there are some."""
+    """Wakes requests that found no leader. They share one timer, which runs only while any are waiting."""
 
     def __init__(self, leads: Callable[[], bool]) -> None:
         self.changes = 0
-        """How often somebody came to lead, as far as ``follow`` heard."""
+        """The number of new leaders that ``follow`` has seen."""
         self._leads = leads
         self._waiting: list[asyncio.Future[None]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._subscribers: list[Callable[[], None]] = []
 
     def __len__(self) -> int:
-        """How many requests wait."""
+        """The number of waiting requests."""
         return len(self._waiting)
 
     async def follow(self, news: AsyncIterator[Leadership]) -> None:
-        """While this runs, whoever waits is woken as soon as somebody comes to lead."""
+        """Wake the waiting requests whenever a leader is elected. Runs until cancelled."""
         async for leadership in news:
             if leadership.leader_id is not None:
                 self.changes += 1
@@ -36,14 +36,14 @@ class LeaderWait:
                     subscribe()
 
     def subscribe(self, changed: Callable[[], None]) -> None:
-        """Call ``changed`` whenever ``follow`` hears that somebody came to lead."""
+        """Call ``changed`` whenever ``follow`` sees a new leader."""
         self._subscribers.append(changed)
 
     async def wait(self, wait_s: float, *, since: int) -> None:
-        """Return when there is a leader to try, or when ``wait_s`` is over.
+        """Return when there is a leader to try, or after ``wait_s``.
 
-        ``since`` is what ``changes`` was before the last try: who came to lead after it is tried at once, and
-        otherwise a pause comes first.
+        ``since`` is the value of ``changes`` before the last attempt. A leader elected since then is tried at once;
+        otherwise there is a pause first.
         """
         if self.changes != since:
             return
@@ -55,7 +55,7 @@ class LeaderWait:
         try:
             await asyncio.wait({woken}, timeout=wait_s)
         finally:
-            # Also when the client is gone: nobody else takes it off the list while nobody leads.
+            # Also on a client disconnect: without a leader, nothing else would remove the future from the list.
             woken.cancel()
 
     def _wake(self) -> None:

@@ -1,7 +1,7 @@
-"""The one middleware: every request is identified, authorised, read and answered here.
+"""The steps that every request goes through: authentication, authorisation, validation and error handling.
 
-Denied by default: a path without a route, a route without a fitting role and a credential that
-nobody knows all end before a handler runs.
+Access is denied by default. An unknown path, an insufficient role and an unknown credential are all rejected before the
+route's handler runs.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ REQUEST_ID_CHARS_MAX = 64
 TIMEOUT_HEADER = "X-Ringraft-Timeout"
 KEY_HEADER = "Idempotency-Key"
 EVENT_STREAM = "text/event-stream"
-"""What a caller accepts who wants an answer without an end."""
+"""The ``Accept`` value for server-sent events."""
 
 WebHandler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -73,7 +73,7 @@ class Middleware:
         self._endpoints[route.method, route.path] = _Endpoint(route, query, checker)
 
     async def serve(self, request: web.Request, handler: WebHandler) -> web.StreamResponse:
-        """Answer one request. Never raises: a fault of ours is logged and answered 500."""
+        """Wrap the router's handler: create the ``Call``, turn exceptions into problem documents, record metrics."""
         began_s = time.perf_counter()
         call = Call(self._service, request, trace.new_request_id(request.headers.get(trace.TRACE_HEADER)))
         request[CALL] = call
@@ -93,7 +93,7 @@ class Middleware:
             answer = self._problem(call, Problem(code, error.text or error.reason))
         except Exception:
             log.exception("request failed action=request_failed method=%s path=%r", request.method, request.path)
-            answer = self._problem(call, Problem("internal", "a fault of this program; its log says more"))
+            answer = self._problem(call, Problem("internal", "internal error; see the node's log"))
         self._observe(call, answer, time.perf_counter() - began_s)
         return answer
 
@@ -147,14 +147,14 @@ class Middleware:
 
     async def _principal(self, request: web.Request, is_open: bool) -> Principal:
         values = request.headers.getall("Authorization", [])
-        # What is open to all must answer while nobody can say who asks.
+        # Open routes must respond even when no voter can verify credentials.
         principal = None if is_open else await self._service.identify(values[0] if values else None)
         if (principal is None or len(values) > 1) and not is_open:
             raise unauthenticated()
         return principal or NOBODY
 
     def _check_origin(self, request: web.Request, route: Route | None) -> None:
-        """Where no credential is needed any page in a browser on this machine could ask everything."""
+        """Reject cross-site browser requests. Without authentication, any page on this machine could use the API."""
         is_admin = route is not None and Role.ADMIN in route.roles and SIGNATURE_HEADER not in request.headers
         if is_admin or self._service.credentials.is_open:
             writes = is_admin or request.method not in ("GET", "HEAD") or (route is not None and route.writes)
@@ -165,9 +165,11 @@ class Middleware:
         if isinstance(error, web.HTTPMethodNotAllowed):
             allowed = ", ".join(sorted(error.allowed_methods))
             return Problem(
-                "method_not_allowed", f"{request.method} is not allowed here, but {allowed}", headers={"Allow": allowed}
+                "method_not_allowed",
+                f"{request.method} is not allowed here; allowed: {allowed}",
+                headers={"Allow": allowed},
             )
-        return Problem("not_found", "there is nothing at this path; /openapi.json lists what there is")
+        return Problem("not_found", "unknown path; /openapi.json lists all routes")
 
     def _read_query(self, call: Call, route: Route, query: Object) -> None:
         request, http = call.request, call.node.settings.http
@@ -190,7 +192,7 @@ class Middleware:
     async def _read_body(
         self, call: Call, route: Route, checker: Checker | None, signature: NodeSignature | None
     ) -> bytes | None:
-        """JSON that is still to be read; None where the call has its body already."""
+        """Read the body. Returns JSON that still has to be parsed, or None if ``call.body`` is already set."""
         request, http = call.request, call.node.settings.http
         raw: bytes | None = None
         if route.takes_bytes:
@@ -209,7 +211,7 @@ class Middleware:
         return raw
 
     async def _recheck(self, call: Call, route: Route, checker: Checker) -> None:
-        """Refuse a body (422) that does not fit by the log's limits, which it waits for where it must."""
+        """Validate a rejected body again once the log's limits are known. Raises Problem (422) if it still fails."""
         if not self._service.has_limits.is_set():
             await self._service.wait_limits(call.end_s)
             newest = self._endpoints[route.method, route.path].checker
@@ -238,7 +240,7 @@ class Middleware:
         service = self._service
         if not service.has_log and not route.is_local and not route.upgrades:
             if call.is_forwarded:
-                raise Problem("conflict", f"{service.node_id} keeps no log: ask a node that does, and without a relay")
+                raise Problem("conflict", f"{service.node_id} keeps no log: send the request directly to a voter")
             forwarded = self._passed(call, route)
             if route.method == "GET" and EVENT_STREAM in call.request.headers.get("Accept", ""):
                 return await from_cluster(call, forwarded)
@@ -289,13 +291,13 @@ class Middleware:
         call.node.metrics.observe_request(path, call.request.method, answer.status, seconds)
         if trace.traced_request():
             log.debug(
-                "request answered action=request_answered method=%s path=%s status=%d took_s=%.3f by=%s",
+                "request served action=request_answered method=%s path=%s status=%d took_s=%.3f by=%s",
                 call.request.method, path, answer.status, seconds, call.principal.name,
             )  # fmt: skip
 
 
 def authorise(call: Call, route: Route) -> None:
-    """Refuse (401, 403) a caller that may not use ``route``."""
+    """Raise Problem (401, 403) if the caller may not use ``route``."""
     if not call.principal.may(route.roles):
         if call.principal is NOBODY:
             raise unauthenticated()
@@ -304,7 +306,7 @@ def authorise(call: Call, route: Route) -> None:
 
 
 def begin_span(call: Call, route: Route) -> None:
-    """From here on the request is a part of its caller's trace, or begins one."""
+    """Start the request's span, in the caller's trace or in a new one."""
     header = call.request.headers.get(trace.TRACE_HEADER)
     within = trace.traced_request() if call.is_forwarded else trace.place_of(header)
     if not within and route.is_routine:
@@ -318,34 +320,34 @@ def begin_span(call: Call, route: Route) -> None:
 
 
 def check_replay(call: Call, route: Route) -> None:
-    """Refuse (403) a recorded request to a route that only administrators may use."""
+    """Raise Problem (403) for a replayed request to a privileged route."""
     if call.signature is not None and route.is_privileged:
         call.service.replay_guard.take(call.signature)
 
 
 def check_cluster(call: Call) -> None:
-    """Refuse (403) what is meant for another cluster: its ids and tokens may be those of other work here."""
+    """Raise Problem (403) for a request meant for another cluster, whose ids and tokens could match items here."""
     meant, own = call.request.headers.get(CLUSTER_HEADER), call.node.identity.cluster_id
     if meant is not None and own is not None and meant != own:
         message = f"foreign_cluster: {call.service.node_id} belongs to {own}, and this request is for {shown(meant)}"
         raise Problem("forbidden", message)
     founding, founded = call.request.headers.get(FOUNDING_HEADER), founding_id_of(call.node)
     if founding is not None and founded is None and call.service.has_log:
-        raise Problem("starting", f"{call.service.node_id} does not know yet whether its cluster is the one meant")
+        raise Problem("starting", f"{call.service.node_id} does not know its cluster's founding id yet")
     if founding is not None and founded is not None and founding != founded:
         message = (
-            f"foreign_cluster: this one of {own} was founded as {founded}, and this request is for {shown(founding)}"
+            f"foreign_cluster: this cluster {own} was founded as {founded}, and this request is for {shown(founding)}"
         )
         raise Problem("forbidden", message)
 
 
 def unauthenticated() -> Problem:
-    """401: no credential, or one that nobody knows; which of both is not said."""
+    """The 401 error. It does not reveal whether the credential was missing or unknown."""
     return Problem("unauthenticated", "send the cluster secret or a token as Authorization: Bearer …")
 
 
 async def _read(request: web.Request, limit: int, timeout_s: float) -> bytes:
-    """The body, at most ``limit`` bytes of it and in at most ``timeout_s`` seconds."""
+    """Read a body of at most ``limit`` bytes within ``timeout_s`` seconds."""
     if request.content_length is not None and request.content_length > limit:
         raise _too_large(limit)
     parts: list[bytes] = []
@@ -360,7 +362,7 @@ async def _read(request: web.Request, limit: int, timeout_s: float) -> bytes:
     except TimeoutError:
         raise Problem("bad_json", f"the body did not arrive within {timeout_s:g} s", closes=True) from None
     except web.RequestPayloadError as error:
-        raise Problem("bad_json", f"the body is broken: {error}", closes=True) from None
+        raise Problem("bad_json", f"the body is malformed: {error}", closes=True) from None
     return b"".join(parts)
 
 
@@ -369,9 +371,9 @@ def _too_large(limit: int) -> Problem:
 
 
 async def add_headers(request: web.Request, response: web.StreamResponse) -> None:
-    """Put the headers on that every answer carries; a signal, so that streams have them too.
+    """Add the headers that every response has. This is an aiohttp signal, so that streams get them too.
 
-    Here ends the request's span: a stream has no end that would say how long it took to answer.
+    The request's span ends here, because the end of a stream says nothing about the response time.
     """
     call = request.get(CALL)
     if call is None:

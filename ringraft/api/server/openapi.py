@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, made from the route table and nothing else."""
+"""Generates the OpenAPI 3.1 document from the route table."""
 
 from __future__ import annotations
 
@@ -22,51 +22,58 @@ Doc = dict[str, Any]
 SLICE_MS = 2
 
 DESCRIPTION = """\
-Any node takes any request; a write that reaches a node that does not lead is forwarded once to the leader.
-Parameters that make a request wait, or whose value must name something that exists, are listed under
-`x-also-accepts` (of an operation or of an object in a body) instead of among the parameters and properties, so that
-generated requests neither wait nor name what is not there.
-`Idempotency-Key` and `X-Ringraft-Timeout` are request headers that every write takes; see `components/parameters`.
-A read includes every write that the node asked has acknowledged. With the request header `X-Ringraft-Min-Index` it also
-includes that log index, such as the `X-Ringraft-Index` of a write at another node.
-A request with a W3C `traceparent` has an `X-Ringraft-Request-Id` that begins with its trace id.
+Any node accepts any request. A follower forwards a write to the leader.
+
+Some parameters make a request wait, or must refer to something that exists. They are listed under `x-also-accepts`
+(of an operation or of a body's object) instead of among the parameters and properties, so that generated requests
+leave them out.
+
+Every write accepts the headers `Idempotency-Key` and `X-Ringraft-Timeout`; see `components/parameters`.
+
+A read includes every write that the same node has acknowledged. With the header `X-Ringraft-Min-Index` it also includes
+that log index, such as the `X-Ringraft-Index` of a write at another node.
+
+If a request has a W3C `traceparent`, its `X-Ringraft-Request-Id` begins with the trace id.
 """
 
 HEADERS: Doc = {
-    "X-Ringraft-Node": {"description": "The node that answered.", "required": True, "schema": {"type": "string"}},
-    "X-Ringraft-Leader": {"description": "Who leads; absent when nobody does.", "schema": {"type": "string"}},
+    "X-Ringraft-Node": {"description": "The node that responded.", "required": True, "schema": {"type": "string"}},
+    "X-Ringraft-Leader": {"description": "The current leader; absent if there is none.", "schema": {"type": "string"}},
     "X-Ringraft-Term": {
-        "description": "The epoch of the answer.",
+        "description": "The current term, or the epoch in bully mode.",
         "required": True,
         "schema": {"type": "integer", "minimum": 0},
     },
     "X-Ringraft-Index": {
-        "description": "The applied index behind the answer.",
+        "description": "The applied log index that the response reflects.",
         "required": True,
         "schema": {"type": "integer", "minimum": 0},
     },
-    "X-Ringraft-Request-Id": {"description": "Names this request.", "required": True, "schema": {"type": "string"}},
+    "X-Ringraft-Request-Id": {"description": "The id of this request.", "required": True, "schema": {"type": "string"}},
     "X-Ringraft-Lag": {
-        "description": "Of a stale read: seconds since this node last heard the leader.",
+        "description": "For a stale read: seconds since this node last heard from the leader.",
         "schema": {"type": "number", "minimum": 0},
     },
-    "X-Ringraft-Served-By": {"description": "The node a request was forwarded to.", "schema": {"type": "string"}},
+    "X-Ringraft-Served-By": {
+        "description": "The node that the request was forwarded to.",
+        "schema": {"type": "string"},
+    },
     "Retry-After": {"description": "Seconds to wait.", "required": True, "schema": {"type": "integer", "minimum": 0}},
-    "Allow": {"description": "The methods there are.", "required": True, "schema": {"type": "string"}},
+    "Allow": {"description": "The allowed methods.", "required": True, "schema": {"type": "string"}},
     "Location": {"description": "The leader's URL.", "required": True, "schema": {"type": "string"}},
 }
 SHARED_MEMBERS = {"then": "NewWorkItem", "requirements": "Requirements", "gang": "Gang", "capabilities": "Capabilities"}
-"""Members of bodies whose form stands in many places, and what it is called."""
+"""Body fields whose schema occurs in many places, and the component name of each."""
 EVERYWHERE = ("timeout_s", "redirect")
-"""Parameters that each route of the cluster takes."""
+"""Query parameters that every cluster route accepts."""
 ON_EVERY_ANSWER = ("Node", "Leader", "Term", "Index", "Request-Id", "Lag", "Served-By")
 
 
 class DocumentText:
-    """The document as JSON, made once, at the first request for it.
+    """The document as JSON, generated at the first request for it.
 
-    That takes about 70 ms of processor, so it is done in slices. A thread would not do: it holds the interpreter's
-    lock, and the loop would wait for that lock after each system call.
+    Generating it takes about 70 ms of CPU, so it runs in time slices. A thread would hold the GIL, and the event loop
+    would wait for the GIL after each system call.
     """
 
     def __init__(self, routes: Iterable[Route], *, timeout_s_max: float) -> None:
@@ -76,7 +83,7 @@ class DocumentText:
         self._making = asyncio.Lock()
 
     async def get(self, clock: Clock) -> bytes:
-        """The text. Requests that come while it is being made wait for it."""
+        """Return the JSON text. Concurrent requests wait for one generation."""
         async with self._making:
             if not self._text:
                 await in_slices(self._make(), clock, SLICE_MS)
@@ -105,9 +112,9 @@ def _json_pieces(part: Any, depth: int) -> Iterator[bytes]:
 
 
 def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
-    """The document. WebSockets, which OpenAPI has no words for, stand under ``x-websockets``.
+    """Generate the document. OpenAPI cannot describe WebSockets, so they are listed under ``x-websockets``.
 
-    ``timeout_s_max`` is how long a request may ask to wait for a leader.
+    ``timeout_s_max`` is the longest timeout that a request may specify.
     """
     made: Doc = {}
     for _ in _fill(made, routes, timeout_s_max):
@@ -116,7 +123,7 @@ def document(routes: Iterable[Route], *, timeout_s_max: float) -> Doc:
 
 
 def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[None]:
-    """Write the document into ``made``, in steps of one route or path."""
+    """Write the document into ``made``, yielding after each route or path."""
     paths: Doc = {}
     shared: Doc = {}
     sockets: list[Doc] = []
@@ -161,13 +168,13 @@ def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[
                 "Idempotency-Key": {
                     "name": "Idempotency-Key",
                     "in": "header",
-                    "description": "A repeat with the same key and body has no second effect.",
+                    "description": "A retry with the same key and body has no second effect.",
                     "schema": NAME.json_schema(),
                 },
                 "X-Ringraft-Timeout": {
                     "name": "X-Ringraft-Timeout",
                     "in": "header",
-                    "description": "Seconds to wait for a leader and a commit; the same as `timeout_s`.",
+                    "description": "Seconds to wait for a leader and for the commit; the same as `timeout_s`.",
                     "schema": Number(0, timeout_s_max, above=True).json_schema(),
                 },
             },
@@ -177,14 +184,14 @@ def _fill(made: Doc, routes: Iterable[Route], timeout_s_max: float) -> Iterator[
 
 
 def _plain(schema: Doc) -> tuple[str, bool]:
-    """A schema as text without what is said of it in one place only, and whether null fits as well."""
+    """A schema as text without its description, and whether it is nullable."""
     bare = {name: value for name, value in schema.items() if name != "description"}
     is_nullable = bare.get("type") == ["object", "null"]
     return json.dumps(bare | {"type": "object"} if is_nullable else bare, sort_keys=True), is_nullable
 
 
 def _forms(part: Any) -> dict[str, str]:
-    """The forms of ``SHARED_MEMBERS``, by what they are called."""
+    """The schemas of ``SHARED_MEMBERS``, by component name."""
     found: dict[str, str] = {}
     if isinstance(part, dict):
         for member, name in SHARED_MEMBERS.items():
@@ -196,7 +203,7 @@ def _forms(part: Any) -> dict[str, str]:
 
 
 def _naming(part: Any, names: dict[str, str]) -> Any:
-    """``part`` with a reference in each place where one of the forms stands."""
+    """``part`` with each shared schema replaced by a reference."""
     if isinstance(part, list):
         return [_naming(each, names) for each in part]
     if not isinstance(part, dict):
@@ -209,13 +216,13 @@ def _naming(part: Any, names: dict[str, str]) -> Any:
 
 
 def _inside(schema: Doc, forms: dict[str, str]) -> Doc:
-    """A form itself, with references to the others that are a part of it."""
+    """A shared schema with the shared schemas inside it replaced by references."""
     names = {text: name for name, text in forms.items()}
     return {name: _naming(each, names) for name, each in schema.items()}
 
 
 def problem_codes(route: Route) -> set[str]:
-    """Every code that this route can answer, whatever brings it about."""
+    """Every error code that this route can return."""
     codes = {"invalid_field", "unknown_field", "internal", *route.problems}
     if not route.is_open:
         codes |= {"unauthenticated", "forbidden"}
@@ -283,7 +290,7 @@ def _parameter(name: str, known: Field, place: str) -> Doc:
 
 
 def _responses(route: Route, shared: Doc) -> Doc:
-    """What a route answers. Refusals that it has in common with others stand in ``shared``, by their codes."""
+    """The route's responses. Error responses that several routes have in common are put into ``shared``."""
     responses: Doc = {}
     for answer in route.answers:
         response = responses.setdefault(str(answer.status), {"description": answer.doc, "content": {}})
@@ -300,7 +307,7 @@ def _responses(route: Route, shared: Doc) -> Doc:
     if route.redirects:
         responses["307"] = {"description": route.redirects, "headers": _headers(307)}
     elif route.is_cluster:
-        moved = {"description": "With `redirect=1`: the leader is elsewhere.", "headers": _headers(307)}
+        moved = {"description": "With `redirect=1`: another node is the leader.", "headers": _headers(307)}
         responses["307"] = _share(shared, "redirect", moved)
     return dict(sorted(responses.items()))
 
@@ -341,7 +348,7 @@ def _problem_example(code: str) -> Doc:
         "term": 3,
     }
     if code in ("invalid_field", "unknown_field", "token_required"):
-        example["errors"] = [{"pointer": "/priority", "message": "is 101, allowed are 0 to 100"}]
+        example["errors"] = [{"pointer": "/priority", "message": "is 101, expected 0 to 100"}]
     if code == "already_final":
         example |= {"state": "COMPLETED", "finished_at": AT}
     return example

@@ -1,4 +1,4 @@
-"""The side of the cluster that this node is on: which voters it reaches, and who stands first among them."""
+"""This node's side of a network partition: the voters that it reaches, and their local leader."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from ringraft.membership.base import Member, MemberState
 
 
 def voter_ids(status: Status) -> set[str]:
-    """All voters, this node among them where it is one."""
+    """All voters, including this node if it is one."""
     own = {status.node_id} if status.standing == "member" else set()
     return {voter.node_id for voter in status.voters} | own
 
 
 def reached_voters(status: Status, members: Mapping[str, Member]) -> set[str]:
-    """The voters that this node is linked to and hears; itself among them where it is one.
+    """The voters that are connected and alive, including this node if it is one.
 
-    A link alone says little: one to a node that was cut off without a word stays for minutes.
+    A connection alone proves little: it stays open for minutes after its peer is silently cut off.
     """
     reached = {status.node_id} & voter_ids(status)
     for voter in status.voters:
@@ -28,15 +28,17 @@ def reached_voters(status: Status, members: Mapping[str, Member]) -> set[str]:
 
 
 def is_cut_off(status: Status, members: Mapping[str, Member]) -> bool:
-    """Whether this side has no majority: nobody here can lead."""
+    """Whether this side has no majority and so cannot elect a leader."""
     if status.acting_leader_id is not None:
         return False
     return 2 * len(reached_voters(status, members)) <= len(voter_ids(status))
 
 
 def local_leader_id(status: Status, members: Mapping[str, Member], priorities: Mapping[str, int | None]) -> str | None:
-    """Who stands first on this side: the leader, or where there can be none the highest priority, ties to the
-    higher id. It is shown and nothing follows from it. None while a majority elects."""
+    """The leader, or on a minority side the reachable voter with the highest priority (then the highest id).
+
+    The value is only displayed and has no effect. It is None while a majority is electing.
+    """
     if status.acting_leader_id is not None:
         return status.acting_leader_id
     if not is_cut_off(status, members):

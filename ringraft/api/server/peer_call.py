@@ -1,4 +1,4 @@
-"""What one voter asks another for itself: nobody's request is passed on."""
+"""Requests that one voter sends to another on its own behalf."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ ANSWER_BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 class PeerError(Exception):
-    """A voter did not say what it was asked for."""
+    """A voter did not return a usable response."""
 
 
 async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, Any]) -> dict[str, Any]:
-    """The answer of ``GET path`` there. Raises NotTold, TimeoutError, aiohttp.ClientError, OSError."""
+    """Send ``GET path`` to a voter. Raises PeerError, TimeoutError, aiohttp.ClientError, OSError."""
     url = service.leader_url(node_id)
     if url is None:
         raise PeerError(f"no address of {node_id} is known")
@@ -38,11 +38,11 @@ async def ask_voter(service: Service, node_id: str, path: str, query: dict[str, 
         async for part in answer.content.iter_any():
             raw += part
             if len(raw) > ANSWER_BYTES_MAX:
-                raise PeerError(f"{node_id} answers more than {ANSWER_BYTES_MAX} bytes")
+                raise PeerError(f"{node_id} returned more than {ANSWER_BYTES_MAX} bytes")
     try:
         reported = json.loads(raw)
     except (ValueError, RecursionError):
         reported = None
     if answer.status != 200 or not isinstance(reported, dict):
-        raise PeerError(f"{node_id} answers {answer.status}")
+        raise PeerError(f"{node_id} returned an unusable response (status {answer.status})")
     return reported

@@ -1,4 +1,4 @@
-"""Query strings, read by the same schemas as bodies."""
+"""Parses query strings with the same schemas as bodies, and defines the paging parameters."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ PAGE_MAX = 1000
 CURSOR_CHARS_MAX = 512
 
 PAGING = {
-    "limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
-    "cursor": Field(String(CURSOR_CHARS_MAX, 1), "`next_cursor` of the page before.", refers=True),
+    "limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
+    "cursor": Field(String(CURSOR_CHARS_MAX, 1), "`next_cursor` from the previous page.", refers=True),
 }
 
 
 def parse_text(schema: Schema, text: str) -> object:
-    """The value that a query parameter's text stands for; the text itself when it has no such form.
+    """Convert a query parameter to the schema's type.
 
-    The text then meets the checker, which names the fault.
+    Text that cannot be converted is returned unchanged, and validation then reports it.
     """
     match schema:
         case Integer():
@@ -55,7 +55,7 @@ def parse_text(schema: Schema, text: str) -> object:
 
 
 def parse_query(schema: Object, pairs: Iterable[tuple[str, str]]) -> tuple[dict[str, Any], list[Fault]]:
-    """The values of a query string, and what is wrong with it (pointers are ``?name``)."""
+    """The values of a query string and its faults. Pointers have the form ``?name``."""
     values: dict[str, Any] = {}
     faults: list[Fault] = []
     for name, text in pairs:

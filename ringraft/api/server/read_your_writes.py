@@ -1,8 +1,8 @@
-"""Read-your-writes: a node's answers include every write that it has acknowledged.
+"""Read-your-writes: a node's responses include every write that it has acknowledged.
 
-A follower acknowledges a forwarded write when the leader has applied it, which is before it applies the write
-itself. So it remembers the leader's log index, and reads wait for that index. A node without a log remembers the
-index too and sends it with each read that it forwards.
+A follower acknowledges a forwarded write when the leader has applied it, which is before the follower applies it. The
+follower therefore remembers the leader's log index, and reads wait for that index. This is cheaper than asking the
+leader for every list. A node without a log remembers the index too, and sends it with each read that it forwards.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from ringraft.replica.replica import WaitersFull
 
 INDEX_HEADER = "X-Ringraft-Index"
 MIN_INDEX_HEADER = "X-Ringraft-Min-Index"
-"""On a read: the answer must include this log index."""
+"""Request header: the response must include this log index."""
 STREAM_INDEX_HEADER = "X-Ringraft-Stream-Index"
-"""On a stream that a node opens: send the log index as a text message before each frame of answers."""
+"""Request header of a node's stream: send the log index as a text message before each frame of responses."""
 INDEX_DIGITS_MAX = 18
 
 CATCH_UP_S = 0.1
-"""How long a request waits for this node's own copy. A healthy follower needs a few milliseconds."""
+"""How long a request waits for this node's replica. A healthy follower needs a few milliseconds."""
 
 
 def parse_index(text: str | None) -> int:
@@ -30,28 +30,31 @@ def parse_index(text: str | None) -> int:
 
 
 class AcknowledgedIndex:
-    """The highest log index behind a write that this node has forwarded and answered."""
+    """The highest log index of a write that this node has forwarded and acknowledged."""
 
     def __init__(self, node: ServedNode) -> None:
         self.index = 0
         self._node = node
         self._missed = 0
-        """An index that a request has waited for in vain. Until it is applied, this node lags and nobody waits."""
+        """An index for which a wait timed out.
+
+        Until it is applied, this node counts as lagging and requests do not wait.
+        """
 
     def note(self, index: str | None) -> None:
-        """Remember the index that came with the answer to a write."""
+        """Record the index from the response to a write."""
         self.index = max(self.index, parse_index(index))
 
     def needed_by(self, headers: Mapping[str, str]) -> int:
-        """The index that the answer to this read must include."""
+        """The index that the response to a read with these headers must include."""
         return max(self.index, parse_index(headers.get(MIN_INDEX_HEADER)))
 
     async def wait_applied(self, index: int) -> bool:
-        """Whether this node has applied ``index``, after a short wait unless it is known to lag."""
+        """Whether this node has applied ``index``. Waits briefly unless the node is known to lag."""
         replica = self._node.replica
         if self._missed <= replica.machine.index < index:
             with suppress(WaitersFull):
-                # Only an index that the leader gave shows a lag; a caller may name any number.
+                # Only an index from the leader proves a lag; a caller can send any number.
                 if not await replica.wait_index(index, timeout_s=CATCH_UP_S) and index <= self.index:
                     self._missed = index
         return bool(replica.machine.index >= index)

@@ -21,11 +21,11 @@ from ringraft.relay.passing import pattern_fits, segments
 PREFIX: Final = "/relay/to/"
 
 PROBE_S: Final = 2.0
-"""How long a node may take to answer at the address it named before it counts as not reachable there."""
+"""The timeout for probing whether a node is directly reachable at an address that it advertises."""
 
 
 class Relay:
-    """A node's part in relaying: the connections it holds, and the ways to everybody else."""
+    """Holds relay connections, and resolves how to reach other nodes."""
 
     def __init__(self, service: Service, table: Sequence[Route]) -> None:
         settings = service.node.settings
@@ -37,23 +37,23 @@ class Relay:
         self._dial = Dial(own, settings.relay.networks)
 
     def route(self, method: str, path: str) -> Route:
-        """The route that a relayed request is for. Raises Problem for what is not relayed."""
+        """The route that a relayed request addresses. Raises Problem if it cannot be relayed."""
         parts = segments(path)
         found = [] if parts is None else [route for route in self._routes if pattern_fits(route.path, parts)]
         if not found:
-            raise Problem("not_found", "there is nothing at this path of a node; /openapi.json lists what there is")
+            raise Problem("not_found", "unknown path on the target node; /openapi.json lists all routes")
         fitting = [route for route in found if route.method == method]
         if not fitting:
             allowed = ", ".join(sorted({route.method for route in found}))
             raise Problem(
-                "method_not_allowed", f"{method} is not allowed there, but {allowed}", headers={"Allow": allowed}
+                "method_not_allowed", f"{method} is not allowed there; allowed: {allowed}", headers={"Allow": allowed}
             )
         if fitting[0].upgrades:
-            raise Problem("conflict", f"{path} is a WebSocket, which is not relayed")
+            raise Problem("conflict", f"{path} is a WebSocket, which cannot be relayed")
         return fitting[0]
 
     async def reaches(self, member: Member) -> bool:
-        """Whether this node gets through to another at an address that it named, and it is the one."""
+        """Whether one of the member's addresses is reachable from here and is served by that member."""
         for address in member.addresses:
             try:
                 async with (
@@ -71,9 +71,9 @@ class Relay:
         return False
 
     async def resolve(self, node_id: str) -> tuple[str, str, str]:
-        """``(id to sign for, host:port to connect to, path before the target)`` of a node not held here.
+        """How to reach a node that has no relay connection here. Raises Problem.
 
-        Raises Problem.
+        Returns (node id to sign for, host:port to connect to, path prefix).
         """
         service = self._service
         member = service.node.membership.members().get(node_id)
@@ -83,16 +83,14 @@ class Relay:
         if node_id in voters:
             return node_id, bare(service.node.peer_url(node_id) or voters[node_id]), ""
         if member is None or member.state is MemberState.LEFT:
-            raise Problem("not_found", f"no node {node_id} is known here; /peers lists those that are")
+            raise Problem("not_found", f"no node {node_id} is known here; /peers lists the known nodes")
         if member.relay and member.relay != service.node_id:
             if member.relay not in voters:
-                raise Problem(
-                    "unreachable", f"{node_id} says that {member.relay} holds its connection, which is no voter"
-                )
+                raise Problem("unreachable", f"{node_id} reports {member.relay} as its relay, which is not a voter")
             at = service.node.peer_url(member.relay) or voters[member.relay]
             return member.relay, bare(at), f"{PREFIX}{node_id}"
         if member.relay or not member.addresses:
-            raise Problem("unreachable", f"{node_id} has no connection here at this moment")
+            raise Problem("unreachable", f"{node_id} has no relay connection to this node")
         url = service.node.peer_url(node_id)
         try:
             return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""

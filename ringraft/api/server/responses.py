@@ -1,4 +1,4 @@
-"""What answers look like: JSON Schemas and examples, for the OpenAPI document."""
+"""JSON Schemas and examples of responses, for the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ COUNTS: Shape = {"type": "object", "additionalProperties": COUNT}
 
 
 def shape(members: Mapping[str, Shape], *, optional: Mapping[str, Shape] | None = None) -> Shape:
-    """An object that has all of ``members`` and may have the optional ones and others."""
+    """An object with the required ``members``. It may have the optional ones and others."""
     return {"type": "object", "properties": {**members, **(optional or {})}, "required": list(members)}
 
 
 def listed(of: Shape) -> Shape:
-    """An array of one shape."""
+    """An array of ``of``."""
     return {"type": "array", "items": of}
 
 
 def word(*words: str) -> Shape:
-    """One of a few words."""
+    """A string enum."""
     return {"type": "string", "enum": list(words)}
 
 
@@ -48,7 +48,7 @@ def page(of: Shape) -> Shape:
 
 
 def ref(name: str) -> Shape:
-    """A shape of ``COMPONENTS`` by its name."""
+    """A reference to a schema in ``COMPONENTS``."""
     return {"$ref": f"#/components/schemas/{name}"}
 
 
@@ -145,7 +145,8 @@ PEER = shape(
 )
 EVENT = shape({"seq": COUNT, "index": COUNT, "type": TEXT, "at": TIME, "data": MAP})
 VALUE: Shape = {
-    "description": "Any JSON value. An integer beyond 2^53 - 1 is refused, many readers lose digits: send a string.",
+    "description": "Any JSON value. Send integers beyond 2^53 - 1 as strings: they are rejected because many parsers "
+    "round them.",
     "anyOf": [
         {"type": ["null", "boolean", "string"]},
         {"type": "integer", "format": "int32"},

@@ -1,4 +1,4 @@
-"""One row of the route table: what a route takes, who may use it, what it can answer."""
+"""A route's declaration (``Route``), a request being served (``Call``) and its response (``Reply``)."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ JSON_TYPE = "application/json"
 
 
 BETWEEN_NODES = frozenset({Role.PEER, Role.WORKER})
-"""Who has no other role is a node, not a person or a program of theirs."""
+"""Roles that belong to nodes, not to users or their programs."""
 
 
 class Consistency(StrEnum):
-    """How fresh a read must be."""
+    """The consistency level of a read."""
 
     LINEARIZABLE = "linearizable"
     LEADER = "leader"
@@ -38,7 +38,7 @@ class Consistency(StrEnum):
 
 
 class Bound(StrEnum):
-    """Which limit a body has."""
+    """Selects the size limit of a request body."""
 
     BODY = "body"
     BATCH = "batch"
@@ -46,7 +46,7 @@ class Bound(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer that is no problem, with an example."""
+    """A successful response as the OpenAPI document describes it, with an example."""
 
     status: int
     doc: str
@@ -59,10 +59,10 @@ class Answer:
 class Route:
     """One method of one path.
 
-    ``roles``: any of them opens the route. ``consistency``: the default of a read of the replicated
-    state, None for what this node answers of itself. ``is_local``: a node without a log answers it
-    too instead of passing it to the cluster. ``upgrades``: it is a WebSocket, which OpenAPI has no
-    words for.
+    ``roles``: any of these roles may use the route.
+    ``consistency``: the default for a read of the replicated state; None if the route reports on the node itself.
+    ``is_local``: a node without a log serves the route itself instead of forwarding it.
+    ``upgrades``: the route is a WebSocket, which OpenAPI cannot describe.
     """
 
     method: str
@@ -76,45 +76,45 @@ class Route:
     query: Mapping[str, Field] = field(default_factory=dict)
     body: Object | None = None
     body_forms: tuple[Mapping[str, Any], ...] = ()
-    """JSON Schemas of which the body meets one. The document tells them, the handler checks what they say."""
+    """JSON Schemas of which the body must match one. They are only documented; the handler enforces them."""
     body_required: bool = True
     body_example: Any = None
     body_bound: Bound = Bound.BODY
     consistency: Consistency | None = None
     writes: bool = False
     is_keyed: bool = False
-    """It takes an idempotency key though it is no write of the cluster: the node asked remembers it."""
+    """The route takes an idempotency key although it is not a cluster write. The receiving node remembers the key."""
     redirects: str = ""
-    """When it answers 307, in words, beside what ``redirect`` asks for."""
+    """Describes when the route returns 307, apart from ``?redirect=1``."""
     is_local: bool = False
     upgrades: bool = False
     takes_bytes: bool = False
-    """Its body is bytes and no JSON."""
+    """The body is raw bytes, not JSON."""
     is_proxy: bool = False
-    """What it takes is for a route of another node to check: any query, and slashes in the last part of its path."""
+    """The request is proxied. The target node validates the query, and the last path parameter may contain slashes."""
     is_asset: bool = False
-    """It is a file that a page is made of, and no part of the API: OpenAPI leaves it out."""
+    """The route serves a static file of the dashboard and is left out of the OpenAPI document."""
     path_fields: Mapping[str, Field] = field(default_factory=dict)
     doc: str = ""
 
     @property
     def pattern(self) -> str:
-        """The path as the router takes it."""
+        """The path in the router's syntax."""
         return self.path.replace("{path}", "{path:.+}") if self.is_proxy else self.path
 
     @property
     def is_cluster(self) -> bool:
-        """It may be answered by another node than the one asked."""
+        """Whether another node may serve the request."""
         return self.writes or self.consistency is not None
 
     @property
     def is_fair_queued(self) -> bool:
-        """Submitters ask it as often as they like, and each time it costs the cluster something; nodes do not."""
+        """Whether the route is a submitter's write. Requests of workers and voters bypass fair queueing."""
         return self.writes and self.roles == (Role.SUBMITTER,)
 
     @property
     def is_privileged(self) -> bool:
-        """It controls the cluster or ships code: requests for it are audited and cannot be replayed."""
+        """Whether the route controls the cluster or ships code. Such requests are audited and cannot be replayed."""
         return self.roles in ((Role.ADMIN,), (Role.DEVELOPER,))
 
     @property
@@ -123,27 +123,27 @@ class Route:
 
     @property
     def is_routine(self) -> bool:
-        """Nodes and supervisors ask it by the clock, or it is a connection: a request for it begins no trace."""
+        """Whether the route is polled periodically or opens a connection. Such a request starts no trace."""
         return self.is_open or self.upgrades or self.tag == "health" or BETWEEN_NODES.issuperset(self.roles)
 
     def query_object(self, timeout_s_max: float) -> Object:
-        """The query with what every route of its kind takes; ``timeout_s_max`` is the setting."""
+        """The route's query schema, including the common parameters."""
         fields: dict[str, Field] = dict(self.query)
         fields["timeout_s"] = Field(
-            Number(0, timeout_s_max, above=True), "How long to wait for a leader and a commit.", refers=True
+            Number(0, timeout_s_max, above=True), "Seconds to wait for a leader and for the commit.", refers=True
         )
         if self.is_cluster:
             fields["redirect"] = Field(
-                Boolean(), "Answer 307 with the leader's URL instead of forwarding.", refers=True
+                Boolean(), "Return 307 with the leader's URL instead of forwarding.", refers=True
             )
         if self.consistency is not None:
-            fields["consistency"] = Field(Choice(tuple(Consistency)), f"How fresh; {self.consistency} when left out.")
+            fields["consistency"] = Field(Choice(tuple(Consistency)), f"Read consistency. Default: {self.consistency}.")
         return Object(fields)
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An answer. ``body`` is JSON to be written, or bytes as they are."""
+    """A response. ``body`` is either bytes or a value to encode as JSON."""
 
     body: Any
     status: int = 200
@@ -153,28 +153,28 @@ class Reply:
 
 @dataclass(slots=True)
 class Call:
-    """One request: who asks, for what, until when."""
+    """The state of one request while it is served."""
 
     service: Service
     request: web.Request
     request_id: str
     span: Span = UNTOLD
-    """How long it takes; told only once it is known who asks, so that strangers fill nobody's traces."""
+    """The tracing span. It starts after authentication, so that unauthenticated clients cannot fill the traces."""
     route: Route | None = None
     principal: Principal = NOBODY
     signature: NodeSignature | None = None
-    """Another node forwarded it, with these words: it must not travel further."""
+    """Set if another node forwarded the request. Such a request must not be forwarded again."""
     query: dict[str, Any] = field(default_factory=dict)
     body: Any = None
     key: str | None = None
     end_s: float = 0.0
-    """When the answer is due, on the loop's clock; ``wait_s`` included."""
+    """The deadline on the event loop's clock, including ``wait_s``."""
     wait_s: float = 0.0
-    """How long the caller asked to be held back when there is nothing to say."""
+    """The long-poll time that the caller requested."""
     is_stale: bool = False
-    """Answered from this node's copy without asking anyone."""
+    """The response comes from this node's replica without contacting the leader."""
     headers: dict[str, str] = field(default_factory=dict)
-    """Headers that take the place of this node's own, from the node that served it."""
+    """Response headers that override this node's own, such as those of the node that served the request."""
 
     @property
     def is_forwarded(self) -> bool:
@@ -186,19 +186,19 @@ class Call:
 
     @property
     def params(self) -> Mapping[str, str]:
-        """The named parts of the path."""
+        """The path parameters."""
         return self.request.match_info
 
     def left_s(self) -> float:
-        """Seconds until the answer is due; never negative."""
+        """Seconds until the deadline; never negative."""
         return max(0.0, self.end_s - asyncio.get_running_loop().time())
 
     def command(self, verb: Verb, op: Op, body: dict[str, Any] | None = None) -> Command:
-        """The command of this call, with its key where the verb is keyed; a repeat is known by ``body``."""
+        """The command for ``op``, with an idempotency key if the verb uses one. ``body`` identifies a retry."""
         return Command(op, verb.key(self.principal, self.key, self.body if body is None else body))
 
     def is_revoked(self) -> bool:
-        """The credential that opened this call opens it no more. What another node passed on that one looks to."""
+        """Whether the call's credential has become invalid. For a forwarded call, the forwarding node checks this."""
         if self.is_forwarded or not self.service.has_log or self.route is None:
             return False
         principal = self.service.credentials.principal(self.request.headers.get("Authorization"))
@@ -206,4 +206,4 @@ class Call:
 
 
 CALL: web.RequestKey[Call] = web.RequestKey("call", Call)
-"""Where a request keeps its call, for the signal that puts the headers on."""
+"""The request's ``Call``, for the handler and for the signal that adds the response headers."""

@@ -1,4 +1,4 @@
-"""What every request shares: the node, the verbs, who may ask, and how a request finds the leader."""
+"""State that all requests share: the node, the verbs, credentials, rate limits and the wait for a leader."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from ringraft.state.tables import Tables
 
 
 class Service:
-    """One per application."""
+    """One instance per application."""
 
     def __init__(self, node: ServedNode, credentials: Credentials | None = None) -> None:
         self.node = node
@@ -48,8 +48,7 @@ class Service:
         approved_dir = settings.auth.approved_bundles_dir if self.credentials.is_open else None
         self.submission = Submission(self.limits(), self.tables, approved_dir)
         self.has_limits = asyncio.Event()
-        """``submission`` and the routes are made for the log's limits: not before this node knows them, nor while
-        they change."""
+        """Set while ``submission`` and the routes reflect the limits in the log."""
         self.leaders = LeaderWait(lambda: self.status().leader_id is not None)
         own = [settings.node.bind, settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
         self.host_rule = HostRule(
@@ -57,14 +56,14 @@ class Service:
         )
         self.event_readers = 0
         self.snapshots: dict[tuple[str, str], asyncio.Future[SnapshotInfo]] = {}
-        """Those that were asked for with a key, by principal and key."""
+        """Snapshots that were requested with an idempotency key, by principal and key."""
         self.is_backing_up = False
-        """Somebody reads a backup: it keeps what changes meanwhile in memory, so one at a time."""
+        """A backup is being read. Only one may run, because it keeps replaced records in memory."""
         self.stopping = asyncio.Event()
-        """Set when the application shuts down: streams and long polls end."""
+        """Set when the application shuts down, to end streams and long polls."""
 
     def limits(self) -> Limits:
-        """What the log says bounds the queue; this node's own settings while the log says nothing."""
+        """The limits in the log, or this node's settings until the log has any."""
         machine = self.node.replica.machine if self.node.replica is not None else None
         limits: Limits = (
             machine.limits if machine is not None and machine.is_configured else self.node.settings.limits()
@@ -72,12 +71,12 @@ class Service:
         return limits
 
     def tables(self) -> Tables | None:
-        """This node's copy of the state; None where no log is kept."""
+        """This node's replica of the state; None on a node without a log."""
         found: Tables | None = None if self.node.replica is None else self.node.replica.machine.tables
         return found
 
     async def wait_limits(self, end_s: float) -> None:
-        """Return once bodies are judged by the log's limits; refuse (503) when they are not by ``end_s``."""
+        """Wait until the schemas reflect the log's limits. Raises Problem (503) at ``end_s``."""
         try:
             async with asyncio.timeout_at(end_s):
                 await self.has_limits.wait()
@@ -85,24 +84,24 @@ class Service:
             raise self.no_leader("starting") from None
 
     def registered(self, answer: Mapping[str, Any]) -> None:
-        """Without the secret, what other nodes send here is checked with the key that the cluster tells."""
+        """Handle a registration response. A node without the secret learns its signature key from it."""
         if self.signer.is_guest and "hop_key" in answer:
             self.signer.learn(bytes.fromhex(answer["hop_key"]))
 
     def token(self, token_id: str) -> TokenRecord | None:
-        """A token that the log knows, as far as this node has applied it."""
+        """Look up an API token in this node's replica."""
         if self.node.replica is None:
             return None
         found: TokenRecord | None = self.node.replica.machine.tables.tokens.get(token_id)
         return found
 
     def wall_ms(self) -> int:
-        """The later one of this node's clock and the log's."""
+        """The later of this node's wall clock and the log's."""
         own_ms = self.node.clock.wall_ms()
         return own_ms if self.node.replica is None else max(own_ms, self.node.replica.machine.wall_ms)
 
     async def identify(self, authorization: str | None) -> Principal | None:
-        """Whom an ``Authorization`` header speaks for; None when it names nobody. Raises Problem: nobody can tell."""
+        """The principal of an ``Authorization`` header, or None if unknown. Raises Problem if it cannot be verified."""
         principal = self.credentials.principal(authorization)
         if principal is None and authorization is not None and not self.has_log:
             return await self.introspector.principal(authorization)
@@ -110,23 +109,23 @@ class Service:
 
     @property
     def has_log(self) -> bool:
-        """This node keeps a copy of the log; otherwise it asks the cluster."""
+        """Whether this node has a replica of the log. A node without one forwards requests."""
         return self.node.replica is not None
 
     def status(self) -> Status:
-        """The consensus as it is now."""
+        """The current consensus status."""
         status: Status = self.node.replica.status()
         return status
 
     def where(self) -> LeaderHint:
-        """Who leads, as problem documents say it."""
+        """The leader and term to report in problem documents."""
         leader = self.node.leader()
         if leader.node_id is None:
             return LeaderHint(None, leader.term)
         return LeaderHint({"id": leader.node_id, "url": leader.url or ""}, leader.term)
 
     def leader_url(self, leader_id: str) -> str | None:
-        """Where ``leader_id``'s API is; None when the configuration does not say."""
+        """The URL of a node's API; None if unknown."""
         url: str | None = self.node.peer_url(leader_id)
         return url
 
@@ -143,7 +142,7 @@ class Service:
         )
 
     def no_leader(self, code: str = "no_leader") -> Problem:
-        """503 for a cluster without a leader, as seen from here."""
+        """The 503 error for a missing leader, with the cause as this node sees it."""
         status = self.status()
         members = self.node.membership.members()
         reached, voters = len(reached_voters(status, members)), len(voter_ids(status))
@@ -153,10 +152,10 @@ class Service:
             message = f"{reached} of {voters} voters can be reached from here, {voters // 2 + 1} are needed"
             return Problem("no_quorum", message)
         if code == "starting":
-            return Problem("starting", "the log is still being replayed, or the cluster is being formed")
-        return Problem("no_leader", "nobody leads and nobody was elected within the request's timeout")
+            return Problem("starting", "the log is still being replayed, or the cluster is bootstrapping")
+        return Problem("no_leader", "no leader was elected within the request's timeout")
 
 
 def mint_key() -> str:
-    """A key for a call that came without one, so that passing it on twice has one effect."""
+    """Generate an idempotency key, so that a call without one can be forwarded twice with one effect."""
     return f"node-{secrets.token_hex(16)}"

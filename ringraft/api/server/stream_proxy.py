@@ -1,4 +1,4 @@
-"""Another node's answer, passed on to the caller as it comes: one that is long, or that has no end."""
+"""Streams another node's response to the caller, for responses that are large or endless."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ log = logging.getLogger(__name__)
 
 STREAM_HEADERS = (*REQUEST_HEADERS, "Authorization", "Last-Event-ID")
 RETRY_S = 0.1
-"""Between two rounds of asking everybody."""
+"""The pause after all addresses have failed."""
 
 
 class StreamProxy:
-    """The answer to the caller, passed on as it comes."""
+    """Writes a response to the caller as it arrives from another node."""
 
     def __init__(self, call: Call, node_id: str) -> None:
         self._call = call
@@ -55,19 +55,19 @@ class StreamProxy:
         self._response = response
 
     async def take(self, data: bytes) -> None:
-        assert self._response is not None, "the head comes first"
+        assert self._response is not None, "begin() must be called first"
         await self._response.write(data)
 
     async def end(self) -> web.StreamResponse:
-        assert self._response is not None, "the head comes first"
+        assert self._response is not None, "begin() must be called first"
         await self._response.write_eof()
         return self._response
 
     def broken(self, reason: str) -> Exception:
-        """What to raise: a refusal, or an end in the middle where a part of the answer went out already."""
+        """The exception for a failed upstream: a Problem, or a connection reset if the response has already started."""
         if self._response is None:
             is_read = self._call.request.method == "GET"
-            return Problem("unreachable", f"no answer came: {reason}") if is_read else Problem("commit_unknown", reason)
+            return Problem("unreachable", f"no response: {reason}") if is_read else Problem("commit_unknown", reason)
         if self._call.request.transport is not None:
             self._call.request.transport.abort()
         return ConnectionResetError(reason)
@@ -76,9 +76,9 @@ class StreamProxy:
 async def ask_node(
     call: Call, proxy: StreamProxy, target: str, headers: Mapping[str, str], *, idle_s: float
 ) -> web.StreamResponse:
-    """Ask the node of ``proxy`` on the caller's behalf, by whatever way it is reached, and pass its answer on.
+    """Send the caller's request to the node of ``proxy``, directly or by relay, and stream its response back.
 
-    ``idle_s`` is how long nothing may come. Raises Problem.
+    ``idle_s`` is the read timeout. Raises Problem.
     """
     relay = call.request.app[RELAY]
     link = relay.holder.link(proxy.node_id)
@@ -123,7 +123,7 @@ async def _direct(
 ) -> web.StreamResponse:
     asked, address, before = resolve
     if before and call.is_forwarded:
-        raise Problem("unreachable", f"{proxy.node_id} has no connection here at this moment")
+        raise Problem("unreachable", f"{proxy.node_id} has no relay connection to this node")
     target, body = before + target, call.body or b""
     signature = call.service.sign(call.principal, asked, call.request_id, call.request.method, target, body)
     try:
@@ -138,21 +138,21 @@ async def _direct(
             **call.node.channel.towards(asked),
         ) as answer:
             if answer.headers.get("X-Ringraft-Node") != asked:
-                raise Problem("unreachable", f"what answers at {address} is not {asked}")
+                raise Problem("unreachable", f"the server at {address} is not {asked}")
             await proxy.begin({"status": answer.status, "headers": only(answer.headers, ANSWER_HEADERS)})
             async for data in answer.content.iter_chunked(CHUNK_BYTES):
                 await proxy.take(data)
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
-        raise Problem("unreachable", f"{asked} takes no connection at {address}") from None
+        raise Problem("unreachable", f"cannot connect to {asked} at {address}") from None
     except (aiohttp.ClientError, OSError, TimeoutError) as fault:
         raise proxy.broken(f"{asked} at {address}: {type(fault).__name__}") from None
     return await proxy.end()
 
 
 async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
-    """At a node without a log: the answer of whichever node of the cluster gives one, with the caller's credential.
+    """On a node without a log: stream the response of any voter, using the caller's credential.
 
-    Raises Problem when none does in time.
+    Raises Problem if no voter responds in time.
     """
     headers, client = only(call.request.headers, STREAM_HEADERS) | passed_on(call.request_id), call.node.client
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S_MAX)
@@ -168,7 +168,7 @@ async def from_cluster(call: Call, forwarded: Forwarded) -> web.StreamResponse:
                             client.get(url, **options, **call.node.channel.towards())
                         )
                 except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                    log.info("no answer to a stream action=stream_no_answer url=%s error=%r", url, error)
+                    log.info("no response to a streaming request action=stream_no_answer url=%s error=%r", url, error)
                     continue
                 if answer.status == 503 and call.left_s() > RETRY_S:
                     continue
@@ -185,5 +185,5 @@ async def _proxy_response(call: Call, answer: aiohttp.ClientResponse) -> web.Str
         async for part in answer.content.iter_any():
             await proxy.take(part)
     except (aiohttp.ClientError, TimeoutError) as fault:
-        raise proxy.broken(f"the node that answered broke off: {type(fault).__name__}") from None
+        raise proxy.broken(f"the upstream response was interrupted: {type(fault).__name__}") from None
     return await proxy.end()

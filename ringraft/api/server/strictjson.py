@@ -1,7 +1,7 @@
-"""JSON that means one thing: no duplicate names, no NaN, no numbers that lose digits, bounded depth.
+"""Unambiguous JSON: no duplicate keys, no NaN, no integers that lose precision, and bounded depth.
 
-``parse`` reads bytes; 3.0 and 3 are one number, an int. What it and ``ordered`` give has its names in
-order, whatever order they came in: two such values are the same exactly when their encodings are.
+``parse`` reads 3.0 as the integer 3. ``parse`` and ``ordered`` return objects with sorted keys, so two values are equal
+exactly when their encodings are.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from typing import Any, NoReturn
 from ringraft.base.schema import INTEGER_MAX, shown
 
 NAMES_MAX = 1000
-"""How many members one object may have."""
+"""The maximum number of keys in one object."""
 
 INTEGER_DIGITS_MAX = 16
 FLOAT_CHARS_MAX = 400
 
 
 class NotStrict(ValueError):
-    """The text is no JSON, or JSON that readers disagree about. The message says where and why."""
+    """The text is not JSON, or is JSON that parsers interpret differently."""
 
 
 def parse(raw: bytes, *, depth_max: int) -> Any:
-    """The value of a JSON text. Raises NotStrict."""
+    """Parse JSON. Raises NotStrict."""
     try:
         text = raw.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -45,31 +45,33 @@ def parse(raw: bytes, *, depth_max: int) -> Any:
 
 
 def canonical(value: Any) -> str:
-    """The one text of a value: names sorted, no spaces. Raises NotStrict for what JSON cannot say."""
+    """The canonical text of a value: sorted keys, no spaces. Raises NotStrict if JSON cannot represent it."""
     try:
         return _CANONICAL.encode(value)
     except (TypeError, ValueError) as error:
-        raise NotStrict(f"the body holds what JSON cannot say: {error}") from None
+        raise NotStrict(f"the body contains a value that JSON cannot represent: {error}") from None
 
 
 def is_plain(packed: bytes) -> bool:
-    """Whether msgpack holds nothing that JSON could not say: no binary, no extension, no float (it may be
-    NaN), no integer of 64 bits. False when it might: a length or a character can look like one of those."""
+    """Whether the msgpack data certainly has no binary, extension, float or 64-bit integer.
+
+    This only scans for type bytes, so a length or a character can cause a false negative.
+    """
     return len(packed.translate(None, _NOT_PLAIN)) == len(packed)
 
 
 def check_unpacked(value: Any) -> None:
-    """Hold an ordered value that came as msgpack to the same rules. Raises NotStrict."""
+    """Apply the same rules to a value that was decoded from msgpack. Raises NotStrict."""
     if _LONG_NUMBER.search(canonical(value)):
         _check_integers(value)
 
 
 def ordered(value: Any, *, depth_max: int) -> Any:
-    """The value with its names in order. Raises NotStrict when it nests deeper than ``depth_max``."""
+    """A copy of the value with sorted keys. Raises NotStrict if it nests deeper than ``depth_max``."""
     try:
         return _ordered(value, depth_max, depth_max) if type(value) in _NESTING else value
     except TypeError:
-        raise NotStrict("a name is no string") from None
+        raise NotStrict("an object key is not a string") from None
 
 
 def _ordered(value: Any, left: int, depth_max: int) -> Any:
@@ -85,7 +87,7 @@ def _ordered(value: Any, left: int, depth_max: int) -> Any:
 
 
 def dump(value: Any) -> bytes:
-    """A JSON answer. Values come from the state, which holds only what ``parse`` let in."""
+    """Encode a response as JSON. The state holds only values that ``parse`` accepted."""
     return _PLAIN.encode(value).encode()
 
 
@@ -94,9 +96,9 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(out) != len(pairs):
         seen: set[str] = set()
         twice = next(name for name, _ in pairs if name in seen or seen.add(name))  # type: ignore[func-returns-value]
-        raise NotStrict(f"the name {shown(twice)} stands twice in one object")
+        raise NotStrict(f"the key {shown(twice)} occurs twice in one object")
     if len(out) > NAMES_MAX:
-        raise NotStrict(f"an object has {len(out)} members, the most is {NAMES_MAX}")
+        raise NotStrict(f"an object has {len(out)} keys, the maximum is {NAMES_MAX}")
     return dict(sorted(out.items()))
 
 
@@ -110,7 +112,7 @@ def _integer(text: str) -> int:
 
 def _float(text: str) -> float | int:
     if len(text) > FLOAT_CHARS_MAX:
-        raise NotStrict(f"a number has {len(text)} characters, the most is {FLOAT_CHARS_MAX}")
+        raise NotStrict(f"a number has {len(text)} characters, the maximum is {FLOAT_CHARS_MAX}")
     value = float(text)
     if value in (float("inf"), float("-inf")):
         raise NotStrict(f"the number {shown(text)} is too large")
@@ -120,23 +122,23 @@ def _float(text: str) -> float | int:
 
 
 def _constant(text: str) -> NoReturn:
-    raise NotStrict(f"{text} is no JSON number")
+    raise NotStrict(f"{text} is not a JSON number")
 
 
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_members, parse_int=_integer, parse_float=_float, parse_constant=_constant, strict=True
 )
-# Made once: json.dumps makes a new one for every call with options.
+# json.dumps would create a new encoder for each call with options.
 _CANONICAL = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
 _PLAIN = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
 _NESTING = frozenset({dict, list})
 _NOT_PLAIN = bytes([*range(0xC4, 0xCC), 0xCF, *range(0xD3, 0xD9)])
-"""The first bytes of what is not plain: binary, extensions, floats, integers of 64 bits."""
+"""The msgpack type bytes of binaries, extensions, floats and 64-bit integers."""
 _LONG_NUMBER = re.compile(r"[0-9]{16}")
 
 
 def _check_depth(value: Any, depth_max: int) -> None:
-    # Level by level, because a call for each level could go too deep itself.
+    # Iterative, because recursion could overflow on the input that is being checked.
     level, depth = [value] if type(value) in _NESTING else [], 0
     while level:
         depth += 1
@@ -158,7 +160,7 @@ def _check_surrogates(value: Any) -> None:
     try:
         json.dumps(value, ensure_ascii=False).encode("utf-8")
     except UnicodeEncodeError:
-        raise NotStrict("a string holds half of a surrogate pair") from None
+        raise NotStrict("a string contains an unpaired surrogate") from None
 
 
 def _check_integers(value: Any) -> None:

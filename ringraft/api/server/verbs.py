@@ -1,6 +1,6 @@
-"""From a checked body to a command, and from its outcome to an answer: one row per verb.
+"""The queue's verbs: each turns a validated body into a command, and the command's outcome into a response.
 
-HTTP and ``/work/stream`` share these rows, so that a verb means the same on both.
+HTTP and ``/work/stream`` share the verbs, so that a call means the same on both.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from typing import Any, Protocol
 import msgpack
 
 from ringraft.api.server import game_catalog, item_warnings, rfc3339, run_items, strictjson
+from ringraft.api.server import game_catalog, item_warnings, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
+from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base.gpu_models import with_memory
@@ -41,19 +43,20 @@ from ringraft.state.commands import (
 from ringraft.state.model import Key, Limits, NewItem
 from ringraft.state.scheduling.games import STAGE_TYPES
 from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
 from ringraft.telemetry.trace import traced_request
 
 NOT_IN_DIGEST = ("wait_s", "idempotency_key")
-"""How long to wait is not part of what is asked for: a repeat may wait shorter."""
+"""Fields that do not identify a request. A retry may use a shorter wait."""
 
 TYPO_LIKENESS = 0.8
-"""How like a field's name a member of a config must be to be taken for a slip of the pen."""
+"""How similar a key must be to an item field to be reported as a probable typo."""
 
 Body = dict[str, Any]
 
 
 class Items(Protocol):
-    """What an answer reads from the state machine."""
+    """The part of the state machine that responses read."""
 
     def item(self, work_id: str, token: int | None = None) -> dict[str, Any] | None: ...
 
@@ -68,11 +71,10 @@ def _built_by_handler(body: Body, principal: Principal) -> Op:
 
 @dataclass(frozen=True, slots=True)
 class Verb:
-    """One thing a client can ask of the queue. Bodies have their names in order (``strictjson``), so that
-    equal ones have equal bytes.
+    """One operation of the API. Bodies have sorted keys (``strictjson``), so equal bodies have equal bytes.
 
-    ``build`` makes the command's operation of a checked body (raises Problem); ``answer`` makes the
-    answer of a ``Done`` value.
+    ``build`` makes the command's operation from a validated body, and may raise Problem. ``answer`` makes the response
+    from the value of a ``Done`` outcome.
     """
 
     name: str
@@ -84,13 +86,13 @@ class Verb:
     answer: Callable[[dict[str, Any], Items, Body], dict[str, Any]] = _as_is
 
     def check(self, body: object) -> Body:
-        """The body itself. Raises Problem with all its faults."""
+        """Return the body if it is valid. Raises Problem with all its faults."""
         if not self.checker.accepts(body):
             raise of_faults(self.checker.faults(body))
         return body  # type: ignore[return-value]
 
     def key(self, principal: Principal, key: str | None, body: Body) -> Key | None:
-        """What makes a repeat of this call have no second effect; None when the verb needs none."""
+        """The idempotency key with the body's digest; None if there is no key or the verb needs none."""
         if key is None or not self.is_keyed:
             return None
         if not body.keys().isdisjoint(NOT_IN_DIGEST):
@@ -99,12 +101,12 @@ class Verb:
 
 
 class Submission:
-    """All verbs, bounded by one set of limits."""
+    """All verbs of the queue, for one set of limits."""
 
     def __init__(
         self, limits: Limits, tables: Callable[[], Tables | None] = lambda: None, approved_dir: Path | None = None
     ) -> None:
-        """``tables`` gives this node's copy of the state, which knows the registered games."""
+        """``tables`` returns this node's replica of the state, for looking up registered games."""
         self.tables = tables
         self.approved_dir = approved_dir
         """Set on a cluster without a secret that allows code; see ``base.approval``."""
@@ -265,7 +267,7 @@ class Submission:
             timeout_ms=None if timeout_s is None else max(1, round(timeout_s * 1000)),
             depends_on=tuple(dict.fromkeys(depends_on)) if depends_on else (),
             on_dependency_failure=find("on_dependency_failure") or "cancel",
-            not_before_wall_ms=None if not_before is None else rfc3339.wall_ms(not_before),
+            not_before_wall_ms=None if not_before is None else wall_ms(not_before),
             requirements=packed_needs,
             target_node=find("target_node"),
             excluded_nodes=tuple(sorted(set(excluded))) if excluded else (),
@@ -284,7 +286,7 @@ class Submission:
         return [] if tables is None else item_warnings.advise(tables, body["work_type"], config, waits=waits)
 
     def _with_warnings(self, answer: dict[str, Any], body: Body) -> dict[str, Any]:
-        """The answer for one added item, with the advice on it among its warnings."""
+        """The response for one added item, with the item's warnings."""
         config = body.get("config") or {}
         faults = self._warning_faults(
             body, config if body.keys() <= self._item_fields else self._merged_config(body, config)
@@ -301,7 +303,7 @@ class Submission:
 
     def _added_batch(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
         answers = []
-        # A batch is mostly one item many times, and advice costs more than an add.
+        # A batch usually repeats one kind of item, and computing warnings costs more than an add.
         like: tuple[Any, ...] | None = None
         warnings: list[str] = []
         for answer, item in zip(value["items"], body["items"], strict=True):
@@ -314,15 +316,15 @@ class Submission:
         return {**value, "items": answers}
 
     def new_item(self, body: Body, principal: Principal, pointer: str, faults: list[Fault]) -> NewItem:
-        """An item that something else than an add will add; what is wrong with it goes into ``faults``."""
+        """Build an item that is added later, for example by a schedule. Faults are appended to ``faults``."""
         return self._item(body, principal, pointer, faults, later=True)
 
     def packed(self, value: Any, pointer: str, faults: list[Fault]) -> bytes:
-        """A config as the log has it."""
+        """Encode a config as the log stores it."""
         return self._payload(value, pointer, faults) or b"\x80"
 
     def _merged_config(self, body: Body, config: Body) -> Body:
-        # What is said inside config was meant for it, so it wins; ``_clash_warnings`` warns.
+        # A key inside config takes precedence; ``_clash_warnings`` reports the conflict.
         folded = {name: value for name, value in body.items() if name not in self._item_fields} | config
         return dict(sorted(folded.items()))
 
@@ -330,7 +332,7 @@ class Submission:
         if value is None:
             return None
         packed = _packed(value)
-        # A body's own fields have their types checked; what is free in form may hold what came as msgpack only.
+        # The schema checks typed fields, but a free-form value from msgpack may contain non-JSON types.
         if not strictjson.is_plain(packed):
             try:
                 strictjson.check_unpacked(value)
@@ -340,8 +342,8 @@ class Submission:
             faults.append(
                 Fault(
                     pointer,
-                    f"has {len(packed)} bytes when packed, the most is {self._payload_bytes_max}; "
-                    "put large data into a file and name it",
+                    f"has {len(packed)} bytes when packed, the maximum is {self._payload_bytes_max}; upload large "
+                    "data as a file and refer to it",
                     "too_large",
                 )
             )
@@ -349,7 +351,7 @@ class Submission:
 
 
 def _paces(unit_s: Body) -> tuple[tuple[str, str, int], ...]:
-    """(work_type, class_key, microseconds a unit) of ``TYPE/CONFIG`` and seconds."""
+    """Convert ``{"TYPE/CONFIG": seconds}`` to (work_type, class_key, microseconds per unit)."""
     named = ((*name.partition("/")[::2], seconds) for name, seconds in unit_s.items())
     return tuple((WORK_TYPE_ALIASES.get(kind, kind), config, max(1, round(s * 1e6))) for kind, config, s in named)
 
@@ -358,9 +360,9 @@ _packed: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def requirements(needs: Body) -> bytes:
-    """Packed canonical requirements: nulls left out, one spelling for each need; empty when there are none.
+    """Encode requirements canonically: no nulls, one form for each requirement, empty if there are none.
 
-    The names in ``needs`` are in order.
+    The keys of ``needs`` must be sorted.
     """
     out = {name: _amount(needs[name]) for name in ("cpus", "memory_gb") if needs.get(name) is not None}
     gpu = needs.get("gpu")
@@ -374,8 +376,10 @@ def requirements(needs: Body) -> bytes:
 
 
 def capabilities(offered: Body) -> bytes:
-    """Packed canonical capabilities: nulls left out, and each GPU with its memory as far as its name tells it. The
-    names in ``offered`` are in order."""
+    """Encode capabilities canonically: no nulls, and each GPU with its memory if its name implies it.
+
+    The keys of ``offered`` must be sorted.
+    """
     out: Body = {name: _amount(offered[name]) for name in ("cpus", "memory_gb") if offered.get(name) is not None}
     if offered.get("gpus"):
         out["gpus"] = [
@@ -390,7 +394,7 @@ def capabilities(offered: Body) -> bytes:
 def games_offer(
     by_type: Mapping[str, list[str]] | None, *, allow_code: bool = False, secrets: Iterable[str] = ()
 ) -> bytes:
-    """The games that a worker plays, as the log has them (``state.scheduling.games``); may be empty."""
+    """Encode the games that a worker plays as the log stores them (``state.scheduling.games``). May be empty."""
     if by_type is None and not allow_code:
         return b""
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
@@ -399,7 +403,7 @@ def games_offer(
 
 
 def _amount(value: Any) -> Any:
-    # 4.0 and 4 are the same need and must have the same bytes.
+    # 4.0 and 4 must have the same encoding.
     return int(value) if type(value) is float and value.is_integer() else value
 
 
@@ -442,20 +446,20 @@ def _typo_warnings(body: Body) -> list[str]:
     if body.keys() <= known:
         return []
     names = ((name, nearest(name, known, likeness=TYPO_LIKENESS)) for name in body if name not in known)
-    return [f"{name!r} went into config; was {near!r} meant?" for name, near in names if near is not None]
+    return [f"{name!r} went into config; did you mean {near!r}?" for name, near in names if near is not None]
 
 
 def _clash_warnings(body: Body) -> list[str]:
     config = body.get("config") or {}
     return [
-        f"{name!r} stands both at the top and in config; the one in config counts"
+        f"{name!r} is set both at the top level and in config; the value in config is used"
         for name in body
         if name in config and name not in _SUBMITTABLE and config[name] != body[name]
     ]
 
 
 def _claimed(value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
-    # Entries applied since may have cancelled one, or taken it back and granted it again, be it to the same node.
+    # Later entries may have cancelled an item, or expired its lease and granted it again, even to the same node.
     held = []
     for work_id, token in zip(value["claimed"], value["tokens"], strict=True):
         item = items.item(work_id, token)
@@ -477,7 +481,7 @@ def _with_time(value: dict[str, Any], ms_name: str, name: str) -> dict[str, Any]
         return value
     ms = value[ms_name]
     out = {k: v for k, v in value.items() if k != ms_name}
-    out[name] = None if ms is None else rfc3339.text(ms)
+    out[name] = rfc3339(ms)
     return out
 
 

@@ -1,4 +1,4 @@
-"""Ratings over REST: the leaderboard, the log of results behind it, games of elsewhere, and keeping voters alike."""
+"""Routes of ratings: the leaderboard, the result log, external results, and the sync between voters."""
 
 from __future__ import annotations
 
@@ -55,11 +55,11 @@ from ringraft.training.results import (
 )
 
 CONFIGS_AT_ONCE: Final = 16
-"""Configurations rated for one request; the next page goes on behind them."""
+"""The number of configs rated per request. The next page continues after them."""
 CURSOR: Final = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p)~([0-9]{1,9})\Z")
-"""The configuration to go on with, and how many of its agents were shown."""
+"""A cursor: the config to continue with, and the number of its agents already returned."""
 COMPUTE_S_MAX: Final = 30.0
-"""How long a leaderboard may be computed for one request; it is finished and kept all the same."""
+"""How long a request waits for a leaderboard. The computation continues afterwards, and its result is cached."""
 AGENT: Final = String(
     NAME_CHARS_MAX,
     1,
@@ -67,8 +67,8 @@ AGENT: Final = String(
     what="an agent: a model by its SHA-256, random, mcts-64, or a name; a model may end in @ and its simulations",
 )
 CONFIG: Final = Field(
-    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a configuration like hex8_2p"),
-    "Board and number of players, such as hex8_2p; all when left out.",
+    String(CONFIG_CHARS_MAX, 4, "^[A-Za-z0-9][A-Za-z0-9._-]*_[2-8]p$", what="a config such as hex8_2p"),
+    "The game and the number of players, such as hex8_2p. Default: all.",
 )
 PAIR: Final = ("candidate", "opponent")
 COUNTS: Final = ("wins", "draws", "losses")
@@ -77,38 +77,46 @@ COUNTED: Final = Integer(0, GAMES_MAX)
 POINTS: Final = Number(-POINTS_MAX, POINTS_MAX)
 BODY: Final = Object(
     {
-        "board_type": Field(String(64, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", what="a board"), "The game.", required=True),
-        "num_players": Field(Integer(2, PLAYERS_MAX), "2 when left out.", refers=True),
-        "result_id": Field(ID, "Names these games: the same name again has no second effect, ever.", refers=True),
-        "candidate": Field(AGENT, "One of two players, with its wins, draws and losses against the opponent."),
-        "opponent": Field(AGENT, "The other."),
-        "wins": Field(COUNTED, "The candidate's; 0 when left out."),
-        "draws": Field(COUNTED, "0 when left out."),
-        "losses": Field(COUNTED, "The candidate's; 0 when left out."),
+        "board_type": Field(
+            String(64, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*$", what="a game name"), "The game.", required=True
+        ),
+        "num_players": Field(Integer(2, PLAYERS_MAX), "Default: 2.", refers=True),
+        "result_id": Field(
+            ID, "An id for these games. Sending the same id again never has a second effect.", refers=True
+        ),
+        "candidate": Field(AGENT, "The player whose wins, draws and losses are given."),
+        "opponent": Field(AGENT, "The other player."),
+        "wins": Field(COUNTED, "The candidate's losses. Default: 0."),
+        "draws": Field(COUNTED, "Default: 0."),
+        "losses": Field(COUNTED, "The candidate's losses. Default: 0."),
         "seats": Field(
-            Array(AGENT, PLAYERS_MAX, 2, unique=True), "One game instead: who played, seat by seat.", refers=True
+            Array(AGENT, PLAYERS_MAX, 2, unique=True),
+            "Alternatively, a single game: the agent in each seat.",
+            refers=True,
         ),
         "points": Field(
-            Array(Number(-POINTS_MAX, POINTS_MAX), PLAYERS_MAX, 2), "What each seat got; more is better.", refers=True
+            Array(Number(-POINTS_MAX, POINTS_MAX), PLAYERS_MAX, 2),
+            "The score of each seat; higher is better.",
+            refers=True,
         ),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), f"Of models that name none; {SIMULATIONS} when left out."),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), f"For models without an @ suffix. Default: {SIMULATIONS}."),
     },
 )
-"""What ``/elo/result`` takes."""
+"""The body of ``/elo/result``."""
 FORMS: Final = tuple({"required": [*PAIR, name], "properties": {name: {"minimum": 1}}} for name in COUNTS)
-"""Two agents and at least one game; seats and points, which bound each other, are told beside (``refers``)."""
+"""Two agents and at least one game. ``seats`` and ``points`` constrain each other and are documented separately."""
 
 
 def results_of(call: Call) -> Results:
-    """This node's log of results; only voters have one, and the gate passes others' calls to them."""
+    """This node's result log. Only voters have one; other nodes forward these routes."""
     results = call.node.results
     if results is None:
-        raise Problem("starting", "this node's log of results is not open yet")
+        raise Problem("starting", "this node's result log is not open yet")
     return results
 
 
 async def leaderboard(call: Call) -> Reply:
-    """Everybody's rating, the strongest of each configuration first."""
+    """Return the ratings, strongest first within each config."""
     results, config, limit = results_of(call), call.query.get("config"), call.query.get("limit", PAGE_DEFAULT)
     at, shown = _place(call.query.get("cursor"))
     await call.node.replica.wait_archived()
@@ -133,12 +141,12 @@ async def leaderboard(call: Call) -> Reply:
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
     except TimeoutError:
-        raise Problem("rate_limited", "the ratings are being computed; ask again later") from None
+        raise Problem("rate_limited", "the ratings are being computed; retry later") from None
     return Reply({"items": rows, "next_cursor": following, "digest": digest})
 
 
 def _place(cursor: str | None) -> tuple[str, int]:
-    """The configuration to go on with and how many of its rows were shown. Raises Problem."""
+    """Parse a cursor into the config and the number of its rows already returned. Raises Problem."""
     if cursor is None:
         return "", 0
     found = CURSOR.match(cursor)
@@ -163,13 +171,13 @@ def _row(rank: int, rating: Rating, seen: Mapping[str, int]) -> dict[str, Any]:
         "draws": rating.draws,
         "losses": rating.losses,
         "is_pinned": rating.is_pinned,
-        "first_at": None if first_wall_ms is None else rfc3339(first_wall_ms),
+        "first_at": rfc3339(first_wall_ms),
         "method": "openskill" if int(rating.config[-2]) > 2 else "bradley_terry",
     }
 
 
 async def history(call: Call) -> Reply:
-    """A page of the log of results, the newest first."""
+    """Return a page of the result log, newest first."""
     query = call.query
     await call.node.replica.wait_archived()
     try:
@@ -201,11 +209,11 @@ def _shown(result: GameResult) -> dict[str, Any]:
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is no next_cursor of this list")])
+    return of_faults([Fault("?cursor", "is not a next_cursor of this list")])
 
 
 async def record(call: Call) -> Reply:
-    """Enter games that were played elsewhere: one item, COMPLETED from the start, which every voter archives."""
+    """Record external games as one item that is COMPLETED from the start, so that every voter archives it."""
     assert call.route is not None
     games = _summary(call.body, call.body["board_type"] in call.node.replica.machine.tables.games)
     forwarded = Forwarded("POST", call.route.path, {}, call.body)
@@ -214,7 +222,7 @@ async def record(call: Call) -> Reply:
     name = f"id\n{games['config']}\n{named}" if named is not None else f"key\n{call.principal.name}\n{call.key}"
     work_id = f"elo-{hashlib.sha256(name.encode()).hexdigest()[:32]}"
     results = results_of(call)
-    # While the item is held the log of commands knows it, and the key; later only the log of results does.
+    # Until the item is retired, the state machine detects a repeat. Afterwards only the result log can.
     known = await _known(results, work_id) if call.node.replica.machine.tables.item(work_id) is None else None
     if known is not None:
         return _repeated(known, games, work_id)
@@ -235,7 +243,7 @@ async def record(call: Call) -> Reply:
 
 
 def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
-    """What the item's config says of the games. Raises Problem with every fault."""
+    """Build the item's config from the request. Raises Problem with all faults."""
     faults = []
     players = body.get("num_players", 2)
     simulations = body.get("simulations", None if is_registered else SIMULATIONS)
@@ -243,27 +251,35 @@ def _summary(body: dict[str, Any], is_registered: bool) -> dict[str, Any]:
     by_count = [name for name in (*PAIR, *COUNTS) if name in body]
     games: dict[str, Any] = {"config": class_key({"board_type": body["board_type"], "num_players": players})}
     if by_seat and by_count:
-        faults.append(Fault(f"/{by_count[0]}", "seats and points tell of one game, the others count many: send one"))
+        faults.append(
+            Fault(f"/{by_count[0]}", "cannot be combined with seats and points, which describe a single game")
+        )
     elif by_seat:
-        faults += [Fault(f"/{name}", "is needed beside the other") for name in SEAT_FIELDS if name not in body]
         faults += [
-            Fault(f"/{name}", f"has {len(body[name])} places for {players} players; say num_players")
+            Fault(f"/{name}", "is missing: seats and points go together") for name in SEAT_FIELDS if name not in body
+        ]
+        faults += [
+            Fault(f"/{name}", f"has {len(body[name])} entries for {players} players; set num_players")
             for name in by_seat
             if len(body[name]) != players
         ]
         agents = [identity(name, simulations) for name in body.get("seats", ())]
         games |= {"agents": agents, "points": [float(each) for each in body.get("points", ())]}
         if len(set(agents)) < len(agents):
-            faults.append(Fault("/seats", "has one agent twice, which tells nothing of its strength"))
+            faults.append(Fault("/seats", "has the same agent twice, which says nothing about its strength"))
     else:
-        faults += [Fault(f"/{name}", "is needed, or seats and points") for name in PAIR if name not in body]
+        faults += [
+            Fault(f"/{name}", "is required, unless seats and points are given") for name in PAIR if name not in body
+        ]
         agents = [identity(body[name], simulations) for name in PAIR if name in body]
         counts = [body.get(name, 0) for name in COUNTS]
         games |= {"agents": agents, "counts": counts}
         if players != 2:
-            faults.append(Fault("/num_players", f"is {players}: games of more than two are told by seats and points"))
+            faults.append(
+                Fault("/num_players", f"is {players}: use seats and points for games of more than two players")
+            )
         if not sum(counts):
-            faults.append(Fault("/wins", "wins, draws and losses are none: tell of at least one game"))
+            faults.append(Fault("/wins", "wins, draws and losses are all zero: report at least one game"))
     if faults:
         raise of_faults(faults)
     return dict(sorted(games.items()))
@@ -281,39 +297,41 @@ async def _known(results: Results, work_id: str) -> GameResult | None:
 
 
 def _repeated(known: GameResult, games: dict[str, Any], work_id: str) -> Reply:
-    """The answer for a name that the log has already, be its item retired or not."""
+    """The response for a result id that is already in the result log."""
     reported = json.loads(known.body())
     if {name: reported[name] for name in games if name in reported} != games:
-        raise Problem("work_id_taken", f"other games have this result_id: {work_id}; give these a name of their own")
+        raise Problem("work_id_taken", f"other games already have this result_id ({work_id}); use a new id")
     return Reply({"status": "exists", "work_id": work_id})
 
 
 async def _enter(call: Call, results: Results, work_id: str) -> None:
-    """Have the log of this node tell of it at once; it gets there anyway when the item is archived."""
+    """Add the result to this node's result log now. Archiving the item would add it later anyway."""
     item = call.node.replica.machine.tables.item(work_id)
     if item is None or item.end is None:
         return
     config = call.node.replica.machine.item(work_id)["config"]
     row = {"key": work_id, "work_id": work_id, "source": RECORDED, "at_wall_ms": item.end.wall_ms}
     found = GameResult.of_map({**{name: config.get(name) for name in ("config", "agents", "counts", "points")}, **row})
-    assert found is not None, f"{work_id} was checked and is no result"
-    # The write is acknowledged already: what this disk refuses now the backlog stores later.
+    assert found is not None, f"{work_id} passed validation but is not a result"
+    # The write is already committed. If the disk fails now, the archive's backlog stores the result later.
     with contextlib.suppress(ArchiveBusy, sqlite3.Error):
         await results.add([found])
 
 
 async def sync_status(call: Call) -> Reply:
-    """How this node's log of results compares with the others', as they answered last."""
+    """Return the last comparison of this node's result log with the other voters'."""
     return Reply(await _status(call))
 
 
 async def sync_trigger(call: Call) -> Reply:
-    """Compare now, and read what is lacking here."""
+    """Compare the result logs now and fetch the missing results."""
     try:
         async with asyncio.timeout(max(0.05, call.left_s())):
             await call.request.app[ELO_SYNC].run()
     except TimeoutError:
-        raise Problem("rate_limited", "the others did not answer in time; what they sent is kept") from None
+        raise Problem(
+            "rate_limited", "the other voters did not respond in time; the results received so far are kept"
+        ) from None
     return Reply(await _status(call))
 
 
@@ -333,7 +351,7 @@ async def _status(call: Call) -> dict[str, Any]:
 
 
 async def sync_buckets(call: Call) -> Reply:
-    """What two nodes compare."""
+    """Return the count and digest of each bucket, which voters compare."""
     try:
         found = await results_of(call).buckets()
     except ArchiveBusy as error:
@@ -343,7 +361,7 @@ async def sync_buckets(call: Call) -> Reply:
 
 
 async def sync_results(call: Call) -> Reply:
-    """Results of one part, by key."""
+    """Return the results of one bucket, sorted by key."""
     query = call.query
     try:
         found = await results_of(call).page(query["bucket"], query.get("after", ""), query.get("limit", PAGE_RESULTS))
@@ -373,7 +391,6 @@ STATUS_EXAMPLE: Final = {
 
 
 def routes() -> list[Route]:
-    """The rows of ratings."""
     row = shape({
         "rank": COUNT, "config": TEXT, "agent": TEXT, "model": TEXT_OR_NULL, "simulations": COUNT_OR_NULL,
         "elo": NUMBER, "error": NUMBER, "games": COUNT, "wins": COUNT, "draws": COUNT, "losses": COUNT,
@@ -390,37 +407,40 @@ def routes() -> list[Route]:
     stale = Consistency.STALE
     between = (Role.PEER,)
     return [
-        Route("GET", "/elo/leaderboard", leaderboard, (Role.READER,), "Everybody's rating", "training",
-              doc="Two players: the maximum of the Bradley-Terry likelihood; more: openskill's Plackett-Luce on the "
-                  "same scale. Both are functions of the log of results. `error` is half of the 95 % interval; "
-                  "`digest` names the results behind it; `first_at` is the end of an agent's first game of two.",
-              answers=[Answer(200, "A page, the strongest of each configuration first.", board,
+        Route("GET", "/elo/leaderboard", leaderboard, (Role.READER,), "Get the leaderboard", "training",
+              doc="Two-player games are rated by Bradley-Terry maximum likelihood, others by openskill's "
+                  "Plackett-Luce model on the same scale. Ratings depend only on the result log. `error` is half the "
+                  "width of the 95 % interval. `digest` identifies the results used. `first_at` is the end of an "
+                  "agent's first two-player game.",
+              answers=[Answer(200, "A page, strongest first within each config.", board,
                               {"items": [ROW_EXAMPLE], "next_cursor": None, "digest": MODEL})],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
-        Route("GET", "/elo/history", history, (Role.READER,), "The log of results", "training",
-              answers=[Answer(200, "A page, the newest first.", page(game),
+        Route("GET", "/elo/history", history, (Role.READER,), "List game results", "training",
+              answers=[Answer(200, "A page, newest first.", page(game),
                               {"items": [GAME_EXAMPLE], "next_cursor": None})],
               problems=("rate_limited", "starting"), consistency=stale, query={"config": CONFIG, **PAGING}),
-        Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Tell of games that were played elsewhere", "training",
-              answers=[Answer(200, "It is in the log.", shape({"status": word("added", "exists"), "work_id": TEXT}),
+        Route("POST", "/elo/result", record, (Role.SUBMITTER,), "Record games that were played elsewhere", "training",
+              answers=[Answer(200, "The games were recorded, or already existed.",
+                              shape({"status": word("added", "exists"), "work_id": TEXT}),
                               {"status": "added", "work_id": GAME_EXAMPLE["work_id"]})],
               problems=("queue_full", "idempotency_mismatch", "work_id_taken", "rate_limited", "conflict"), body=BODY,
               body_forms=FORMS, body_example=RESULT_EXAMPLE, writes=True),
-        Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "How this node's log of results compares",
-              "training", answers=[Answer(200, "As the other voters answered last.", status, STATUS_EXAMPLE)],
+        Route("GET", "/elo/sync/status", sync_status, (Role.READER,), "Get the sync status of this node's result log",
+              "training", answers=[Answer(200, "The last comparison with each other voter.", status, STATUS_EXAMPLE)],
               problems=("rate_limited", "starting"), consistency=stale),
-        Route("POST", "/elo/sync/trigger", sync_trigger, (Role.SUBMITTER,), "Read now what other voters have",
-              "training", answers=[Answer(200, "As they answered.", status, STATUS_EXAMPLE)],
+        Route("POST", "/elo/sync/trigger", sync_trigger, (Role.SUBMITTER,),
+              "Fetch missing results from the other voters",
+              "training", answers=[Answer(200, "The comparison with each other voter.", status, STATUS_EXAMPLE)],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/buckets", sync_buckets, between, "What voters compare", "training",
-              answers=[Answer(200, "Count and digest of each part.",
+        Route("GET", "/elo/sync/buckets", sync_buckets, between, "List the buckets of the result log", "training",
+              answers=[Answer(200, "The count and digest of each bucket.",
                               shape({"buckets": listed(shape({"bucket": COUNT, "count": COUNT, "digest": TEXT}))}),
                               {"buckets": [bucket]})],
               problems=("rate_limited", "starting")),
-        Route("GET", "/elo/sync/results", sync_results, between, "One part of the log of results", "training",
-              answers=[Answer(200, "By key.", shape({"items": listed(ANY)}), {"items": []})],
+        Route("GET", "/elo/sync/results", sync_results, between, "Read one bucket of the result log", "training",
+              answers=[Answer(200, "Results, sorted by key.", shape({"items": listed(ANY)}), {"items": []})],
               problems=("rate_limited", "starting"),
-              query={"bucket": Field(Integer(0, BUCKETS - 1), "Which part.", required=True),
-                     "after": Field(String(KEY_CHARS_MAX, 1), "The last key that was read.", refers=True),
-                     "limit": Field(Integer(1, PAGE_RESULTS), "How many.")}),
+              query={"bucket": Field(Integer(0, BUCKETS - 1), "The bucket's number.", required=True),
+                     "after": Field(String(KEY_CHARS_MAX, 1), "The last key already read.", refers=True),
+                     "limit": Field(Integer(1, PAGE_RESULTS), "Page size.")}),
     ]  # fmt: skip

@@ -1,7 +1,7 @@
-"""Bringing results here that other voters have: parts of the log are compared by digest, those that differ are read.
+"""Anti-entropy for the result log: voters compare bucket digests and fetch the buckets that differ.
 
-A voter that was away while items retired lacks them in its archive, and so their results. What is read is
-checked as any result is, and put in once; nothing is ever taken out.
+A voter that was down while items were retired lacks their results. Fetched results are validated like any other and
+added once. Nothing is ever removed.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from ringraft.training.results import BUCKETS, GameResult
 log = logging.getLogger(__name__)
 
 ELO_SYNC_S: Final = 300.0
-"""How often the others are asked; between two voters that agree it costs one request."""
+"""The sync interval. If two voters agree, a sync costs one request."""
 ELO_SYNC_DEADLINE_S: Final = 900.0
-"""A voter that is new reads all results of years; what it has read stays when it is broken off."""
+"""A new voter may have to read years of results. An interrupted sync keeps what it has read."""
 PAGE_RESULTS: Final = 500
 PAGES_MAX: Final = 10_000
-"""Pages of one part: a node that always has one more is not believed."""
+"""The maximum number of pages per bucket, in case a peer never stops paging."""
 
 
 class EloSync:
-    """Of one node. ``last`` is what came of the newest comparison, by voter."""
+    """Syncs one node's result log. ``last`` holds the latest comparison with each voter."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
@@ -42,7 +42,7 @@ class EloSync:
         self.last: dict[str, dict[str, Any]] = {}
 
     async def run(self) -> None:
-        """Compare with every other voter, one after the other, and read what is lacking here."""
+        """Compare with each other voter in turn, and fetch the missing results."""
         results = self._service.node.results
         if results is None:
             return
@@ -74,40 +74,40 @@ class EloSync:
             reported["error"] = str(fault) or type(fault).__name__
         self.pulled += reported["pulled"]
         if reported["pulled"]:
-            log.info("took in results action=elo_pulled from=%s count=%d", node_id, reported["pulled"])
+            log.info("fetched results action=elo_pulled from=%s count=%d", node_id, reported["pulled"])
         return reported
 
     async def _pull(self, results: Results, node_id: str, bucket: int) -> int:
-        """Read a part; how many of its results were new here."""
+        """Fetch one bucket and return the number of new results."""
         after, new = "", 0
         for _ in range(PAGES_MAX):
             query = {"bucket": bucket, "limit": PAGE_RESULTS} | ({"after": after} if after else {})
             rows = (await ask_voter(self._service, node_id, "/elo/sync/results", query)).get("items")
             if not isinstance(rows, list):
-                raise PeerError(f"{node_id} sends no list of results")
+                raise PeerError(f"{node_id} did not return a list of results")
             found = [GameResult.of_map(row) for row in rows[:PAGE_RESULTS]]
             good = [one for one in found if one is not None and one.bucket == bucket and one.key > after]
             if good:
                 new += await results.add(good)
-            # A row that is not read here, of another version for one, hides none behind it.
+            # Page by all keys, so that an unreadable row (from another version, say) does not hide later rows.
             keys = [row["key"] for row in rows if isinstance(row, dict) and isinstance(row.get("key"), str)]
             if len(rows) < PAGE_RESULTS or max(keys, default="") <= after:
                 return new
             after = max(keys)
-        raise PeerError(f"{node_id} sends more than {PAGES_MAX} pages of results")
+        raise PeerError(f"{node_id} returned more than {PAGES_MAX} pages of results")
 
 
 def _buckets(reported: dict[str, Any]) -> dict[int, Bucket]:
     rows = reported.get("buckets")
     if not isinstance(rows, list) or len(rows) > BUCKETS:
-        raise PeerError("the parts of its log are no list")
+        raise PeerError("malformed bucket list")
     found = {}
     for row in rows:
         match row:
             case {"bucket": int(number), "count": int(count), "digest": str(digest)} if 0 <= number < BUCKETS:
                 found[number] = Bucket(count, digest)
             case _:
-                raise PeerError("a part of its log is not one")
+                raise PeerError("malformed bucket")
     return found
 
 

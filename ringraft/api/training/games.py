@@ -21,7 +21,6 @@ from ringraft.api.server.responses import (
     shape,
     word,
 )
-from ringraft.api.server.rfc3339 import text
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb, requirements
 from ringraft.auth.principals import Principal, Role
@@ -40,6 +39,7 @@ from ringraft.state.records import ItemSpec
 from ringraft.state.scheduling.games import with_game
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
+from ringraft.state.view import rfc3339
 from ringraft.training.boards import CONTENT
 from ringraft.training.game import BUNDLE
 
@@ -125,7 +125,7 @@ def _registration(game: manifest.Manifest, sha256: str, principal: Principal) ->
 
 
 def _ordered(value: Any) -> Any:
-    """Maps with their names in order, as in a parsed request: equal requirements must have equal bytes."""
+    """Sort keys recursively, as in a parsed request, so that equal requirements have equal bytes."""
     return {name: _ordered(value[name]) for name in sorted(value)} if isinstance(value, dict) else value
 
 
@@ -151,7 +151,7 @@ def _inherited(tables: Tables, game: manifest.Manifest) -> list[str]:
 
 
 async def remove(call: Call) -> Reply:
-    """Forget a game. Its items keep their bundle."""
+    """Remove a registered game. Its items keep their bundle."""
     call.body = {"name": call.params["name"]}
     command = call.command(REMOVED, _remove(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", call.request.path, {}, None), REMOVED)
@@ -170,7 +170,6 @@ async def games(call: Call) -> Reply:
 
 
 async def game(call: Call) -> Reply:
-    """One game."""
     tables = call.node.replica.machine.tables
     found = game_catalog.find(tables, call.params["name"])
     if found is None:
@@ -189,7 +188,7 @@ def _view(tables: Tables, known: game_catalog.GameInfo) -> Body:
         "params": dict(known.params),
         "version": record and record.version,
         "bundle": record and record.bundle.hex(),
-        "added_at": record and text(record.added_wall_ms),
+        "added_at": record and rfc3339(record.added_wall_ms),
         "added_by": record and record.by,
     }
 
@@ -209,7 +208,6 @@ EXAMPLE: Body = {
 
 
 def routes() -> list[Route]:
-    """The routes of games."""
     added = shape(
         {"status": word("added", "exists"), "name": TEXT, "version": COUNT, "bundle": TEXT, "warnings": listed(TEXT)}
     )
@@ -221,12 +219,13 @@ def routes() -> list[Route]:
               body_example={"bundle": "0f" * 32},
               doc="The bundle is a file in the content store with `game.yaml` at its top. `ringraft game add` packs, "
                   "uploads and registers a directory."),
-        Route("GET", "/games", games, (Role.READER,), "The registered and the built-in games", "training",
-              answers=[Answer(200, "A page, by name.", page(GAME), {"items": [EXAMPLE], "next_cursor": None})],
-              query={**PAGING, "cursor": Field(ID, "`next_cursor` of the page before.", refers=True)},
+        Route("GET", "/games", games, (Role.READER,), "List registered and built-in games", "training",
+              answers=[Answer(200, "A page, sorted by name.", page(GAME), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(ID, "`next_cursor` from the previous page.", refers=True)},
               consistency=Consistency.STALE),
-        Route("GET", "/games/{name}", game, (Role.READER,), "One game", "training",
-              answers=[Answer(200, "A registered game hides a built-in one of its name.", GAME, EXAMPLE)],
+        Route("GET", "/games/{name}", game, (Role.READER,), "Get a game", "training",
+              answers=[Answer(200, "The game. A registered game shadows a built-in one with the same name.", GAME,
+                              EXAMPLE)],
               problems=("not_found",), path_fields=NAMED, consistency=Consistency.LINEARIZABLE),
         Route("POST", "/games/{name}/remove", remove, (Role.DEVELOPER,), "Remove a registered game", "training",
               answers=[Answer(200, "Its items keep their version.", shape({"status": word("removed"), "name": TEXT}),

@@ -1,4 +1,4 @@
-"""The model of each config that was promoted last: campaigns play with it, trainings by rule go on from it."""
+"""Routes of each config's promoted model. Campaigns play with it, and their trainings start from it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import Any
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.responses import AT, COUNT, TEXT, TEXT_OR_NULL, TIME_OR_NULL, listed, shape, word
-from ringraft.api.server.rfc3339 import text
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.auth.principals import Principal, Role
@@ -15,14 +14,17 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NAME, Checker, Field, Nullable, Object
 from ringraft.state.commands import Op, PromoteModel
 from ringraft.state.records import ConfigRecord
+from ringraft.state.view import rfc3339
 from ringraft.training.boards import CONTENT
 
 Body = dict[str, Any]
 
 CHOICE = Object(
     {
-        "config": Field(NAME, "Such as `hex8_2p`.", required=True),
-        "model": Field(Nullable(CONTENT), "SHA-256 of its file; null: none, as before the first.", required=True),
+        "config": Field(NAME, "A config, such as `hex8_2p`.", required=True),
+        "model": Field(
+            Nullable(CONTENT), "The SHA-256 of the model file; null clears the promoted model.", required=True
+        ),
     }
 )
 
@@ -35,24 +37,24 @@ PROMOTE = Verb("models", Role.ADMIN, True, False, Checker(CHOICE), _op)
 
 
 async def promote(call: Call) -> Reply:
-    """Say which model plays, whatever was judged."""
+    """Promote a model without an evaluation."""
     command = call.command(PROMOTE, _op(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", "/models", {}, call.body), PROMOTE)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
 async def models(call: Call) -> Reply:
-    """All configs of which something is known."""
+    """Return every config that has games or models."""
     found = call.node.replica.machine.tables.configs
     names = sorted({*found, *call.node.replica.machine.tables.lineages} - {""})
     return Reply({"items": [_row(call, found.get(name) or ConfigRecord(name)) for name in names]})
 
 
 async def model(call: Call) -> Reply:
-    """That of one config."""
+    """Return the models of one config."""
     tables, name = call.node.replica.machine.tables, call.params["config"]
     if name not in tables.configs and name not in tables.lineages:
-        raise Problem("not_found", f"nothing was played or promoted of {name}")
+        raise Problem("not_found", f"{name} has no games or models")
     found = tables.configs.get(name) or ConfigRecord(name)
     return Reply(_row(call, found) | {"files": [file.hex() for file in found.files]})
 
@@ -62,10 +64,10 @@ def _row(call: Call, record: ConfigRecord) -> Body:
     return {
         "config": record.class_key,
         "model": record.model.hex() or None,
-        "promoted_at": None if record.promoted_wall_ms is None else text(record.promoted_wall_ms),
+        "promoted_at": rfc3339(record.promoted_wall_ms),
         "promoted_by": record.promoted_by or None,
         "promotions": record.promotions,
-        "games_at": None if record.games_wall_ms is None else text(record.games_wall_ms),
+        "games_at": rfc3339(record.games_wall_ms),
         "nodes": call.node.gossip.holders(record.model.hex()) if record.model else [],
         "trained": [] if lineage is None else [each.hex() for each in lineage.models],
     }
@@ -85,23 +87,23 @@ EXAMPLE: Body = {
 
 
 def routes() -> list[Route]:
-    """The rows of models."""
-    named = {"config": Field(NAME, "Such as `hex8_2p`.")}
+    named = {"config": Field(NAME, "A config, such as `hex8_2p`.")}
     return [
-        Route("GET", "/models", models, (Role.READER,), "The best model of each config", "training",
-              answers=[Answer(200, "By config.", shape({"items": listed(MODEL)}), {"items": [EXAMPLE]})],
+        Route("GET", "/models", models, (Role.READER,), "List the best model of each config", "training",
+              answers=[Answer(200, "Sorted by config.", shape({"items": listed(MODEL)}), {"items": [EXAMPLE]})],
               consistency=Consistency.STALE,
-              doc="A model is promoted when it has beaten the one before in a gauntlet that says `promote`, as those "
-                  "after trainings of a campaign do, in the very log entry that ends the gauntlet. `nodes` say that "
-                  "they have its file."),
-        Route("GET", "/models/{config}", model, (Role.READER,), "The best model of a config", "training",
-              answers=[Answer(200, "`model` is null before the first.", MODEL, EXAMPLE)], problems=("not_found",),
+              doc="A model is promoted when it beats the previous one in a gauntlet with `promote`, such as those "
+                  "that follow a campaign's trainings. The promotion is in the log entry that ends the gauntlet. "
+                  "`nodes` lists the nodes that report having the model file."),
+        Route("GET", "/models/{config}", model, (Role.READER,), "Get the best model of a config", "training",
+              answers=[Answer(200, "`model` is null until a model is promoted.", MODEL, EXAMPLE)],
+              problems=("not_found",),
               path_fields=named, consistency=Consistency.LINEARIZABLE,
-              doc="`trained` are its newest models and `files` its newest files of games, each with the newest last."),
-        Route("POST", "/models", promote, (Role.ADMIN,), "Say which model plays", "training",
-              answers=[Answer(200, "New items have it.", shape({"status": word("promoted"), "config": TEXT}),
+              doc="`trained` lists the newest models and `files` the newest game files, both with the newest last."),
+        Route("POST", "/models", promote, (Role.ADMIN,), "Promote a model", "training",
+              answers=[Answer(200, "New items use this model.", shape({"status": word("promoted"), "config": TEXT}),
                               {"status": "promoted", "config": "hex8_2p"})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CHOICE,
               body_example={"config": "hex8_2p", "model": "0f" * 32},
-              doc="To go back to an earlier one, for instance."),
+              doc="Use this, for example, to roll back to an earlier model."),
     ]  # fmt: skip

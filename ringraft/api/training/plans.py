@@ -1,4 +1,7 @@
-"""Gauntlets, tournaments and evolutions: each is started as one plan item, and read as what its newest plan says."""
+"""Routes of gauntlets, tournaments, loops and CMA-ES searches.
+
+Each starts as one plan item. Its status is the result of the newest finished step.
+"""
 
 from __future__ import annotations
 
@@ -31,50 +34,50 @@ from ringraft.training.planning import WORK_TYPE, Ended, Reporter, plan_item
 from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
-"""Of a run's id, which follows from the caller and the key: 48 bits."""
+"""Hex digits in a run's id (48 bits), which is derived from the caller and the idempotency key."""
 STEPS_FOLLOWED_MAX = 2000
-"""Steps of one plan that are looked at; the longest evolution has 1501 when everything fails."""
+"""The maximum number of steps followed. The longest search has 1501 if every step fails."""
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
 IS_ID = Checker(ID)
 BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
 """Options of the built-in search and trainer. A registered game has its own in ``params``."""
 NEEDS = {
-    "requirements": Field(REQUIREMENTS, "What a worker must have for any of its games and trainings."),
+    "requirements": Field(REQUIREMENTS, "Resources that a worker needs for any of the games and trainings."),
     "stage_requirements": Field(
         Object({name: Field(REQUIREMENTS) for name in dict.fromkeys(STAGE_NAMES.values())}),
-        "The same for single stages; these go before `requirements`, and both before the game's own.",
+        "Requirements for single stages. They override `requirements`, and both override the game's own.",
     ),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One kind of plan with routes of its own."""
+    """One kind of plan, with its own routes."""
 
     name: str
     body: Object
     check: Callable[[Mapping[str, Any]], object]
-    """Raises ArgumentError for what only the fields together show."""
+    """Checks constraints between fields. Raises ArgumentError."""
     report: Reporter
     work_types: tuple[str, ...]
-    """Of the items that it adds."""
+    """The work types of the items that the plan adds."""
     default_game: str | None = None
 
 
 class Plans:
-    """Starting and reading plans of one kind."""
+    """The handlers for one kind of plan."""
 
     def __init__(self, kind: Kind) -> None:
         self._kind = kind
         self._verb = Verb(f"{kind.name}_start", Role.SUBMITTER, True, False, Checker(kind.body))
 
     async def start(self, call: Call) -> Reply:
-        """Add the first plan. Its id follows from the call's key, so that a repeat finds what it started."""
+        """Add the first plan item. Its id is derived from the idempotency key, so a retry finds the same run."""
         assert call.route is not None
         forwarded = Forwarded("POST", call.route.path, {}, call.body)
         name_of_game = call.body.get("board_type", self._kind.default_game)
         if name_of_game not in game_catalog.RESERVED:
-            # Only the leader is sure to know the newest version of the game, and the workers.
+            # Only the leader is sure to know the game's newest version and the workers.
             elsewhere = await ensure_fresh(call, Consistency.LEADER, forwarded)
             if elsewhere is not None:
                 return elsewhere
@@ -89,7 +92,7 @@ class Plans:
         return Reply({"status": "started", "id": name, "warnings": self._warnings(call, config)})
 
     def _config(self, tables: Tables, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
-        """The first plan's config: the request, with what the planner has to know of the game. Raises Problem."""
+        """The first step's config: the request plus the facts that the planner needs about the game. Raises Problem."""
         game = game_catalog.find(tables, name, self._kind.work_types)
         if game is None:
             raise of_faults([Fault("/board_type", f"is {name!r}: {game_catalog.why_unknown(tables, name)}")])
@@ -111,7 +114,7 @@ class Plans:
         return dict(sorted(config.items()))
 
     def _warnings(self, call: Call, config: Mapping[str, Any]) -> list[str]:
-        """Why items of the plan would wait, with the workers that are registered now."""
+        """Reasons why the plan's items would wait, given the registered workers."""
         tables, game = call.node.replica.machine.tables, Game.of(config, self._kind.default_game)
         stages = [game.item("it", "it", work_type, {}) for work_type in self._kind.work_types]
         waiting: dict[str, list[str]] = {}
@@ -125,7 +128,7 @@ class Plans:
         return found if hint is None else [*found, hint]
 
     async def status(self, call: Call) -> Reply:
-        """What the newest step that has ended says, with what has ended since."""
+        """Return the report of the newest finished step, updated with the items that have finished since."""
         name: str = call.query["id"]
         item = await find_item(call, name)
         if item is None or item["work_type"] != WORK_TYPE or item["config"].get("planner") != self._kind.name:
@@ -138,7 +141,7 @@ class Plans:
             before, ended = ended, following
         report = _result_of(ended)
         if not report:
-            # A step that failed or was cancelled has no result: the one before it tells how far the plan came.
+            # A failed or cancelled step has no result, so the previous step's result shows the progress.
             report = {name: value for name, value in _result_of(before).items() if name != "next"}
             report |= {"state": ended["state"].lower()} | (
                 {"why": ended["error"]} if ended["state"] == "FAILED" else {}
@@ -148,7 +151,7 @@ class Plans:
         return Reply({"id": name, "error": ended["error"], **report})
 
     async def _next(self, call: Call, ended: Mapping[str, Any]) -> dict[str, Any] | None:
-        """The step after ``ended``. What a worker says of it is data, and counts for a plan of this kind only."""
+        """The step after ``ended``. A worker's result is untrusted, so the named item must be a child plan item."""
         result = ended["result"]
         name = result.get("next") if isinstance(result, dict) else None
         found = await find_item(call, name) if isinstance(name, str) and IS_ID.accepts(name) else None
@@ -156,14 +159,14 @@ class Plans:
         return found if is_step else None
 
     async def _progress(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
-        """What a plan that waits would say of what has ended by now."""
+        """The report of a waiting step, computed from its dependencies that have finished."""
         items = [call.node.replica.machine.item(work_id) for work_id in waiting["depends_on"]]
         done = {item["work_id"]: Ended.of(item) for item in items if item is not None and item["state"] in FINAL}
         counts = Counter(item["state"] for item in items if item is not None)
         try:
             report = self._kind.report(waiting["work_id"], waiting["config"], done)
         except (LookupError, TypeError, ValueError, AttributeError, ArgumentError) as fault:
-            report = {"state": "running", "why": f"what has ended by now cannot be counted: {fault!r}"}
+            report = {"state": "running", "why": f"the finished items cannot be evaluated: {fault!r}"}
         return report | {"items": dict(counts)}
 
 
@@ -172,7 +175,7 @@ def _result_of(step: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _as_params(game: game_catalog.GameInfo, config: dict[str, Any]) -> list[Fault]:
-    """Move options of the built-in programs to the game's parameters of their names; faults where it has none."""
+    """Move options of the built-in programs into the game's ``params``. Returns a fault for each that it lacks."""
     faults = []
     for name in BUILT_IN_OPTIONS:
         if name in config and name in game.params:
@@ -199,10 +202,10 @@ KINDS = (
     ),
 )  # fmt: skip
 SUMMARIES = {
-    "gauntlet": ("Judge a candidate in games against baselines", "What the games say so far"),
-    "cmaes": ("Tune a vector of weights with CMA-ES", "How far the evolution is"),
-    "loop": ("Play, train, judge and promote, generation after generation", "How far the loop is"),
-    "tournament": ("Let agents play each other", "The standings so far"),
+    "gauntlet": ("Evaluate a candidate against baselines", "Get a gauntlet's results"),
+    "cmaes": ("Tune a vector of weights with CMA-ES", "Get the progress of a CMA-ES search"),
+    "loop": ("Run generations of self-play, training, evaluation and promotion", "Get a loop's progress"),
+    "tournament": ("Start a tournament between agents", "Get a tournament's standings"),
 }
 EXAMPLES: Mapping[str, Any] = {
     "gauntlet": {"board_type": "hex5", "candidate": "mcts-64"},
@@ -213,7 +216,6 @@ EXAMPLES: Mapping[str, Any] = {
 
 
 def routes() -> list[Route]:
-    """The rows of every kind of plan."""
     table = []
     started = shape({"status": word("started"), "id": TEXT, "warnings": listed(TEXT)})
     for kind in KINDS:
@@ -227,14 +229,15 @@ def routes() -> list[Route]:
         )
         table += [
             Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
-                  answers=[Answer(200, "It is in the log.", started,
+                  answers=[Answer(200, "The run was started.", started,
                                   {"status": "started", "id": name, "warnings": []})],
                   problems=("queue_full", "idempotency_mismatch", "work_id_taken"), body=kind.body,
                   body_example=EXAMPLES[kind.name], writes=True),
             Route("GET", f"/{kind.name}/status", plans.status, (Role.READER,), reads, "training",
-                  answers=[Answer(200, "Its newest step, with what has ended since.", report,
+                  answers=[Answer(200, "The newest step's report, updated with the items that have finished since.",
+                                  report,
                                   {"id": name, "error": None, **done})],
                   problems=("not_found", "rate_limited"), consistency=Consistency.STALE,
-                  query={"id": Field(ID, "As the start answered.", required=True)}),
+                  query={"id": Field(ID, "The id that the start request returned.", required=True)}),
         ]  # fmt: skip
     return table

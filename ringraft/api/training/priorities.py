@@ -1,4 +1,4 @@
-"""What the computed weights of configs are made of, and where configs stand in the curriculum."""
+"""Routes that explain the computed weights of configs and set the curriculum."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ Body = dict[str, Any]
 CURRICULUM = Object(
     {
         "curriculum": Field(
-            Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME), "By config, 0 to 1; null: nothing is said.", required=True
+            Map(Nullable(Number(0, 1)), WEIGHTS_MAX, NAME),
+            "A position from 0 to 1 for each config; null removes it.",
+            required=True,
         )
     }
 )
@@ -37,14 +39,14 @@ SET = Verb("priorities", Role.ADMIN, True, False, Checker(CURRICULUM), _set)
 
 
 async def set_curriculum(call: Call) -> Reply:
-    """Change where configs stand."""
+    """Change the curriculum positions of configs."""
     command = call.command(SET, _set(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", "/priorities", {}, call.body), SET)
     return outcome if isinstance(outcome, Reply) else Reply(outcome.value)
 
 
 async def priorities(call: Call) -> Reply:
-    """Each config's weight, with the points of each factor; and the mix of types."""
+    """Return each config's weight with the points of each factor, and the weights of work types."""
     tables = call.node.replica.machine.tables
     rows = []
     for (of, name), record in sorted(tables.factors.items()):
@@ -68,23 +70,24 @@ async def priorities(call: Call) -> Reply:
 
 
 def routes() -> list[Route]:
-    """The rows of priorities."""
     points = {"curriculum": 150, "velocity": 90, "freshness": 250, "gpu": 200}
     row = {"config": "hex8_2p", "weight": 29, "is_overridden": False, "points": points, "total": 690}
     shown = shape({"config": TEXT, "weight": COUNT, "is_overridden": FLAG, "points": MAP, "total": COUNT})
     return [
-        Route("GET", "/priorities", priorities, (Role.READER,), "What the weights of configs are made of", "work",
-              answers=[Answer(200, "The heaviest first. `points` are thousandths of the whole, `most` their limits.",
+        Route("GET", "/priorities", priorities, (Role.READER,), "Explain the computed weights of configs", "work",
+              answers=[Answer(200, "Highest weight first. `points` are thousandths of the total, and `most` gives the "
+                                   "maximum of each factor.",
                               shape({"items": listed(shown), "types": MAP, "curriculum": MAP, "most": MAP,
                                      "default": COUNT}),
                               {"items": [row], "types": {"selfplay": 60}, "curriculum": {"hex8_2p": 0.5},
                                "most": POINTS, "default": WEIGHT_DEFAULT})],
               consistency=Consistency.STALE,
-              doc="The leader weighs the configs that have work by four factors, each at most its share: "
-                  "the curriculum, how fast ratings rise, how old the newest data is, and how much of the cluster's "
-                  "GPU memory can run it. A weight of `/work/weights` goes before."),
-        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Say where configs stand in the curriculum", "work",
-              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+              doc="The leader weights each config that has work by four factors, each with a maximum share: its "
+                  "curriculum position, how fast its ratings rise, the age of its newest data, and the share of the "
+                  "cluster's GPU memory that can run it. A weight set with `/work/weights` overrides the computed "
+                  "one."),
+        Route("POST", "/priorities", set_curriculum, (Role.ADMIN,), "Set the curriculum positions of configs", "work",
+              answers=[Answer(200, "The number of positions changed.", shape({"status": word("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=CURRICULUM,
               body_example={"curriculum": {"hex8_2p": 0.9}}),

@@ -1,1 +1,1 @@
-"""Routes of the work queue."""
+"""Routes of the work queue: items, leases, campaigns, schedules, locks and the WebSocket stream."""

@@ -1,4 +1,4 @@
-"""Campaigns: standing targets, made, looked at and steered."""
+"""Routes of campaigns: standing targets for which items are created as workers claim them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ from ringraft.api.server.responses import (
     shape,
     word,
 )
-from ringraft.api.server.rfc3339 import text
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb, requirements
 from ringraft.auth.principals import Principal, Role
@@ -42,6 +41,7 @@ from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.state.view import requirements_view, seconds, unpacked
+from ringraft.state.view import rfc3339, seconds, unpacked
 from ringraft.training.boards import players_of
 from ringraft.training.stages import STAGES
 from ringraft.training.verdict import Sprt, Tally
@@ -50,11 +50,11 @@ Body = dict[str, Any]
 
 TRAINING = "training"
 UNIT = "num_games"
-"""What counts where nothing else is said."""
+"""The default config field that counts a campaign's units."""
 ELO_MAX = 10_000
 COOLDOWN_S_MAX = 366 * 86_400
 MILLION = 1_000_000
-NAMED = {"id": Field(ID, "The campaign.")}
+NAMED = {"id": Field(ID, "The campaign's id.")}
 TARGET = Nullable(Integer(1, UNITS_MAX))
 
 
@@ -63,43 +63,55 @@ def _body(limits: Limits) -> Object:
     probability = Number(0.000001, 0.499)
     sprt = Object(
         {
-            "elo0": Field(elo, "Not better than this: 0 when left out."),
-            "elo1": Field(elo, "Better by this: 50 when left out."),
-            "alpha": Field(probability, "How often what is not better may be called so: 0.05 when left out."),
-            "beta": Field(probability, "How often what is better may not be called so: 0.05 when left out."),
+            "elo0": Field(elo, "The Elo gain under the null hypothesis. Default: 0."),
+            "elo1": Field(elo, "The Elo gain under the alternative hypothesis. Default: 50."),
+            "alpha": Field(probability, "The false positive rate. Default: 0.05."),
+            "beta": Field(probability, "The false negative rate. Default: 0.05."),
         }
     )
     stop = Object(
         {
-            "elo": Field(Nullable(Integer(-ELO_MAX, ELO_MAX)), "When somebody of its config is rated so high."),
-            "sprt": Field(Nullable(sprt), "When the test over the wins, draws and losses of its items is decided."),
+            "elo": Field(
+                Nullable(Integer(-ELO_MAX, ELO_MAX)), "Stop when an agent of this config reaches this rating."
+            ),
+            "sprt": Field(
+                Nullable(sprt), "Stop when the sequential test over the items' wins, draws and losses is decided."
+            ),
         }
     )
     rule = Object(
         {
-            "min_games": Field(Nullable(Integer(1, UNITS_MAX)), "New games of its config before each training."),
-            "cooldown_s": Field(Nullable(Number(0, COOLDOWN_S_MAX)), "From one training to the next."),
-            "window": Field(Nullable(Integer(1, WINDOW_MAX)), "The newest self-play items whose files it trains on."),
+            "min_games": Field(
+                Nullable(Integer(1, UNITS_MAX)), "New games of this config that are needed before each training."
+            ),
+            "cooldown_s": Field(Nullable(Number(0, COOLDOWN_S_MAX)), "Minimum time between two trainings."),
+            "window": Field(
+                Nullable(Integer(1, WINDOW_MAX)), "Train on the files of this many of the newest self-play items."
+            ),
         }
     )
     return Object(
         {
-            "campaign_id": Field(Nullable(ID), "Its name; one is made when left out."),
-            "work_type": Field(ID, "Of its items.", required=True),
-            "config": Field(Nullable(ANY_OBJECT), "What each of its items is told; without `model` also the best one."),
-            "target": Field(TARGET, "Units in all; null: no end but by a stop rule."),
-            "unit": Field(Nullable(ID), "The member of an item's config that counts: num_games if left out."),
+            "campaign_id": Field(Nullable(ID), "Default: a generated id."),
+            "work_type": Field(ID, "The work type of the items.", required=True),
+            "config": Field(Nullable(ANY_OBJECT),
+                            "The config of each item. Without `model`, items get the best model."),
+            "target": Field(TARGET, "The total number of units; null means until a stop rule applies."),
+            "unit": Field(Nullable(ID), "The config field that counts an item's units. Default: num_games."),
             "item_units": Field(
                 Nullable(Integer(1, limits.campaign_units_max)),
-                "Units of each item; left out: as many as the node does in ten minutes.",
+                "Units per item. Default: as many as the claiming node does in ten minutes.",
             ),
-            "priority": Field(Nullable(Integer(0, 100)), "Of its items; 50 when left out."),
-            "share": Field(Nullable(Integer(1, SHARE_MAX)), "Beside campaigns of its config; 10 when left out."),
-            "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)), "Of an item, before it is made anew; 3."),
-            "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "The longest run of one attempt."),
-            "requirements": Field(Nullable(REQUIREMENTS), "What a node must have."),
-            "stop": Field(Nullable(stop), "When it ends before its target.", refers=True),
-            "training": Field(Nullable(rule), "Of trainings: when one is due; as in the settings.", refers=True),
+            "priority": Field(Nullable(Integer(0, 100)), "The priority of the items. Default: 50."),
+            "share": Field(Nullable(Integer(1, SHARE_MAX)),
+                           "The weight among campaigns of the same config. Default: 10."),
+            "max_attempts": Field(Nullable(Integer(1, ATTEMPTS_MAX)),
+                                  "Attempts per item before it is replaced. Default: 3."),
+            "timeout_s": Field(Nullable(Number(0, TIMEOUT_S_MAX, above=True)), "Maximum run time of one attempt."),
+            "requirements": Field(Nullable(REQUIREMENTS), "Resources that the node must have."),
+            "stop": Field(Nullable(stop), "Rules that end the campaign before its target.", refers=True),
+            "training": Field(Nullable(rule), "For training campaigns: when a training is due. Default: the settings.",
+                              refers=True),
         }
     )  # fmt: skip
 
@@ -117,7 +129,7 @@ class Campaigns:
         }
 
     async def create(self, call: Call) -> Reply:
-        """Make one."""
+        """Create a campaign."""
         op = self._order(call.body, call.principal)
         forwarded = Forwarded("POST", "/campaigns", {}, call.body)
         outcome = await submit(call, call.command(self._create, op), forwarded, self._create)
@@ -126,10 +138,10 @@ class Campaigns:
         return Reply({**outcome.value, "warnings": _warnings(call.node.replica.machine.tables, op.order)})
 
     async def control(self, call: Call) -> Reply:
-        """Pause, resume or cancel one, or change its target."""
+        """Pause, resume or cancel a campaign, or change its target."""
         assert call.route is not None
         verb, body = self._control_verbs[call.route.path.rpartition("/")[2]], call.body
-        # The path and the target say all there is; the key of a repeat stands for this body.
+        # The idempotency key covers the id from the path as well as the body.
         call.body = {"campaign_id": call.params["id"], **(body or {})}
         command = call.command(verb, verb.build(call.body, call.principal))
         forwarded = Forwarded("POST", call.request.path, {}, body)
@@ -153,7 +165,7 @@ class Campaigns:
         if faults:
             raise of_faults(faults)
         if find("training") is not None and work_type != TRAINING:
-            message = f"is for campaigns of {TRAINING}, not of {work_type}: leave it out"
+            message = f"applies only to {TRAINING} campaigns, not to {work_type}: leave it out"
             raise of_faults([Fault("/training", message)])
         rule = (find("training") or {}) if work_type == TRAINING else None
         sprt = stop.get("sprt")
@@ -190,11 +202,13 @@ class Campaigns:
 
 
 def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[Body, bool]:
-    """The config, and whether its items take the best model: where ringraft's own executor knows what that is, and
-    nothing is said of a model."""
+    """The config, and whether its items get the best model.
+
+    They do if the work type's stage takes a model and the config has no ``model`` key.
+    """
     known = STAGES.get(work_type)
     takes_best = known is not None and "model" in known.arguments.fields and "model" not in config
-    # An item of a registered game that names no model takes the best one, so there null has to stay.
+    # An item of a registered game gets the best model unless it has an explicit null, so the null must stay.
     if config.get("model", "") is None and not is_registered:
         config = {name: value for name, value in config.items() if name != "model"}
     return config, takes_best
@@ -203,7 +217,7 @@ def _with_model(work_type: str, config: Body, *, is_registered: bool) -> tuple[B
 def _unit_field(
     work_type: str, unit: str | None, item_units: int | None, config: Body, faults: list[Fault]
 ) -> tuple[str, int | None]:
-    """The member of an item's config that counts, empty when there is none, and the most that its executor takes."""
+    """The config field that counts units (empty if there is none), and the maximum that the executor accepts."""
     if work_type == RUN_TYPE:
         if unit is not None or item_units not in (None, 1):
             faults.append(Fault("/unit", "each run of a command counts as one; leave out unit and item_units"))
@@ -216,15 +230,15 @@ def _unit_field(
     counted = fields[unit].type if unit in fields else None
     most = counted.maximum if isinstance(counted, Integer) else None
     if item_units is not None and item_units > (1 if not unit else most or item_units):
-        message = f"{item_units}: an item of {work_type} has {most if unit else 1} at most"
-        faults.append(Fault("/item_units", f"{message}; leave it out, and items are as long as their node is fast"))
+        message = f"is {item_units}, but an item of {work_type} has at most {most if unit else 1}"
+        faults.append(Fault("/item_units", f"{message}; leave it out to size items by the speed of their node"))
     if "seed" in fields and "seed" in config:
-        faults.append(Fault("/config/seed", "would have each item play the same games: leave it out"))
+        faults.append(Fault("/config/seed", "would make every item play the same games: leave it out"))
     return unit, most
 
 
 def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
-    """Why its items would wait or be refused, and why the models of its trainings would not be judged."""
+    """Reasons why the campaign's items would wait or fail, or why its trained models would not be evaluated."""
     config = unpacked(order.config)
     sample = {"files": ["0" * 64]} if order.games is not None else {order.unit: 1} if order.unit else {}
     faults = item_warnings.advise(tables, order.work_type, {**config, **sample}, waits=True)
@@ -238,10 +252,10 @@ def _warnings(tables: Tables, order: CampaignOrder) -> list[str]:
         for work_type in ("plan", "evaluation"):
             judging = replace(order, work_type=work_type, requirements=b"")
             why = unsatisfiable_because(tables, shape_of(tables, judging))
-            found.append(why and f"its models cannot be judged, which takes {work_type} items: {why}")
+            found.append(why and f"its models cannot be evaluated, which needs {work_type} items: {why}")
         game = game_catalog.find(tables, str(config.get("board_type")), ("evaluation",))
         if game is not None and game.stages and "match" not in game.stages:
-            found.append(f"its models cannot be judged: game {game.name} has no match stage")
+            found.append(f"its models cannot be evaluated: game {game.name} has no match stage")
     return [warning for warning in found if warning]
 
 
@@ -276,14 +290,13 @@ _NAMED_BODY = Checker(Object({"campaign_id": Field(ID, required=True), "target":
 
 
 async def campaigns(call: Call) -> Reply:
-    """A page of the campaigns, by name."""
+    """Return a page of campaigns, sorted by id."""
     tables = call.node.replica.machine.tables
     found, following = page_of(tables.campaigns, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
     return Reply({"items": [view(tables, one) for one in found], "next_cursor": following})
 
 
 async def campaign(call: Call) -> Reply:
-    """One of them."""
     tables = call.node.replica.machine.tables
     found = tables.campaigns.get(call.params["id"].lower())
     if found is None:
@@ -328,14 +341,14 @@ def view(tables: Tables, record: CampaignRecord) -> Body:
         "requirements": requirements_view(order.requirements),
         "stop": {"elo": order.target_elo, "sprt": _sprt_view(order, tally)},
         "training": rule,
-        "created_at": text(record.created_wall_ms),
-        "changed_at": text(record.changed_wall_ms),
-        "completed_at": None if tally.newest_wall_ms is None else text(tally.newest_wall_ms),
+        "created_at": rfc3339(record.created_wall_ms),
+        "changed_at": rfc3339(record.changed_wall_ms),
+        "completed_at": rfc3339(tally.newest_wall_ms),
     }
 
 
 def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
-    """A test with what the games say by now; it ends when ``llr`` leaves the bounds."""
+    """The sequential test with its current log-likelihood ratio. The test ends when ``llr`` leaves the bounds."""
     if order.sprt is None:
         return None
     elo0, elo1, alpha, beta = order.sprt[0], order.sprt[1], order.sprt[2] / MILLION, order.sprt[3] / MILLION
@@ -346,7 +359,7 @@ def _sprt_view(order: CampaignOrder, tally: TallyRecord) -> Body | None:
         "elo1": elo1,
         "alpha": alpha,
         "beta": beta,
-        "llr": round(test.ratio(games), 4) + 0.0,  # no games give -0.0
+        "llr": round(test.ratio(games), 4) + 0.0,  # Zero games give -0.0.
         "bounds": [round(bound, 4) for bound in test.bounds],
         "decision": str(test.decide(games)),
     }
@@ -376,7 +389,6 @@ EXAMPLE: Body = {
 
 
 def routes(submission: Submission) -> list[Route]:
-    """The rows of campaigns."""
     served = Campaigns(submission)
     keyed = ("idempotency_mismatch", "conflict", "queue_full")
     body_example = {"work_type": "selfplay", "config": {"board_type": "hex8", "num_players": 2}, "target": 100000}
@@ -385,31 +397,35 @@ def routes(submission: Submission) -> list[Route]:
         members = {"status": word(*message.split("|")), "campaign_id": TEXT}
         example = {"status": message.split("|")[0], "campaign_id": "hex8-games"}
         return Route("POST", f"/campaigns/{{id}}/{name}", served.control, (Role.SUBMITTER,), summary, "work",
-                     answers=[Answer(200, "It is so.", shape(members, optional={"count": COUNT}), example)],
+                     answers=[Answer(200, "The change was applied.", shape(members, optional={"count": COUNT}),
+                                     example)],
                      problems=("not_found", "already_final", *keyed), path_fields=NAMED, writes=True, doc=doc,
                      **more)  # fmt: skip
 
     return [
-        Route("POST", "/campaigns", served.create, (Role.SUBMITTER,), "Have something done in many items", "work",
-              answers=[Answer(200, "It is in the log.", shape({"status": word("created", "exists"),
+        Route("POST", "/campaigns", served.create, (Role.SUBMITTER,), "Create a campaign", "work",
+              answers=[Answer(200, "The campaign was created, or already existed.",
+                              shape({"status": word("created", "exists"),
                                                                       "campaign_id": TEXT, "warnings": listed(TEXT)}),
                                       {"status": "created", "campaign_id": "hex8-games", "warnings": []})],
               problems=(*keyed, "too_large"), body=served.body, body_example=body_example, writes=True,
-              doc="Its items are made when workers claim, each as long as that node takes ten minutes for, and never "
-                  "beyond the target; what fails is made anew. A campaign of trainings makes one when enough games "
-                  "of its config are new, the cooldown is over and a trainer claims."),
-        Route("GET", "/campaigns", campaigns, (Role.READER,), "The campaigns", "work",
-              answers=[Answer(200, "A page, by name.", page(CAMPAIGN), {"items": [EXAMPLE], "next_cursor": None})],
-              query={**PAGING, "cursor": Field(NAME, "`next_cursor` of the page before.", refers=True)},
+              doc="Items are created when workers claim. Each is sized to take about ten minutes on the claiming "
+                  "node, and the target is never exceeded. Failed items are replaced. A training campaign creates an "
+                  "item when its config has enough new games, the cooldown has passed and a trainer claims."),
+        Route("GET", "/campaigns", campaigns, (Role.READER,), "List campaigns", "work",
+              answers=[Answer(200, "A page, sorted by id.", page(CAMPAIGN), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(NAME, "`next_cursor` from the previous page.", refers=True)},
               consistency=Consistency.STALE),
-        Route("GET", "/campaigns/{id}", campaign, (Role.READER,), "How far a campaign is", "work",
-              answers=[Answer(200, "As it stands.", CAMPAIGN, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
+        Route("GET", "/campaigns/{id}", campaign, (Role.READER,), "Get a campaign", "work",
+              answers=[Answer(200, "The campaign and its progress.", CAMPAIGN, EXAMPLE)], problems=("not_found",),
+              path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
-        control("pause", "paused", "Make no more items of it", "What is leased goes on, and counts."),
-        control("resume", "resumed", "Make items of it again",
-                "Also after it paused by itself because its items fail."),
-        control("cancel", "cancelled", "End it", "Its live items are cancelled with it."),
-        control("target", "set", "Want more or less", "It ends when as much is done already.",
-              body=Object({"target": Field(TARGET, "Units in all; null: no end.", required=True)}),
+        control("pause", "paused", "Pause a campaign", "No new items are created. Leased items continue and count."),
+        control("resume", "resumed", "Resume a campaign",
+                "This also resumes a campaign that paused itself because its items fail."),
+        control("cancel", "cancelled", "Cancel a campaign", "Its live items are cancelled too."),
+        control("target", "set", "Change a campaign's target",
+                "The campaign ends if it has already reached the new target.",
+              body=Object({"target": Field(TARGET, "The total number of units; null means no limit.", required=True)}),
               body_example={"target": 200000}),
     ]  # fmt: skip

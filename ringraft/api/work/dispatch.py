@@ -1,8 +1,8 @@
-"""The one stream of a node to the leader, shared by all clients' streams that came to this node.
+"""Runs stream calls: proposes them on the leader, and forwards them from a follower.
 
-A call that this node cannot decide waits here until somebody leads. It is sent with a key (minted
-when the client gave none) and sent again, with the same key, to every new leader until it is
-answered or its time is up; so it has one effect.
+A follower has one stream to the leader, which all its clients share. A forwarded call has an idempotency key, minted if
+the client sent none. It is resent with that key to each new leader until it is answered or times out, so it has at most
+one effect.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ log = logging.getLogger(__name__)
 
 PATH = "/work/stream"
 CALLS_MAX = 65_536
-"""Calls that wait here for an answer; beyond it a client is told to come back."""
+"""The limit on unanswered forwarded calls. Further calls get 429."""
 
 FRAME_CALLS_MAX = 4096
 SWEEP_S = 0.1
 PING_S = 2.0
-"""A leader that answers no ping for this long is taken for gone."""
+"""The ping interval. A leader that does not answer pings is considered gone."""
 
 
 PROTOCOL = "ringraft.v1"
@@ -51,23 +51,23 @@ PROTOCOL = "ringraft.v1"
 FRAME_BYTES_MAX = 16 * 1024 * 1024
 
 FORGET = "forget"
-"""What a node says of a call that it has passed on and whose client is gone; it has no answer of its own."""
+"""Sent by a node to cancel a forwarded call whose client has disconnected. It gets no response."""
 
 _DEADLINE_FLOOR_S = 0.01
 
 
 class Responder(Protocol):
-    """Where the answer of a call goes."""
+    """Receives the responses to calls."""
 
     claims: set[StreamCall]
-    """Its claims that may wait."""
+    """The unanswered claims that may wait for an item."""
 
     def put(self, seq: int, status: int, body: dict[str, Any]) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
 class StreamCall:
-    """One call until its answer."""
+    """One call of a stream, until it is answered."""
 
     connection: Responder
     seq: int
@@ -80,17 +80,17 @@ class StreamCall:
     end_s: float
     is_forwarded: bool
     was_sent: bool = False
-    """It went to another node, which has not answered."""
+    """The call was forwarded and has no response yet."""
     is_unknown: bool = False
-    """It went to a node that is gone and may have done it."""
+    """The call was forwarded on a connection that broke, so it may have been applied."""
     waiting: asyncio.Task[Outcome] | None = None
-    """A claim that found nothing and waits for something."""
+    """The long poll of a claim that found no item."""
     is_forgotten: bool = False
-    """Whoever asked is gone."""
+    """The client has disconnected."""
     span: trace.Span = trace.UNTOLD
-    """It has a place where it belongs to a trace."""
+    """The tracing span; empty unless the call belongs to a trace."""
     ticket: Ticket | None = None
-    """What a submitter has it in."""
+    """The fair queue ticket of a submitter's call."""
 
     def answer(self, status: int, body: dict[str, Any]) -> None:
         if self.ticket is not None:
@@ -100,51 +100,51 @@ class StreamCall:
         if self.span.place:
             self.span.end({"http.response.status_code": status}, has_failed=status >= 500)
             with trace.serving(self.span.place):
-                log.debug("call answered action=stream_call_answered verb=%s status=%d by=%s",
+                log.debug("stream call served action=stream_call_answered verb=%s status=%d by=%s",
                           self.verb.name, status, self.principal.name)  # fmt: skip
         self.connection.put(self.seq, status, body)
 
     def forget(self) -> None:
-        """Wait no longer: nobody would take what there may be."""
+        """Cancel the long poll, because no client would receive the items."""
         self.is_forgotten = True
         if self.waiting is not None:
             self.waiting.cancel()
 
 
 def problem_answer(service: Service, problem: Problem) -> tuple[int, dict[str, Any]]:
-    """Status and body of a refusal."""
+    """The status and body of an error response."""
     body = document(problem, instance=mint_key()[5:21], where=service.where())
     return problem.kind.status, body
 
 
 class Dispatcher:
-    """Calls on their way to the leader and back."""
+    """Proposes or forwards the stream calls of one node."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._calls: dict[int, StreamCall] = {}
         self._unsent: dict[int, None] = {}
         self._forgotten: list[int] = []
-        """Calls the leader has and need not answer."""
+        """Forwarded calls to cancel at the leader."""
         self._numbers = itertools.count(1)
         self._wanted = asyncio.Event()
         service.leaders.subscribe(self._wanted.set)
         self._tasks: list[asyncio.Task[None]] = []
 
     def __len__(self) -> int:
-        """How many calls have no answer yet."""
+        """The number of unanswered forwarded calls."""
         return len(self._calls)
 
     def dispatch(self, call: StreamCall) -> None:
-        """Have a call decided here when this node leads, else by who does."""
-        # Who leads is not asked before: the log refuses at once what it cannot take.
+        """Propose the call if this node leads, else forward it to the leader."""
+        # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
         trace.tracer.follow("propose", future, within=call.span.place)
         future.add_done_callback(lambda done: self._on_first_outcome(call, done))
 
     def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
-        """A first try has ended: a claim that waits and got nothing goes on, in a task of its own."""
+        """Handle the first outcome. A claim that found nothing and may wait continues in its own task."""
         if call.wait_s <= 0 or done.cancelled() or done.exception() is not None or not may_wait(done.result()):
             self._on_outcome(call, done)
         elif not call.is_forgotten:
@@ -182,33 +182,31 @@ class Dispatcher:
             case Unavailable(code=code) if code in RETRY_ERRORS:
                 self._forward(call)
             case Unavailable(code=code):
-                # A leader that is gone may have done it, even if this node did not.
+                # An earlier leader may have applied the call, even if this node did not.
                 code = "commit_unknown" if call.is_unknown else code
                 call.answer(*problem_answer(self._service, Problem(code, str(error))))
             case Indeterminate():
                 call.answer(
-                    *problem_answer(self._service, Problem("commit_unknown", f"{error}; repeat with the same key"))
+                    *problem_answer(self._service, Problem("commit_unknown", f"{error}; retry with the same key"))
                 )
             case WaitersFull():
                 call.answer(*problem_answer(self._service, Problem("rate_limited", str(error))))
             case _:
                 log.error("stream call failed action=stream_call_failed verb=%s", call.verb.name, exc_info=error)
-                call.answer(
-                    *problem_answer(self._service, Problem("internal", "a fault of this program; its log says more"))
-                )
+                call.answer(*problem_answer(self._service, Problem("internal", "internal error; see the node's log")))
 
     def _forward(self, call: StreamCall) -> None:
         if call.is_forwarded:
             problem = self._service.no_leader() if self._service.status().leader_id is None else None
-            problem = problem or Problem("no_leader", f"{self._service.node_id} does not lead")
+            problem = problem or Problem("no_leader", f"{self._service.node_id} is not the leader")
             call.answer(*problem_answer(self._service, problem))
             return
         self._enqueue(call)
 
     def _enqueue(self, call: StreamCall) -> None:
-        """Carry ``call`` to whoever leads; its answer comes by ``call.answer``."""
+        """Queue ``call`` for the leader. The response is delivered through ``call.answer``."""
         if len(self._calls) >= CALLS_MAX:
-            problem = Problem("rate_limited", f"{CALLS_MAX} calls wait here for the leader already")
+            problem = Problem("rate_limited", f"{CALLS_MAX} calls are already waiting for the leader")
             call.answer(*problem_answer(self._service, problem))
             return
         if call.key is None and call.verb.is_keyed:
@@ -225,7 +223,7 @@ class Dispatcher:
             ]
 
     def forget(self, calls: Set[StreamCall]) -> None:
-        """Nobody waits for these any longer."""
+        """Drop calls whose client has disconnected."""
         for number in [number for number, call in self._calls.items() if call in calls]:
             self._unsent.pop(number, None)
             if self._calls.pop(number).was_sent:
@@ -233,7 +231,7 @@ class Dispatcher:
                 self._wanted.set()
 
     async def close(self) -> None:
-        """Give up on everything that has no answer."""
+        """Stop forwarding and fail all unanswered calls."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -260,7 +258,7 @@ class Dispatcher:
                 await self._service.leaders.wait(SWEEP_S, since=since)
 
     def _dispatch_locally(self) -> None:
-        """This node leads now: decide here what waits."""
+        """This node has become the leader: propose the waiting calls here."""
         waiting = list(self._calls.values())
         self._calls.clear()
         self._unsent.clear()
@@ -268,7 +266,7 @@ class Dispatcher:
             self.dispatch(call)
 
     async def _serve(self, leader: str, url: str) -> None:
-        """Send and receive until the connection ends or somebody else leads."""
+        """Send and receive until the connection closes or the leader changes."""
         signature = self._service.sign(ADMIN, leader, mint_key()[5:21], "GET", PATH)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
@@ -283,10 +281,12 @@ class Dispatcher:
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             self._service.node.book.failed(bare(url))
-            log.debug("leader not reached action=upstream_connect_failed leader=%s error=%r", leader, error)
+            log.debug(
+                "could not connect to the leader action=upstream_connect_failed leader=%s error=%r", leader, error
+            )
             return
         self._service.node.book.succeeded(bare(url))
-        self._forgotten.clear()  # what another connection was told ended with that connection
+        self._forgotten.clear()  # The calls of an earlier connection ended with it.
         log.info("stream to the leader opened action=upstream_open leader=%s", leader)
         sender = asyncio.create_task(self._send(socket, leader), name="upstream-sender")
         try:
@@ -301,7 +301,7 @@ class Dispatcher:
             sender.cancel()
             await asyncio.gather(sender, return_exceptions=True)
             await socket.close()
-        log.info("stream to the leader ended action=upstream_end leader=%s waiting=%d", leader, len(self._calls))
+        log.info("stream to the leader closed action=upstream_end leader=%s waiting=%d", leader, len(self._calls))
 
     async def _send(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
         pack = msgpack.Packer(use_bin_type=True).pack
@@ -313,11 +313,11 @@ class Dispatcher:
                     continue
                 self._wanted.clear()
                 with contextlib.suppress(TimeoutError):
-                    # Also woken when somebody comes to lead.
+                    # A leader change also sets the event.
                     await asyncio.wait_for(self._wanted.wait(), SWEEP_S)
         except (aiohttp.ClientError, OSError) as error:
-            log.debug("leader went away action=upstream_broken leader=%s error=%r", leader, error)
-        # Ends the reader, which then looks for the leader again.
+            log.debug("lost the stream to the leader action=upstream_broken leader=%s error=%r", leader, error)
+        # Closing ends the reader, which then looks up the leader again.
         await socket.close()
 
     def _next_batch(self) -> list[list[Any]]:
@@ -343,7 +343,7 @@ class Dispatcher:
             if call is None:
                 continue
             if status == 503 and body.get("code") in LEADERLESS_CODES and body.get("outcome") == "not_applied":
-                # It does not lead any more; the next one is asked as soon as it is known.
+                # That node is no longer the leader. The call is resent to the next one.
                 call.was_sent = False
                 self._unsent[number] = None
                 continue
@@ -353,7 +353,7 @@ class Dispatcher:
             )
 
     async def _sweep(self) -> None:
-        """Answer what ran out of time."""
+        """Fail the calls whose deadline has passed."""
         while True:
             await asyncio.sleep(SWEEP_S)
             now_s = asyncio.get_running_loop().time()
@@ -364,7 +364,7 @@ class Dispatcher:
         call = self._calls.pop(number)
         self._unsent.pop(number, None)
         if call.was_sent or call.is_unknown:
-            problem = Problem("commit_unknown", "the leader gave no answer in time; repeat with the same key")
+            problem = Problem("commit_unknown", "the leader did not respond in time; retry with the same key")
         else:
             problem = self._service.no_leader()
         call.answer(*problem_answer(self._service, problem))

@@ -1,4 +1,4 @@
-"""Named locks with fencing tokens, and the leader's own lease under the name ``leader``."""
+"""Routes of named locks with fencing tokens, and of the leader lease, which has the name ``leader``."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ from ringraft.state.model import Limits
 from ringraft.state.records import LockRecord
 
 LEADER = "leader"
-"""The name of the leader's lease; no lock has it, however it is written."""
+"""The name of the leader lease. No lock can have this name, in any letter case."""
 
 Body = dict[str, Any]
 
 
 def is_leader(call: Call) -> bool:
-    """Whether the call is about the leader's lease and not about a lock."""
+    """Whether the call concerns the leader lease instead of a lock."""
     name = call.body.get("name") if call.body is not None else call.query.get("name")
     return name is None or name.lower() == LEADER
 
 
 def leader_lease(call: Call) -> LeaderLease:
-    """This voter's part in it, for other voters. Raises Problem where this mode has none."""
+    """This voter's side of the leader lease. Raises Problem if the caller is not a peer or the mode has no lease."""
     if not call.principal.may((Role.PEER,)):
-        raise Problem("forbidden", f"the lease named {LEADER} is between voters; choose another name for a lock")
+        raise Problem("forbidden", f"the lease named {LEADER} is reserved for voters; choose another name for a lock")
     lease = call.node.leader_lease
     if lease is None:
         mode = call.node.consensus_mode
-        message = f"mode {mode} elects no leader by leases; POST /election/start asks for another leader"
-        raise Problem("not_in_this_mode", f"{message}, and any other name is a lock")
+        message = f"mode {mode} has no leader lease; use POST /election/start to change the leader"
+        raise Problem("not_in_this_mode", f"{message}, or another name for a lock")
     return lease
 
 
 async def ask_leader_lease(call: Call, verb: str) -> Mapping[str, Any]:
-    """What this voter says to a request, renewal or release of the leader's lease. Raises Problem."""
+    """Request, renew or release the leader lease at this voter. Raises Problem."""
     lease = leader_lease(call)
     try:
         return await {"request": lease.request, "renew": lease.renew, "release": lease.release}[verb](call.body)
@@ -60,7 +60,8 @@ async def _serve_leader(call: Call, verb: str) -> Reply:
     if reported.get("granted") is False:
         is_over = verb != "request" and (reported["holder"] is None or reported["epoch"] != call.body["token"])
         message = (
-            f"{reported['holder'] or 'nobody'} has this voter's grant, and its newest epoch is {reported['epoch']}"
+            f"this voter has granted the lease to {reported['holder'] or 'nobody'}, and its newest epoch is "
+            f"{reported['epoch']}"
         )
         raise Problem("stale_token" if is_over else "lease_held", message, members={"name": LEADER, **reported})
     return Reply({"name": LEADER, **reported})
@@ -71,15 +72,19 @@ class Locks:
 
     def __init__(self, limits: Limits) -> None:
         ttl_s = Number(limits.lock_ttl_min_ms / 1000, limits.lock_ttl_max_ms / 1000)
-        name = {"name": Field(NAME, "The lock; `leader`, also when left out, is the leader's lease.")}
-        holder = Field(NAME, "Who holds it. A worker holds locks as its own node only.", required=True)
-        lease_id = Field(NAME, "The caller's name of this grant: with it a repeat gets the grant again.", refers=True)
-        token = Field(TOKEN, "The grant's.", required=True, missing_code="token_required")
-        own = {**name, "token": token, "holder": Field(NAME, "Refused when another holds it.", refers=True)}
-        own["lease_id"] = Field(NAME, "Refused when the grant has another one.", refers=True)
+        name = {"name": Field(NAME, "The lock's name. `leader`, the default, is the leader lease.")}
+        holder = Field(NAME, "The holder. A worker token must use its own node id.", required=True)
+        lease_id = Field(
+            NAME, "The caller's id for this grant. A retry with the same id gets the same grant.", refers=True
+        )
+        token = Field(TOKEN, "The token that the request returned.", required=True, missing_code="token_required")
+        own = {**name, "token": token, "holder": Field(NAME, "If given, it must be the current holder.", refers=True)}
+        own["lease_id"] = Field(NAME, "If given, it must be the id of the current grant.", refers=True)
         self.bodies: Mapping[str, Object] = {
             "request": Object({**name, "holder": holder, "ttl_s": Field(ttl_s, required=True), "lease_id": lease_id}),
-            "renew": Object({**own, "ttl_s": Field(ttl_s, "How long from now; as requested when left out.")}),
+            "renew": Object(
+                {**own, "ttl_s": Field(ttl_s, "The new duration, from now. Default: the duration first requested.")}
+            ),
             "release": Object(own),
         }
         builds = {"request": _request, "renew": _renew, "release": _release}
@@ -132,7 +137,7 @@ def _answer(value: dict[str, Any], _items: object, _body: Body) -> dict[str, Any
 
 
 async def lease_status(call: Call) -> Reply:
-    """Who holds a lock, or leads, and for how long without a renewal."""
+    """Return the holder of a lock or of the leader lease, and the time left."""
     if is_leader(call):
         return _leader_view(call)
     name = call.query["name"]
@@ -148,7 +153,7 @@ def _view(call: Call, lock: LockRecord) -> dict[str, Any]:
 
 
 def _leader_view(call: Call) -> Reply:
-    """In every mode a view of who leads, never what anybody leads by."""
+    """The current leader in the form of a lease. This is only a view: no mode derives leadership from it."""
     status = call.service.status()
     election_s = call.node.settings.raft.election_max_ms / 1000
     holder, lease = status.acting_leader_id, call.node.leader_lease
@@ -159,14 +164,13 @@ def _leader_view(call: Call) -> Reply:
 
 
 async def locks(call: Call) -> Reply:
-    """A page of the locks that are held, by name."""
+    """Return a page of the held locks, sorted by name."""
     cursor, limit = call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT)
     held, following = call.node.replica.machine.locks(cursor=cursor, limit=limit)
     return Reply({"items": [_view(call, lock) for lock in held], "next_cursor": following})
 
 
 def routes(limits: Limits) -> list[Route]:
-    """The rows of locks."""
     verbs = Locks(limits)
     grant = shape({"granted": FLAG, "name": TEXT, "holder": TEXT, "expires_in_s": NUMBER},
                   optional={"token": COUNT, "epoch": COUNT, "voter_id": TEXT})  # fmt: skip
@@ -187,18 +191,19 @@ def routes(limits: Limits) -> list[Route]:
         return Route("GET", path, handler, (Role.READER,), summary, "lease", answers=[answer], **more)
 
     return [
-        verb("request", "Hold a lock for a while", {"name": "train-hex8", "holder": "w1", "ttl_s": 30},
-             Answer(200, "It is held, from when the request was sent at the earliest.", grant, granted),
+        verb("request", "Acquire a lock", {"name": "train-hex8", "holder": "w1", "ttl_s": 30},
+             Answer(200, "The lock is held. The TTL starts no earlier than the time the request was sent.", grant,
+                    granted),
              "queue_full", "idempotency_mismatch"),
-        verb("renew", "Hold on to a lock", own,
-             Answer(200, "It is held from now.", grant, granted), "stale_token"),
-        verb("release", "Let a lock go", own,
-             Answer(200, "Nobody holds it with this token.", released,
+        verb("renew", "Renew a lock", own,
+             Answer(200, "The lock is held for the TTL from now.", grant, granted), "stale_token"),
+        verb("release", "Release a lock", own,
+             Answer(200, "The lock is no longer held with this token.", released,
                     {"status": "released", **view, "expires_in_s": 0.0}), "stale_token", "idempotency_mismatch"),
-        read("/lease/status", lease_status, "Who holds a lock, or leads",
-             Answer(200, "The holder, null when there is none.", held, view),
-             query={"name": Field(NAME, "A lock; `leader` when left out.")}, consistency=Consistency.LINEARIZABLE),
-        read("/lease/locks", locks, "The locks that are held",
-             Answer(200, "A page, by name.", page(held), {"items": [view], "next_cursor": None}),
+        read("/lease/status", lease_status, "Get the holder of a lock or of the leader lease",
+             Answer(200, "The holder, or null if there is none.", held, view),
+             query={"name": Field(NAME, "A lock's name. Default: `leader`.")}, consistency=Consistency.LINEARIZABLE),
+        read("/lease/locks", locks, "List held locks",
+             Answer(200, "A page, sorted by name.", page(held), {"items": [view], "next_cursor": None}),
              query=PAGING, consistency=Consistency.STALE),
     ]  # fmt: skip

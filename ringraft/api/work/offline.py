@@ -1,7 +1,7 @@
-"""Adds for a majority that is away: taken here, shown, and handed in when somebody leads.
+"""Offline adds (``?local=1``): stored on this node while it has no quorum, and submitted when there is a leader.
 
-Nothing of it is acknowledged as done. What is kept has one key, under which it is first tried and later
-handed in however often, so that it has one effect whatever became of any try.
+An offline add is not acknowledged as applied. It uses one idempotency key for the first attempt and for all later ones,
+so it has at most one effect.
 """
 
 from __future__ import annotations
@@ -33,22 +33,26 @@ from ringraft.state.view import rfc3339
 log = logging.getLogger(__name__)
 
 LOCAL = {
-    "local": Field(Boolean(), "Keep it here when no majority can be reached; needs a key or a work_id.", refers=True)
+    "local": Field(
+        Boolean(),
+        "Store the add on this node if there is no quorum. Requires an idempotency key or a work_id.",
+        refers=True,
+    )
 }
 STORE_ON = frozenset({"no_leader", "no_quorum", "commit_unknown"})
-"""Ends of a try after which an add is kept: nobody decided it, or nobody knows, and the key tells."""
+"""Errors after which an add is stored: it was not applied, or its key makes a retry safe."""
 SUBMIT_S = 5.0
-"""How long one try to hand in may take."""
+"""The timeout of one attempt to submit a stored add."""
 POLL_S = 0.2
-"""How often a leader is looked for while something waits."""
+"""The interval for checking for a leader while adds are stored."""
 PAUSE_S = 0.5
-"""After a try that did not end: the cluster is busy or in an election."""
+"""The pause after a retryable failure, such as an overloaded cluster or an election."""
 BUSY_STATUS = frozenset({429, 500, 503, 504})
-"""Answers after which the same add may be handed in again."""
+"""Statuses after which the add is submitted again."""
 
 
 class OfflineAdds:
-    """Takes adds while there is no majority, and hands them in."""
+    """Stores adds while there is no quorum, and submits them later."""
 
     def __init__(self, service: Service, dispatcher: Dispatcher, adds: LocalAdds) -> None:
         self._dispatcher = dispatcher
@@ -56,11 +60,13 @@ class OfflineAdds:
         self._adds = adds
 
     async def ask(self, call: Call, verb: Verb, op: Op) -> Reply:
-        """Have an add decided, or keep it: 202. Raises Problem."""
+        """Submit an add, or store it and return 202. Raises Problem."""
         service = self._service
         call.key = call.key or _key_by_ids(call.body)
         if call.key is None:
-            message = "local=1 needs an Idempotency-Key, or a work_id in each item: without, it could be added twice"
+            message = (
+                "local=1 needs an Idempotency-Key, or a work_id in each item; otherwise the add could be applied twice"
+            )
             raise Problem("invalid_field", message)
         if not is_cut_off(service.status(), service.node.membership.members()):
             try:
@@ -83,8 +89,10 @@ class OfflineAdds:
         except KeyTaken as error:
             raise Problem("idempotency_mismatch", str(error)) from None
         except OSError as error:
-            raise Problem("disk_full", f"it could not be kept here: {error.strerror}") from None
-        log.info("kept for a majority action=local_taken key=%s verb=%s by=%s", taken.key, taken.verb, taken.principal)
+            raise Problem("disk_full", f"the add could not be stored on this node: {error.strerror}") from None
+        log.info(
+            "stored an offline add action=local_taken key=%s verb=%s by=%s", taken.key, taken.verb, taken.principal
+        )
         return Reply({**self._view(taken), "status": "queued_locally", "outcome": "unknown"}, 202)
 
     def _retention_ms(self) -> int:
@@ -108,13 +116,13 @@ class OfflineAdds:
         }
 
     def page(self, after: int, limit: int) -> tuple[list[dict[str, Any]], str | None]:
-        """What is kept past number ``after``, the oldest first, and the cursor of the next page."""
+        """The stored adds after number ``after``, oldest first, and the cursor of the next page."""
         found = [add for add in self._adds.listed() if add.number > after]
         following = str(found[limit - 1].number) if len(found) > limit else None
         return [self._view(add) for add in found[:limit]], following
 
     async def run(self) -> None:
-        """Hand in what waits, one after the other, until cancelled."""
+        """Submit the stored adds in order, until cancelled."""
         while True:
             self._adds.changed.clear()
             add = self._adds.next()
@@ -124,16 +132,16 @@ class OfflineAdds:
             try:
                 await self._advance(add)
             except OSError as error:
-                # What is on the disk still says that it waits, so it is done again, with the same key.
-                log.error("the spool cannot be written action=local_disk key=%s error=%s", add.key, error)
+                # The add is still queued on disk, so it is submitted again with the same key.
+                log.error("cannot write the spool action=local_disk key=%s error=%s", add.key, error)
                 await asyncio.sleep(PAUSE_S)
 
     async def _advance(self, add: LocalAdd) -> None:
-        """Take the next step with one. Raises OSError."""
+        """Take the next step for one stored add. Raises OSError."""
         if add.state is not LocalState.QUEUED:
             await self._report_end(add)
         elif self._adds.is_too_old(add, self._retention_ms()):
-            message = "no majority took it within half of queue.retention_s: add it again if it is still wanted"
+            message = "no quorum accepted the add within half of queue.retention_s; add it again if you still need it"
             await self._end(add, LocalState.EXPIRED, "expired", message)
         elif self._service.status().acting_leader_id is None:
             await asyncio.sleep(POLL_S)
@@ -150,20 +158,20 @@ class OfflineAdds:
             return
         status, body = await self._send(verb, add.body, op, principal, add.key)
         if status == 200:
-            log.info("handed in action=local_handed_in key=%s verb=%s", add.key, add.verb)
+            log.info("submitted an offline add action=local_handed_in key=%s verb=%s", add.key, add.verb)
             await self._adds.remove(add)
         elif status in BUSY_STATUS:
-            log.info("not handed in yet action=local_later key=%s code=%s", add.key, body.get("code"))
+            log.info("will retry an offline add action=local_later key=%s code=%s", add.key, body.get("code"))
             await asyncio.sleep(PAUSE_S)
         else:
             await self._end(add, LocalState.REFUSED, str(body.get("code")), str(body.get("detail")))
 
     async def _end(self, add: LocalAdd, state: LocalState, code: str, detail: str) -> None:
-        log.warning("a local add ended action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
+        log.warning("gave up an offline add action=local_%s key=%s code=%s detail=%s", state, add.key, code, detail)
         await self._adds.end(add, state, code, detail)
 
     async def _report_end(self, add: LocalAdd) -> None:
-        """Let everybody see the end in the events."""
+        """Publish an event for an add that was rejected or has expired."""
         body = {
             "code": add.code,
             "detail": add.detail,
@@ -181,7 +189,7 @@ class OfflineAdds:
     async def _send(
         self, verb: Verb, body: dict[str, Any], op: Op, principal: Principal, key: str | None
     ) -> tuple[int, dict[str, Any]]:
-        """Have the log decide it, here or at the leader, on the way that streams take."""
+        """Submit a command through the stream dispatcher and return the status and body."""
         answer = _Answer()
         command = Command(op, verb.key(principal, key, body))
         end_s = asyncio.get_running_loop().time() + SUBMIT_S
@@ -194,7 +202,7 @@ OFFLINE_ADDS = web.AppKey("offline_adds", OfflineAdds)
 
 
 class _Answer:
-    """Takes the one answer of a call."""
+    """A ``Responder`` for a single call."""
 
     def __init__(self) -> None:
         self.claims: set[StreamCall] = set()
@@ -206,7 +214,7 @@ class _Answer:
 
 
 def _key_by_ids(body: dict[str, Any]) -> str | None:
-    """A key for a call whose items all have ids: the same call has the same. None where one has no id."""
+    """An idempotency key derived from the body; None unless every item has an id."""
     items = body["items"] if "items" in body else [body]
     if not all(item.get("work_id") for item in items):
         return None
@@ -214,7 +222,7 @@ def _key_by_ids(body: dict[str, Any]) -> str | None:
 
 
 async def local(call: Call) -> Reply:
-    """What this node keeps for a majority that is away."""
+    """Return a page of this node's offline adds."""
     adds, cursor = call.request.app.get(OFFLINE_ADDS), call.query.get("cursor", "0")
     if adds is None:
         return Reply({"items": [], "next_cursor": None})
@@ -235,19 +243,18 @@ STORED = shape(
 )  # fmt: skip
 QUEUED = Answer(
     202,
-    "With `local=1` and no majority: kept durably on this node only, which is no acknowledgement.",
+    "With `local=1` and no quorum: the add is stored durably on this node only. It is not acknowledged yet.",
     shape({"status": word("queued_locally"), "outcome": word("unknown"), "key": TEXT}),
     {"status": "queued_locally", "outcome": "unknown", **EXAMPLE},
 )
 
 
 def routes() -> list[Route]:
-    """The row of what is kept."""
     return [
-        Route("GET", "/work/local", local, (Role.READER,), "What this node keeps for a majority that is away", "work",
-              answers=[Answer(200, "The oldest first.", page(STORED), {"items": [EXAMPLE], "next_cursor": None})],
-              query={"limit": Field(Integer(1, PAGE_MAX), f"How many; {PAGE_DEFAULT} when left out."),
-                     "cursor": Field(String(16, 1, r"^[0-9]+$", "a next_cursor"), "`next_cursor` of the page before.",
+        Route("GET", "/work/local", local, (Role.READER,), "List this node's offline adds", "work",
+              answers=[Answer(200, "A page, oldest first.", page(STORED), {"items": [EXAMPLE], "next_cursor": None})],
+              query={"limit": Field(Integer(1, PAGE_MAX), f"Page size. Default: {PAGE_DEFAULT}."),
+                     "cursor": Field(String(16, 1, r"^[0-9]+$", "a cursor"), "`next_cursor` from the previous page.",
                                      refers=True)},
               consistency=Consistency.STALE),
     ]  # fmt: skip

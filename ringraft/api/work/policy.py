@@ -1,10 +1,9 @@
-"""What a user says about work that waits: types held back, and shares."""
+"""Routes that control scheduling: paused types, weights, node limits, quarantine and submitters' shares."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from ringraft.api.server import rfc3339
 from ringraft.api.server.bodies import WORK_TYPE_ALIASES
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit, submit_verb
@@ -19,15 +18,18 @@ from ringraft.state.decide.node_limit import NODE_LIMIT_MAX
 from ringraft.state.decide.share import BOUNDS
 from ringraft.state.records import ShareRecord
 from ringraft.state.scheduling.policy import EVERY_NODE, EVERYBODY, OPERATOR, WEIGHT_DEFAULT, share_of
+from ringraft.state.view import rfc3339
 
-TYPE = {"type": Field(ID, "A work type, or another name of one.")}
+TYPE = {"type": Field(ID, "A work type or one of its aliases.")}
 _NAMED = Checker(Object({"work_type": Field(ID, required=True)}))
 
 WEIGHT = Nullable(Integer(1, WEIGHT_MAX))
 WEIGHTS = Object(
     {
-        "types": Field(Map(WEIGHT, WEIGHTS_MAX, ID), f"By work type; null for the usual {WEIGHT_DEFAULT}."),
-        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "By config, such as `hex8_2p`."),
+        "types": Field(
+            Map(WEIGHT, WEIGHTS_MAX, ID), f"Weights by work type; null restores the default of {WEIGHT_DEFAULT}."
+        ),
+        "configs": Field(Map(WEIGHT, WEIGHTS_MAX, NAME), "Weights by config, such as `hex8_2p`."),
     }
 )
 
@@ -57,12 +59,12 @@ SET_WEIGHTS = Verb("weights", Role.ADMIN, True, False, Checker(WEIGHTS), _weight
 
 
 async def set_weights(call: Call) -> Reply:
-    """Change the weights that are named."""
+    """Change the given weights."""
     return await submit_verb(call, SET_WEIGHTS, call.command(SET_WEIGHTS, _weights(call.body, call.principal)))
 
 
 async def weights(call: Call) -> Reply:
-    """Every weight other than the usual one."""
+    """Return all weights that differ from the default."""
     found: dict[str, dict[str, int]] = {"type": {}, "config": {}}
     for record in call.node.replica.machine.tables.weights.values():
         found[record.of][record.name] = record.weight
@@ -74,7 +76,7 @@ async def pause_or_resume(call: Call) -> Reply:
     """Pause or resume a work type."""
     assert call.route is not None
     verb, work_type = VERBS[call.route.path.rpartition("/")[2]], call.params["type"]
-    # The path says all there is; the key of a repeat stands for this body.
+    # The request has no body, so the idempotency key covers the type from the path.
     call.body = {"work_type": WORK_TYPE_ALIASES.get(work_type, work_type)}
     command = call.command(verb, verb.build(call.body, call.principal))
     outcome = await submit(call, command, Forwarded("POST", call.request.path, {}, None), verb)
@@ -82,30 +84,29 @@ async def pause_or_resume(call: Call) -> Reply:
 
 
 def _type_routes() -> list[Route]:
-    """The rows of what is said about waiting work."""
 
     def one(name: str, status: str, summary: str, doc: str) -> Route:
         return Route("POST", f"/work/types/{{type}}/{name}", pause_or_resume, (Role.SUBMITTER,), summary, "work",
-                     answers=[Answer(200, "It is so.", shape({"status": word(status), "work_type": TEXT}),
+                     answers=[Answer(200, "The change was applied.", shape({"status": word(status), "work_type": TEXT}),
                                      {"status": status, "work_type": "selfplay"})],
                      problems=("idempotency_mismatch", "conflict", "queue_full"), path_fields=TYPE, writes=True,
                      doc=doc)  # fmt: skip
 
     return [
-        one("pause", "paused", "Hold a work type back",
-            "Nothing of it is granted until it is resumed; what is leased goes on. `/work/why` says `QueuePaused`, "
-            "`/work/status` lists it in `paused_types`. A repeat changes nothing."),
-        one("resume", "resumed", "Grant a work type again", "A type that is not paused stays so."),
-        Route("POST", "/work/weights", set_weights, (Role.ADMIN,), "Share grants otherwise", "work",
-              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+        one("pause", "paused", "Pause a work type",
+            "No items of the type are leased until it is resumed; leased items continue. `/work/why` reports "
+            "`QueuePaused`, and `/work/status` lists the type in `paused_types`. Pausing twice has no further effect."),
+        one("resume", "resumed", "Resume a work type", "Has no effect if the type is not paused."),
+        Route("POST", "/work/weights", set_weights, (Role.ADMIN,), "Set scheduling weights", "work",
+              answers=[Answer(200, "The number of weights changed.", shape({"status": word("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=WEIGHTS,
               body_example={"types": {"training": 40}},
-              doc="A (type, config) class has the product of both weights and a share of the grants in proportion. "
-                  "What is not named stays. While a class of weight w has work for those who claim, another one of "
-                  "weight v is granted at most v/w + 1 items before it."),
-        Route("GET", "/work/weights", weights, (Role.READER,), "How grants are shared", "work",
-              answers=[Answer(200, "Weights other than the usual one.",
+              doc="The weight of a (type, config) class is the product of both weights, and the class gets a "
+                  "proportional share of the leases. Weights that are not given stay unchanged. While a class of "
+                  "weight w has claimable items, a class of weight v gets at most v/w + 1 leases before it."),
+        Route("GET", "/work/weights", weights, (Role.READER,), "Get scheduling weights", "work",
+              answers=[Answer(200, "The weights that differ from the default.",
                               shape({"types": COUNTS, "configs": COUNTS, "default": COUNT}),
                               {"types": {"training": 40}, "configs": {}, "default": WEIGHT_DEFAULT})],
               consistency=Consistency.STALE),
@@ -113,7 +114,7 @@ def _type_routes() -> list[Route]:
 
 
 CHANGES_MAX = 100
-"""Limits set by one request."""
+"""The maximum number of limits or shares in one request."""
 
 LIMITS = Object(
     {
@@ -121,9 +122,13 @@ LIMITS = Object(
             Array(
                 Object(
                     {
-                        "node_id": Field(Nullable(NODE_ID), "Each node without a limit of its own when left out."),
+                        "node_id": Field(Nullable(NODE_ID), "Default: every node that has no limit of its own."),
                         "work_type": Field(ID, required=True),
-                        "limit": Field(Nullable(Integer(0, NODE_LIMIT_MAX)), "Held at once; null: any.", required=True),
+                        "limit": Field(
+                            Nullable(Integer(0, NODE_LIMIT_MAX)),
+                            "Maximum concurrent leases; null removes the limit.",
+                            required=True,
+                        ),
                     }
                 ),
                 CHANGES_MAX,
@@ -136,7 +141,7 @@ LIMITS = Object(
 LIFT = Object(
     {
         "work_type": Field(ID, required=True),
-        "config": Field(NAME, "Such as `hex8_2p`.", required=True),
+        "config": Field(NAME, "A config, such as `hex8_2p`.", required=True),
     }
 )
 
@@ -163,17 +168,17 @@ LIFT_ONE = Verb("quarantine/lift", Role.SUBMITTER, True, False, Checker(LIFT), _
 
 
 async def set_limits(call: Call) -> Reply:
-    """Change the limits that are named."""
+    """Change the given limits."""
     return await submit_verb(call, SET_LIMITS, call.command(SET_LIMITS, _limits(call.body, call.principal)))
 
 
 async def lift(call: Call) -> Reply:
-    """Grant a config again."""
+    """Release a config from quarantine."""
     return await submit_verb(call, LIFT_ONE, call.command(LIFT_ONE, _lift(call.body, call.principal)))
 
 
 async def limits(call: Call) -> Reply:
-    """Every limit, and who holds how much of what it limits."""
+    """Return every limit, with the leases that count against it."""
     tables = call.node.replica.machine.tables
     held = tables.indexes.held_types
     items = [
@@ -191,14 +196,14 @@ async def limits(call: Call) -> Reply:
 
 
 async def quarantine(call: Call) -> Reply:
-    """Configs that fail fast."""
+    """Return the configs whose items fail shortly after they start."""
     found = call.node.replica.machine.tables.faults
     items = [
         {
             "work_type": record.work_type,
             "config": record.class_key,
             "is_held": record.since_wall_ms is not None,
-            "since": None if record.since_wall_ms is None else rfc3339.text(record.since_wall_ms),
+            "since": rfc3339(record.since_wall_ms),
             "failures": record.failures,
             "nodes": list(record.nodes),
             "error": record.error,
@@ -224,27 +229,27 @@ WRITTEN = ("idempotency_mismatch", "conflict", "queue_full")
 
 
 def _limit_routes() -> list[Route]:
-    """The rows of what holds work back by rule."""
     return [
-        Route("POST", "/work/limits", set_limits, (Role.ADMIN,), "Limit what a node holds at once", "work",
-              answers=[Answer(200, "How many were changed.", shape({"status": word("set"), "count": COUNT}),
+        Route("POST", "/work/limits", set_limits, (Role.ADMIN,), "Limit the concurrent leases per node and work type",
+              "work",
+              answers=[Answer(200, "The number of weights changed.", shape({"status": word("set"), "count": COUNT}),
                               {"status": "set", "count": 1})],
               problems=WRITTEN, writes=True, body=LIMITS,
               body_example={"limits": [{"work_type": "selfplay", "limit": 4}]},
-              doc="Counted by leases in the log, not by what a node reports. A node's own limit goes before the one "
-                  "for every node; 0 keeps the type away from it. What is held already goes on."),
-        Route("GET", "/work/limits", limits, (Role.READER,), "What a node may hold at once", "work",
+              doc="Leases are counted in the log, not from what a node reports. A node's own limit overrides the "
+                  "limit for all nodes, and 0 keeps the type off the node. Existing leases continue."),
+        Route("GET", "/work/limits", limits, (Role.READER,), "List the limits on concurrent leases", "work",
               answers=[Answer(200, "All limits.", shape({"items": listed(LIMIT_SHAPE)}), {"items": [LIMIT_EXAMPLE]})],
               consistency=Consistency.STALE),
-        Route("GET", "/work/quarantine", quarantine, (Role.READER,), "Configs that fail fast", "work",
-              answers=[Answer(200, "Those in quarantine (`is_held`), and those suspected.",
+        Route("GET", "/work/quarantine", quarantine, (Role.READER,), "List quarantined and suspected configs", "work",
+              answers=[Answer(200, "Quarantined configs (`is_held`) and suspected ones.",
                               shape({"items": listed(FAULT_SHAPE)}), {"items": [FAULT_EXAMPLE]})],
               consistency=Consistency.STALE,
-              doc="`quarantine_failures` failures in a row, each within `quarantine_fast_s` of its start, on "
-                  "`quarantine_nodes` nodes, put a (type, config) class into quarantine: nothing of it is granted "
-                  "until it is lifted. A completion ends a mere suspicion."),
-        Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Grant a config again", "work",
-              answers=[Answer(200, "It is granted again.",
+              doc="A (type, config) class is quarantined after `quarantine_failures` consecutive failures on "
+                  "`quarantine_nodes` nodes, each within `quarantine_fast_s` of its start. Its items are not leased "
+                  "until the quarantine is lifted. A completion clears a suspicion, but not a quarantine."),
+        Route("POST", "/work/quarantine/lift", lift, (Role.SUBMITTER,), "Release a config from quarantine", "work",
+              answers=[Answer(200, "The config's items can be leased again.",
                               shape({"status": word("lifted"), "work_type": TEXT, "config": TEXT}),
                               {"status": "lifted", "work_type": "selfplay", "config": "hex8_2p"})],
               problems=("not_found", "idempotency_mismatch", "queue_full"), writes=True, body=LIFT,
@@ -259,11 +264,19 @@ SHARES = Object(
                 Object(
                     {
                         "submitter": Field(
-                            NAME, f"Such as `submitter:alice`; `{EVERYBODY}`: each without an own value.", required=True
+                            NAME,
+                            f"For example `submitter:alice`. `{EVERYBODY}` sets the default for all submitters.",
+                            required=True,
                         ),
-                        "weight": Field(Nullable(Integer(*BOUNDS["weight"])), f"{WEIGHT_DEFAULT} when null."),
-                        "items": Field(Nullable(Integer(*BOUNDS["items"])), "Live items at once; null: any."),
-                        "leases": Field(Nullable(Integer(*BOUNDS["leases"])), "Leased at once; null: any."),
+                        "weight": Field(
+                            Nullable(Integer(*BOUNDS["weight"])), f"null restores the default of {WEIGHT_DEFAULT}."
+                        ),
+                        "items": Field(
+                            Nullable(Integer(*BOUNDS["items"])), "Maximum live items; null removes the limit."
+                        ),
+                        "leases": Field(
+                            Nullable(Integer(*BOUNDS["leases"])), "Maximum concurrent leases; null removes the limit."
+                        ),
                     }
                 ),
                 CHANGES_MAX,
@@ -284,12 +297,12 @@ SET_SHARES = Verb("shares", Role.ADMIN, True, False, Checker(SHARES), _shares)
 
 
 async def set_shares(call: Call) -> Reply:
-    """Change what is named of the submitters that are named."""
+    """Change the given weights and quotas."""
     return await submit_verb(call, SET_SHARES, call.command(SET_SHARES, _shares(call.body, call.principal)))
 
 
 async def shares(call: Call) -> Reply:
-    """Every submitter with live items or a share of its own."""
+    """Return every submitter that has live items or its own share."""
     tables = call.node.replica.machine.tables
     live, leased = tables.indexes.live_of, tables.indexes.leased_of
     items = [
@@ -323,20 +336,19 @@ EXAMPLE = {
 
 
 def _share_routes() -> list[Route]:
-    """The rows of what submitters may have."""
     return [
-        Route("POST", "/work/shares", set_shares, (Role.ADMIN,), "Give a submitter another share or quota", "work",
-              answers=[Answer(200, "Of how many submitters something changed.",
+        Route("POST", "/work/shares", set_shares, (Role.ADMIN,), "Set submitters' weights and quotas", "work",
+              answers=[Answer(200, "The number of submitters changed.",
                               shape({"status": word("set"), "count": COUNT}), {"status": "set", "count": 1})],
               problems=("idempotency_mismatch", "conflict", "queue_full"), writes=True, body=SHARES,
               body_example={"shares": [{"submitter": "submitter:alice", "weight": 20, "items": 50_000}]},
-              doc="Submitters take turns before their classes do: while one of weight w has work for those who claim, "
-                  "another one of weight v is granted at most v/w + 1 items before it, whatever it submits. A "
-                  "submitter is the role and name of its token; campaigns, schedules and the cluster's secret are "
-                  f"`{OPERATOR}`. Beyond `items` an add is refused (429), beyond `leases` items wait "
-                  "(`QuotaExceeded`). What is not named stays."),
-        Route("GET", "/work/shares", shares, (Role.READER,), "What submitters have and may have", "work",
-              answers=[Answer(200, "Those with live items or a share of their own.",
+              doc="Leases are shared between submitters first, then between each submitter's classes. While a "
+                  "submitter of weight w has claimable items, one of weight v gets at most v/w + 1 leases before it, "
+                  "whatever it submits. A submitter is identified by its token's role and name; campaigns, schedules "
+                  f"and the cluster secret count as `{OPERATOR}`. An add beyond `items` is rejected (429). Items "
+                  "beyond `leases` wait (`QuotaExceeded`). Values that are not given stay unchanged."),
+        Route("GET", "/work/shares", shares, (Role.READER,), "List submitters' usage and quotas", "work",
+              answers=[Answer(200, "The submitters that have live items or their own share.",
                               shape({"items": listed(SHARE_SHAPE), "default": USUAL_SHAPE}), EXAMPLE)],
               consistency=Consistency.STALE),
     ]  # fmt: skip

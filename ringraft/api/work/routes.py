@@ -1,4 +1,4 @@
-"""The work queue's routes."""
+"""Routes that add, lease, finish and list work items."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from ringraft.state.scheduling.explain import capable_workers
 from ringraft.state.scheduling.unmet_demand import unmet_demands
 
 ASK_VOTERS_S = 2.0
-"""How long the other voters have to say whether their archives hold an item."""
+"""The timeout for looking up an item in the other voters' archives."""
 
 ITEM_FILTERS = {
     "prefix": Field(ID, "A prefix of the item's id."),
@@ -40,18 +40,18 @@ FILTERS = {
     "state": Field(Choice(tuple(WorkState))),
     "work_type": Field(ID),
     "group": Field(NAME),
-    "node_id": Field(NODE_ID, "The node that holds it, or held it last."),
+    "node_id": Field(NODE_ID, "The node that holds the item's lease, or held it last."),
 }
 
 
 async def post(call: Call) -> Reply:
-    """Every POST that is one verb of the queue."""
+    """Handle the POST of any queue verb."""
     assert call.route is not None
     return await ask(call, call.route.path.rpartition("/")[2])
 
 
 async def ask(call: Call, name: str) -> Reply:
-    """Have verb ``name`` decided with the call's body."""
+    """Submit the verb ``name`` with the call's body."""
     verb = call.service.submission.verbs[name]
     op = verb.build(call.body, call.principal)
     if call.query.get("local") and OFFLINE_ADDS in call.request.app:
@@ -60,7 +60,7 @@ async def ask(call: Call, name: str) -> Reply:
 
 
 async def claim_by_query(call: Call) -> Reply:
-    """GET /work/claim, for workers of the seed: the same as the POST."""
+    """``GET /work/claim`` for legacy workers. It is equivalent to the POST."""
     body = {name: value for name, value in call.query.items() if name != "redirect"}
     types = body.pop("capabilities", None)
     if types is not None and types != ["all"]:
@@ -70,7 +70,7 @@ async def claim_by_query(call: Call) -> Reply:
 
 
 async def item(call: Call) -> Reply:
-    """One item, wherever it is kept."""
+    """Return an item from the state, this node's archive or another voter's archive."""
     work_id = call.params["id"]
     found = call.node.replica.machine.item(work_id)
     if found is not None and call.wait_s > 0:
@@ -99,7 +99,7 @@ async def archived(call: Call, work_id: str) -> dict[str, Any] | None:
 
 
 async def find_item(call: Call, work_id: str) -> dict[str, Any] | None:
-    """The item, wherever it is kept; None when nobody has it."""
+    """Look up an item in the state, this node's archive and the other voters' archives."""
     found = call.node.replica.machine.item(work_id) or await archived(call, work_id)
     if found is None and not call.is_forwarded:
         elsewhere = await _ask_voters(call, work_id)
@@ -132,7 +132,7 @@ async def _ask_voters(call: Call, work_id: str) -> Reply | None:
 
 
 async def items(call: Call) -> Reply:
-    """A page of the items held."""
+    """Return a page of the items that are not retired."""
     query = call.query
     try:
         found, cursor = call.node.replica.machine.items(
@@ -172,30 +172,29 @@ async def history(call: Call) -> Reply:
 
 
 def _work_type(query: Mapping[str, Any]) -> str | None:
-    """The type that a list is asked for, by the name under which items have it."""
+    """The ``work_type`` filter, with aliases resolved."""
     asked = query.get("work_type")
     return WORK_TYPE_ALIASES.get(asked, asked) if asked else None
 
 
 def _bad_cursor() -> Problem:
-    return of_faults([Fault("?cursor", "is no next_cursor of this list")])
+    return of_faults([Fault("?cursor", "is not a next_cursor of this list")])
 
 
 async def work_status(call: Call) -> Reply:
-    """The queue in numbers."""
     machine = call.node.replica.machine
     return Reply({**machine.work_status(), "demands": unmet_demands(machine.tables), "rates": call.node.rates()})
 
 
 async def for_node(call: Call) -> Reply:
-    """What a node holds now."""
+    """Return the items leased to a node."""
     node_id = call.params["node_id"]
     held = call.node.replica.machine.items_for_node(node_id)
     return Reply({"node_id": node_id, "work_items": held, "count": len(held)})
 
 
 async def why(call: Call) -> Reply:
-    """Why an item does not run."""
+    """Explain why an item is not running."""
     work_id = call.params["id"]
     per_s, sick = call.node.rates().get("claimed_per_minute", 0) / 60, unwell(call.node.membership.members())
     found = call.node.replica.machine.why(work_id, per_s, sick)
@@ -213,9 +212,11 @@ async def capable(call: Call) -> Reply:
     return Reply({"items": capable_workers(tables, found, unwell(call.node.membership.members()))})
 
 
-ITEM_ID = {"id": Field(ID, "A work item's id, in any case.")}
-NODE = {"node_id": Field(NODE_ID, "A node's id.")}
-WAIT = {"wait_s": Field(Number(0, WAIT_S_MAX), "Answer when it is final, or after this long.", refers=True)}
+ITEM_ID = {"id": Field(ID, "The item's id, in any letter case.")}
+NODE = {"node_id": Field(NODE_ID, "The node's id.")}
+WAIT = {
+    "wait_s": Field(Number(0, WAIT_S_MAX), "Wait up to this many seconds for the item to become final.", refers=True)
+}
 
 ADD_EXAMPLE = {"work_type": "selfplay", "board_type": "hex8", "num_players": 2, "num_games": 1000}
 ADDED = shape(

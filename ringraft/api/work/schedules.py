@@ -1,4 +1,4 @@
-"""Schedules: items that are added again and again, by cron or at an interval."""
+"""Routes of schedules, which add an item by a cron expression or at an interval."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.leader import submit
 from ringraft.api.server.query import PAGE_DEFAULT, PAGING
 from ringraft.api.server.responses import ANY, AT, FLAG, MAP, TEXT, TEXT_OR_NULL, TIME, TIME_OR_NULL, page, shape, word
-from ringraft.api.server.rfc3339 import text
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
@@ -29,12 +28,12 @@ from ringraft.state.decide.schedule import EVERY_MIN_MS, OVERLAPS, SPAN_MAX_MS
 from ringraft.state.decide.schedule import page as page_of
 from ringraft.state.model import Limits
 from ringraft.state.records import ScheduleOrder, ScheduleRecord
-from ringraft.state.view import seconds, unpacked
+from ringraft.state.view import rfc3339, seconds, unpacked
 
 Body = dict[str, Any]
 
 CRON_CHARS_MAX = 200
-NAMED = {"id": Field(ID, "The schedule.")}
+NAMED = {"id": Field(ID, "The schedule's id.")}
 CONTROL_OPS: dict[str, type[PauseSchedule | RunSchedule | DeleteSchedule]] = {
     "pause": PauseSchedule,
     "run": RunSchedule,
@@ -44,10 +43,12 @@ _NAMED_BODY = Checker(Object({"schedule_id": Field(ID, required=True)}))
 
 
 def _item_object(limits: Limits) -> Object:
-    """An item without an id: each time makes another one."""
+    """The item schema without ``work_id``, because each run gets a new id."""
     whole = item_object(limits, is_open=False)
     fields = {name: field for name, field in whole.fields.items() if name != "work_id"}
-    return replace(whole, fields=fields, refused={**whole.refused, "work_id": "is another one each time; leave it out"})
+    return replace(
+        whole, fields=fields, refused={**whole.refused, "work_id": "is generated for each run; leave it out"}
+    )
 
 
 class Schedules:
@@ -58,15 +59,21 @@ class Schedules:
         span_s = SPAN_MAX_MS / 1000
         self.body = Object(
             {
-                "schedule_id": Field(Nullable(ID), "Its name; one is made when left out."),
+                "schedule_id": Field(Nullable(ID), "Default: a generated id."),
                 "cron": Field(
-                    String(CRON_CHARS_MAX, 1, what="a cron expression"), "Five fields: `0 3 * * *`.", refers=True
+                    String(CRON_CHARS_MAX, 1, what="a cron expression"),
+                    "Five fields, such as `0 3 * * *`.",
+                    refers=True,
                 ),
-                "every_s": Field(Number(EVERY_MIN_MS / 1000, span_s), "An interval, from now."),
-                "time_zone": Field(Nullable(NAME), "Of cron: Europe/Berlin; UTC when left out.", refers=True),
-                "overlap": Field(Nullable(Choice(OVERLAPS)), "While the item before is live; skip when left out."),
-                "catch_up_s": Field(Nullable(Number(0, span_s)), "How late a missed time still counts; 0."),
-                "item": Field(_item_object(submission.limits), "What is added.", required=True),
+                "every_s": Field(Number(EVERY_MIN_MS / 1000, span_s), "An interval in seconds, counted from now."),
+                "time_zone": Field(
+                    Nullable(NAME), "The time zone of `cron`, such as Europe/Berlin. Default: UTC.", refers=True
+                ),
+                "overlap": Field(
+                    Nullable(Choice(OVERLAPS)), "The policy while the previous item is still live. Default: skip."
+                ),
+                "catch_up_s": Field(Nullable(Number(0, span_s)), "How late a missed run may still start. Default: 0."),
+                "item": Field(_item_object(submission.limits), "The item to add.", required=True),
             },
             one_of=("cron", "every_s"),
         )
@@ -77,7 +84,7 @@ class Schedules:
         }
 
     async def create(self, call: Call) -> Reply:
-        """Make one."""
+        """Create a schedule."""
         body, faults = call.body, list[Fault]()
         item = self._submission.new_item(body["item"], call.principal, "/item", faults)
         if faults:
@@ -95,7 +102,7 @@ class Schedules:
         return await self._on_outcome(call, self._create, op, Forwarded("POST", "/schedules", {}, body))
 
     async def control(self, call: Call) -> Reply:
-        """Pause, resume, run or delete one."""
+        """Pause, resume, run or delete a schedule."""
         assert call.route is not None
         name = "delete" if call.route.method == "DELETE" else call.route.path.rpartition("/")[2]
         schedule_id = call.params["id"]
@@ -116,7 +123,7 @@ class Schedules:
 
 
 def _next(call: Call, order: ScheduleOrder) -> int | None:
-    """Its first time from now on, by this node's clock: it enters the log with the command. Raises Problem."""
+    """The next run time by this node's clock. It enters the log with the command. Raises Problem."""
     try:
         check(order)
         return next_after(order, call.node.clock.wall_ms())
@@ -130,14 +137,13 @@ def _find(call: Call, schedule_id: str) -> ScheduleRecord | None:
 
 
 async def schedules(call: Call) -> Reply:
-    """A page of the schedules, by name."""
+    """Return a page of schedules, sorted by id."""
     tables = call.node.replica.machine.tables
     found, following = page_of(tables.schedules, call.query.get("cursor"), call.query.get("limit", PAGE_DEFAULT))
     return Reply({"items": [view(one) for one in found], "next_cursor": following})
 
 
 async def schedule(call: Call) -> Reply:
-    """One of them."""
     found = _find(call, call.params["id"])
     if found is None:
         raise Problem("not_found", f"there is no schedule {call.params['id']}")
@@ -156,13 +162,13 @@ def view(record: ScheduleRecord) -> Body:
         "overlap": order.overlap,
         "catch_up_s": seconds(order.catch_up_ms),
         "is_paused": record.is_paused,
-        "next_at": None if record.due_wall_ms is None or record.is_paused else text(record.due_wall_ms),
-        "last_at": None if record.last_wall_ms is None else text(record.last_wall_ms),
+        "next_at": None if record.due_wall_ms is None or record.is_paused else rfc3339(record.due_wall_ms),
+        "last_at": rfc3339(record.last_wall_ms),
         "last_work_id": record.last_work_id,
         "counts": {name: getattr(record, name) for name in ("fired", "skipped", "missed", "refused")},
         "why": record.why,
         "item": {"work_type": new.work_type, "config": unpacked(new.config) or {}, "priority": new.priority},
-        "created_at": text(record.created_wall_ms),
+        "created_at": rfc3339(record.created_wall_ms),
     }
 
 
@@ -182,7 +188,6 @@ EXAMPLE: Body = {
 
 
 def routes(submission: Submission) -> list[Route]:
-    """The rows of schedules."""
     served = Schedules(submission)
     keyed = ("idempotency_mismatch", "conflict", "queue_full")
     named = {"schedule_id": TEXT}
@@ -191,29 +196,33 @@ def routes(submission: Submission) -> list[Route]:
         words = message.split("|")
         example = {"status": words[0], "schedule_id": "nightly"} | ({"work_id": "w2d-0"} if "fired" in words else {})
         return Route(method, path, served.control, (Role.SUBMITTER,), summary, "work",
-                     answers=[Answer(200, "It is so.", shape({"status": word(*words), **named},
+                     answers=[Answer(200, "The change was applied.", shape({"status": word(*words), **named},
                                                             optional={"work_id": TEXT_OR_NULL}), example)],
                      problems=("not_found", *keyed), path_fields=NAMED, writes=True, doc=doc, **more)  # fmt: skip
 
     return [
-        Route("POST", "/schedules", served.create, (Role.SUBMITTER,), "Add an item again and again", "work",
-              answers=[Answer(200, "It is in the log.", shape({"status": word("created", "exists"), **named}),
+        Route("POST", "/schedules", served.create, (Role.SUBMITTER,), "Create a schedule", "work",
+              answers=[Answer(200, "The schedule was created, or already existed.",
+                              shape({"status": word("created", "exists"), **named}),
                               {"status": "created", "schedule_id": "nightly"})],
               problems=(*keyed, "unknown_dependency", "unsatisfiable", "too_large", "work_id_taken"),
               body=served.body, body_example={"schedule_id": "nightly", "every_s": 86400,
                                               "item": {"work_type": "sync"}}, writes=True,
-              doc="Each time counts once, whoever leads when it comes. A time that does not exist because clocks go "
-                  "forward comes right after; `catch_up_s` says how late a time that was missed still counts."),
-        Route("GET", "/schedules", schedules, (Role.READER,), "The schedules", "work",
-              answers=[Answer(200, "A page, by name.", page(SCHEDULE), {"items": [EXAMPLE], "next_cursor": None})],
-              query={**PAGING, "cursor": Field(NAME, "`next_cursor` of the page before.", refers=True)},
+              doc="Each scheduled time fires once, even across leader changes. A time that is skipped by a daylight "
+                  "saving change fires right after the change. `catch_up_s` sets how late a missed run may still "
+                  "start."),
+        Route("GET", "/schedules", schedules, (Role.READER,), "List schedules", "work",
+              answers=[Answer(200, "A page, sorted by id.", page(SCHEDULE), {"items": [EXAMPLE], "next_cursor": None})],
+              query={**PAGING, "cursor": Field(NAME, "`next_cursor` from the previous page.", refers=True)},
               consistency=Consistency.STALE),
-        Route("GET", "/schedules/{id}", schedule, (Role.READER,), "One schedule", "work",
-              answers=[Answer(200, "As it stands.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
+        Route("GET", "/schedules/{id}", schedule, (Role.READER,), "Get a schedule", "work",
+              answers=[Answer(200, "The schedule.", SCHEDULE, EXAMPLE)], problems=("not_found",), path_fields=NAMED,
               consistency=Consistency.LINEARIZABLE),
-        control("POST", "/schedules/{id}/pause", "paused", "Fire nothing of it", "What passes meanwhile is over."),
-        control("POST", "/schedules/{id}/resume", "resumed", "Fire it again", "From its next time on."),
-        control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add its item now",
-              "As its overlap allows; its times stay as they are."),
-        control("DELETE", "/schedules/{id}", "deleted", "Forget it", "What it has added stays."),
+        control("POST", "/schedules/{id}/pause", "paused", "Pause a schedule",
+                "Runs that fall into the pause are skipped."),
+        control("POST", "/schedules/{id}/resume", "resumed", "Resume a schedule",
+                "It fires again from its next scheduled time."),
+        control("POST", "/schedules/{id}/run", "fired|skipped|refused", "Add a schedule's item now",
+              "The overlap policy applies. The scheduled times do not change."),
+        control("DELETE", "/schedules/{id}", "deleted", "Delete a schedule", "Items that it has added are kept."),
     ]  # fmt: skip

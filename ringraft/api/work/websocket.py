@@ -1,13 +1,11 @@
 """``/work/stream``: many calls in flight over one WebSocket.
 
-Theory of operation. A frame is read and its calls are checked and proposed in the same turn of the
-loop, unless they are very many, and without a task per call; the log then carries them in one entry.
-What ends a proposal puts the answer into the connection's outbox, and one writer per connection packs
-all answers that came together into one frame. What cannot be decided here, because another node
-leads, goes to the one ``Dispatcher`` that all connections of this node share.
+The calls of a frame are validated and proposed in one iteration of the event loop, unless there are very many, and
+without a task per call. They therefore share one log entry. Each result goes into the connection's outbox, and the
+writer packs all waiting responses into one frame. ``dispatch`` proposes the calls, or forwards them if another node
+leads.
 
-Submitters take turns here as with requests, a few calls of a frame at a time; what a worker asks for
-waits for nobody.
+Submitters' calls go through the fair queue, a few at a time. Workers' calls bypass it.
 """
 
 from __future__ import annotations
@@ -40,28 +38,28 @@ log = logging.getLogger(__name__)
 PING_S = 20.0
 CALLS_PER_FRAME_MAX = 65_536
 LONG_BYTES = 64 * 1024
-"""A frame of this size, such as a batch of 1000 items, takes 5 ms or more to read."""
+"""A frame of this size, such as a batch of 1000 items, takes 5 ms or more to decode."""
 GROUP_BYTES = OWN_SLOTS * SLOT_BYTES
-"""So much of a frame is begun together, or one call that is larger: what a submitter may always have under way."""
+"""Calls of a frame are started in groups of this size, which is a submitter's own share of the fair queue."""
 SLICE_S = 0.02
-"""Calls are read for so long before others have their turn."""
+"""After this long, processing a frame yields to the event loop."""
 VERBS = frozenset(
     {"add", "add_batch", "claim", "start", "renew", "complete", "complete_batch", "fail", "release", "cancel"}
     | {"local_refused"}
 )
 PEER_WINDOW_FACTOR = 64
-"""Another node's stream carries the calls of all its clients."""
+"""Another node's stream carries the calls of all its clients, so its window is larger."""
 CLOSE_PROTOCOL = 1002
 CLOSE_GOING_AWAY = 1001
 _NAME_FITS = NAME.predicate()
 
 
 async def work_stream(call: Call) -> web.StreamResponse:
-    """Serve one connection until it ends."""
+    """Serve one WebSocket connection until it closes."""
     request = call.request
     if request.headers.get("Upgrade", "").lower() != "websocket":
         raise Problem(
-            "bad_json", f"this is a WebSocket: connect with Upgrade: websocket and the subprotocol {PROTOCOL}"
+            "bad_json", f"this route is a WebSocket: connect with Upgrade: websocket and the subprotocol {PROTOCOL}"
         )
     offered = [p.strip() for p in request.headers.get("Sec-WebSocket-Protocol", "").split(",")]
     if PROTOCOL not in offered:
@@ -98,12 +96,12 @@ class Connection:
         self._outbox: list[tuple[int, int, dict[str, Any]]] = []
         self._filled = asyncio.Event()
         self.claims: set[StreamCall] = set()
-        """Those that may wait and have no answer."""
+        """The unanswered claims that may wait for an item."""
         self._tickets: set[Ticket] = set()
-        """Those that calls wait for."""
+        """Tickets that are not granted yet."""
 
     async def serve(self) -> None:
-        """Read calls until the client or this node ends the connection."""
+        """Read calls until the client or this node closes the connection."""
         writer = asyncio.create_task(self._write(), name="stream-writer")
         stopper = asyncio.create_task(self._close_when_stopping(), name="stream-stopper")
         try:
@@ -140,10 +138,10 @@ class Connection:
                     await self._socket.send_str(str(index))
                 await self._socket.send_bytes(pack(batch))
         except ConnectionResetError:
-            log.debug("stream went away action=stream_reset")
+            log.debug("stream connection was reset action=stream_reset")
 
     async def _take(self, data: bytes) -> bool:
-        """Begin every call of a frame; False when the frame is none, or the credential opens nothing any more."""
+        """Start all calls of a frame. Returns False if the frame is malformed or the credential was revoked."""
         if self._call.is_revoked():
             return False
         try:
@@ -172,7 +170,7 @@ class Connection:
         return True
 
     def _account(self, one: list[Any]) -> str | None:
-        """Whose turn a call takes; None for what takes none."""
+        """The account whose fair share the call uses; None if the call bypasses the fair queue."""
         verb = self._service.submission.verbs.get(one[1]) if type(one[1]) is str else None
         if verb is None or verb.role is not Role.SUBMITTER:
             return None
@@ -185,7 +183,7 @@ class Connection:
             self._begin([one], asyncio.get_running_loop().time())
 
     def _submit(self, account: str, calls: list[list[Any]], size_bytes: int) -> None:
-        """Begin calls of a submitter when it is its turn; refuse them when that does not come in time."""
+        """Start a submitter's calls when the fair queue admits them, or reject them at the timeout."""
         calls = [one for one in calls if self._is_admitted(one[0])]
         if not calls:
             return
@@ -195,7 +193,8 @@ class Connection:
         if ticket.granted.done() and not self._tickets:
             self._begin(calls, arrived_s, ticket)
             return
-        # In this order even when it was granted at once: one call may name what an earlier one adds.
+        # Even a granted ticket waits behind earlier ones, because a call may refer to an item that an earlier call
+        # adds.
         self._tickets.add(ticket)
         late = loop.call_at(arrived_s + self._timeout_s, ticket.cancel)
 
@@ -211,12 +210,12 @@ class Connection:
         ticket.granted.add_done_callback(decided)
 
     def _is_admitted(self, seq: int) -> bool:
-        """Whether a call fits into the window; it is refused when it does not."""
-        # Counted all the same: an answer that is not written yet holds memory.
+        """Whether the call fits into the window. If not, it is rejected."""
+        # A rejected call counts too, because its response uses memory until it is written.
         self._in_flight += 1
         if self._in_flight <= self._window:
             return True
-        self._answer(seq, Problem("window_full", f"{self._window} calls are in flight already (stream.window)"))
+        self._answer(seq, Problem("window_full", f"{self._window} calls are already in flight (stream.window)"))
         return False
 
     def _begin(self, calls: list[list[Any]], arrived_s: float, ticket: Ticket | None = None) -> None:
@@ -242,14 +241,16 @@ class Connection:
         principal, timeout_s, within = self._call.principal, self._timeout_s, self._within(body)
         if len(one) == 5:
             if not self._call.is_forwarded:
-                raise Problem("forbidden", "only a node of the cluster says for whom it asks")
+                raise Problem("forbidden", "only a node of the cluster may call on behalf of another principal")
             principal, timeout_s = _principal(one[3]), float(one[4])
             within = str(one[3][3]) if len(one[3]) > 3 else ""
         if not self._call.is_forwarded:
             self._service.rate_limiter.take(principal)
         verb = self._service.submission.verbs.get(name) if type(name) is str and name in VERBS else None
         if verb is None:
-            raise Problem("invalid_field", f"{shown(name)} is no verb of the stream: {', '.join(sorted(VERBS))}")
+            raise Problem(
+                "invalid_field", f"{shown(name)} is not a stream verb; expected one of {', '.join(sorted(VERBS))}"
+            )
         if not principal.may((verb.role,)):
             raise Problem("forbidden", f"{name} needs the role {verb.role}; this credential has {principal.role}")
         key = None
@@ -280,12 +281,12 @@ class Connection:
         )
 
     def _within(self, body: Any) -> str:
-        """The place in a trace that a call names, or else its connection; nothing where neither does."""
+        """The trace context of the call, else of its connection; empty if there is none."""
         reported = body.pop(trace.TRACE_HEADER, None) if type(body) is dict else None
         return trace.place_of(reported if type(reported) is str else self._traceparent)
 
     def _ordered(self, verb: Verb, body: Any) -> dict[str, Any]:
-        """The body once it is checked, with its names in order. Raises Problem."""
+        """Validate the body and sort its keys. Raises Problem."""
         try:
             found: dict[str, Any] = strictjson.ordered(verb.check(body), depth_max=self._depth_max)
         except strictjson.NotStrict as error:
@@ -296,7 +297,7 @@ class Connection:
         self.put(seq, *problem_answer(self._service, problem))
 
     def put(self, seq: int, status: int, body: dict[str, Any]) -> None:
-        """Answer the call ``seq``."""
+        """Queue the response to call ``seq``."""
         self._outbox.append((seq, status, body))
         self._filled.set()
 
@@ -306,7 +307,7 @@ def _is_call(one: Any) -> bool:
 
 
 def _principal(asked_by: list[Any]) -> Principal:
-    """For whom another node asks."""
+    """The principal of a forwarded call."""
     name, role, node_id = asked_by[:3]
     return Principal(name, Role(role), node_id)
 
@@ -314,5 +315,5 @@ def _principal(asked_by: list[Any]) -> Principal:
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     out = dict(pairs)
     if len(out) != len(pairs):
-        raise ValueError("a name stands twice in one map")
+        raise ValueError("duplicate key in a map")
     return out

@@ -1,4 +1,4 @@
-"""At a node without a log a stream is a pipe to a node that has one, with the client's credential."""
+"""On a node without a log, ``/work/stream`` is proxied to a voter with the client's credential."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from ringraft.telemetry.trace import passed_on
 PATH = "/work/stream"
 PING_S = 20.0
 CLOSE_RESTART = 1012
-"""The far end went away: connect again and send again, with the same keys."""
+"""The close code for a lost upstream. The client should reconnect and resend with the same keys."""
 
 
 async def proxy_to_cluster(call: Call, protocol: str, frame_bytes_max: int) -> web.StreamResponse:
-    """Carry frames both ways until one side ends."""
+    """Copy frames in both directions until one side closes."""
     far = await _connect(call, protocol, frame_bytes_max)
     near = web.WebSocketResponse(protocols=(protocol,), heartbeat=PING_S, max_msg_size=frame_bytes_max, compress=False)
     try:
@@ -62,10 +62,10 @@ async def _connect(call: Call, protocol: str, frame_bytes_max: int) -> aiohttp.C
                 return far
         except aiohttp.WSServerHandshakeError as error:
             if error.status in (401, 403):
-                raise Problem("forbidden", "the cluster refuses this credential") from None
+                raise Problem("forbidden", "the cluster rejected this credential") from None
         except (aiohttp.ClientError, OSError, TimeoutError):
             continue
-    raise Problem("no_leader", "no node of the cluster takes a stream now")
+    raise Problem("no_leader", "no voter accepted a stream connection")
 
 
 async def _carry(source: Any, sink: Any, acknowledged: AcknowledgedIndex | None = None) -> None:

@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.api.server import rfc3339, strictjson
+from ringraft.state import view
 from tests.api.fake_node import Asker, FakeNode, one_node
 from tests.breadth import examples
 
@@ -134,7 +135,7 @@ def test_times_are_read_as_the_rfc_has_them(text: str, ms: int | None) -> None:
 
 @given(st.integers(-62_167_219_200_000, 253_402_300_799_999))
 def test_times_go_to_text_and_back(ms: int) -> None:
-    assert rfc3339.wall_ms(rfc3339.text(ms)) == ms
+    assert rfc3339.wall_ms(view.rfc3339(ms)) == ms
 
 
 ANY_MSGPACK = st.recursive(
