@@ -256,7 +256,7 @@ def test_the_largest_tournament_fits_into_its_items() -> None:
 
 def test_nobody_is_named_twice() -> None:
     (fault,) = Checker(tournament.BODY).faults({"agents": ["random", "mcts-4", "random"]})
-    assert fault[:2] == ("/agents/2", "'random' is there already")
+    assert fault[:2] == ("/agents/2", "'random' is a duplicate")
     (fault,) = Checker(gauntlet.BODY).faults({"board_type": "hex5", "candidate": MODEL, "opponents": [MODEL, MODEL]})
     assert fault.pointer == "/opponents/1"
 

@@ -166,7 +166,7 @@ def test_maedn_takes_its_players_from_the_item() -> None:
     ("config", "message"),
     [
         ({}, "is missing"),
-        ({"board_type": "hex8", "num_games": 5001}, "is 5001, allowed are 1 to 5000"),
+        ({"board_type": "hex8", "num_games": 5001}, "is 5001, expected 1 to 5000"),
         ({"board_type": "hex8", "num_game": 1}, "did you mean 'num_games'"),
         ({"board_type": "hex8", "seed": "7"}, "must be an integer"),
     ],

@@ -104,7 +104,7 @@ async def test_real_items_are_run(client: Client, tmp_path: Path) -> None:
         assert [entry["outcome"] for entry in played["history"]] == ["completed"]
         refused = await finished(client, "bad")
         assert (refused["state"], refused["attempt"]) == ("FAILED", 1)
-        assert "'games' is not known here; did you mean 'num_games'?" in str(refused["error"])
+        assert "'games' is not a known field; did you mean 'num_games'?" in str(refused["error"])
         crashed = await finished(client, "crash")
         assert "OSError: no space" in str(crashed["error"])
         assert worker.log_path("crash") is not None

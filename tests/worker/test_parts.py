@@ -63,7 +63,7 @@ def test_control_characters_reach_no_log_line() -> None:
         ({"command": ["no-such-program-here"]}, "there is no program 'no-such-program-here'"),
         ({"command": ["true"], "environment": {"A=1": ""}}, "'A=1' is empty or has = or NUL in it"),
         ({"entry_point": "os.system"}, "not of the form module:function"),
-        ({"command": ["true"], "shell": True}, "'shell' is not known here"),
+        ({"command": ["true"], "shell": True}, "'shell' is not a known field"),
         ({"command": ["true"], "arguments": {"n": {"type": "int"}}}, "none of string, integer"),
     ],
 )

@@ -136,8 +136,8 @@ async def test_arguments_that_do_not_fit_fail_the_item_for_good_before_it_starts
     await until(lambda: cluster.state("bad") == "FAILED")
     (report,) = cluster.reports["fail"]
     assert report["retryable"] is False
-    assert "/config/n: is 0, allowed are 1 to" in report["error"]
-    assert "'moed' is not known here; did you mean 'mode'?" in report["error"]
+    assert "/config/n: is 0, expected 1 to" in report["error"]
+    assert "'moed' is not a known field; did you mean 'mode'?" in report["error"]
     assert "/work/start" not in cluster.paths()
 
 

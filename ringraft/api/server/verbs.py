@@ -13,8 +13,7 @@ from typing import Any, Protocol
 
 import msgpack
 
-from ringraft.api.server import game_catalog, item_warnings, rfc3339, run_items, strictjson
-from ringraft.api.server import game_catalog, item_warnings, strictjson
+from ringraft.api.server import game_catalog, item_warnings, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.auth.principals import Principal, Role

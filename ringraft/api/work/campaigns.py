@@ -40,8 +40,7 @@ from ringraft.state.records import ACTIVE, CampaignOrder, CampaignRecord, TallyR
 from ringraft.state.scheduling.campaigns import idle_because, shape_of
 from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
-from ringraft.state.view import requirements_view, seconds, unpacked
-from ringraft.state.view import rfc3339, seconds, unpacked
+from ringraft.state.view import requirements_view, rfc3339, seconds, unpacked
 from ringraft.training.boards import players_of
 from ringraft.training.stages import STAGES
 from ringraft.training.verdict import Sprt, Tally

@@ -232,7 +232,7 @@ def test_an_allowance_comes_back_with_time_and_remembers_few() -> None:
     now_s = 100.0
     for number in range(PRINCIPALS_MAX):
         rate_limiter.take(Principal(str(number), Role.READER))
-    with pytest.raises(Problem, match="callers are busy"):
+    with pytest.raises(Problem, match="callers are active"):
         rate_limiter.take(Principal("one more", Role.READER))
     now_s = 101.0
     assert taken("one more") == 16

@@ -120,7 +120,7 @@ async def test_who_waits_too_long_is_told_and_who_gives_up_leaves_no_trace():
     late = crowd.ask("loud", end_s=asyncio.get_running_loop().time())
     gone = crowd.ask("loud")
     await turn_over()
-    with pytest.raises(Problem, match="loud asks for more than its turns at this node"):
+    with pytest.raises(Problem, match="loud exceeds its share of this node"):
         await late
     gone.cancel()
     await crowd.all_gone(quiet, *held, gone)

@@ -276,7 +276,7 @@ def test_a_hop_for_administrators_is_good_while_it_is_fresh() -> None:
             fresh.take(signature)
     for number in range(NONCES_MAX):
         fresh.take(replace(signature, at_s=now_s, nonce=str(number)))
-    with pytest.raises(Problem, match="lately"):
+    with pytest.raises(Problem, match="recently forwarded"):
         fresh.take(replace(signature, at_s=now_s))
 
 

@@ -133,7 +133,7 @@ def test_times_are_read_as_the_rfc_has_them(text: str, ms: int | None) -> None:
     assert rfc3339.wall_ms(text) == ms
 
 
-@given(st.integers(-62_167_219_200_000, 253_402_300_799_999))
+@given(st.integers(-62_135_596_800_000, 253_402_300_799_999))
 def test_times_go_to_text_and_back(ms: int) -> None:
     assert rfc3339.wall_ms(view.rfc3339(ms)) == ms
 

@@ -122,7 +122,7 @@ async def test_a_plan_is_told_its_game(cluster, ask, tmp_path):
         ("loop", {"board_type": "go", "params": {"size": 9}}, "go has no parameter 'size'"),
         ("loop", {"board_type": "mine", "model": "best.pt"}, "'best.pt' is not a file's whole SHA-256"),
         ("gauntlet", {"board_type": "mine", "candidate": "gredy"}, "did you mean 'greedy'"),
-        ("tournament", {"board_type": "mine", "agents": ["greedy", "mcts-16"]}, "'mcts-16' is no agent of mine"),
+        ("tournament", {"board_type": "mine", "agents": ["greedy", "mcts-16"]}, "'mcts-16' is not an agent of mine"),
         ("cmaes", {"board_type": "mine"}, "game mine has no tune stage"),
         ("cmaes", {"mean": [1, 2]}, "has 8 weights"),
     ],

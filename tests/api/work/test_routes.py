@@ -490,7 +490,7 @@ async def test_the_limits_that_the_log_comes_to_say_hold_without_a_restart(node:
 
         async def refused() -> bool:
             status, body, _ = await asker.post("/work/claim", claim)
-            return status == 422 and "allowed are 1 to 10" in body["detail"]
+            return status == 422 and "expected 1 to 10" in body["detail"]
 
         async with asyncio.timeout(5):
             while not await refused():
