@@ -27,7 +27,7 @@ from ringraft.consensus.base import Consensus
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.table import Report
 from ringraft.membership.wire import BadHeartbeat
-from ringraft.node.membership import Surroundings, build_detection, build_membership
+from ringraft.node.membership import MembershipContext, build_detection, build_membership
 from ringraft.node.process import leave
 from ringraft.reach.book import Book
 from ringraft.settings.choices import MembershipMode
@@ -69,7 +69,7 @@ class Bare:
         self.incarnation = asked.incarnation
         first = next(iter(asked.voters.items()), (None, ""))
         status = SimpleNamespace(status=lambda: SimpleNamespace(applied_index=0))
-        at = Surroundings(
+        at = MembershipContext(
             settings=load_settings(values, env={}),
             own=Report(
                 asked.node_id,
@@ -151,7 +151,7 @@ async def run(asked: Asked) -> bool:
         await bare.membership.stop()
         await bare.detection.stop(graceful=True)
         await runner.cleanup()
-        return bare.detection.has_swum
+        return bare.detection.has_run_swim
 
 
 def main() -> None:

@@ -24,7 +24,7 @@ import psutil
 
 from ringraft.config import load_settings
 from ringraft.node.app import Node
-from ringraft.node.process import end_on_signals, say_ready
+from ringraft.node.process import end_on_signals, print_ready
 from ringraft.telemetry.process_log import begin_logging
 
 PERIOD_S = 0.001
@@ -144,7 +144,7 @@ async def run(options: argparse.Namespace) -> int:
     end_on_signals(node.request_shutdown)
     loop.add_signal_handler(signal.SIGUSR1, probe.report)
     loop.add_signal_handler(signal.SIGUSR2, probe.collect_all)
-    say_ready(node.identity.node_id, node.url)
+    print_ready(node.identity.node_id, node.url)
     code = await node.run_until_ended()
     task.cancel()
     return code

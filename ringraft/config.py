@@ -198,8 +198,8 @@ def _from_defaults(given: Sequence[_Given]) -> Iterator[_Given]:
     profiles = content.pop("profiles")
     for key, raw in settings_document(content).values.items():
         yield _Given(key, raw, "default", DEFAULT_RANK)
-    said = [g for g in sorted(given, key=lambda g: g.rank) if g.key == "membership.profile"]
-    profile = str(said[-1].raw).strip().lower() if said else "lan"
+    stated = [g for g in sorted(given, key=lambda g: g.rank) if g.key == "membership.profile"]
+    profile = str(stated[-1].raw).strip().lower() if stated else "lan"
     for key, raw in settings_document(profiles.get("legacy" if profile == "seed" else profile)).values.items():
         yield _Given(key, raw, f"profile {profile}", PROFILE_RANK)
 
@@ -210,7 +210,7 @@ def _from_files(paths: Sequence[Path], values: Values) -> Iterator[_Given]:
         values.faults.extend(document.faults)
         values.warnings.extend(document.warnings)
         for name in document.unread:
-            values.doubt(name)
+            values.mark_uncertain(name)
         for key, raw in document.values.items():
             yield _Given(key, raw, f"file {path}", FILE_RANK)
 
@@ -259,27 +259,27 @@ def _from_environment(environ: Mapping[str, str], values: Values) -> Iterator[_G
             if near is not None:
                 hint = f" (did you mean {ENV_PREFIX}{near}?)"
             values.faults.append(f"unknown setting {name} in the environment{hint}")
-            _doubt_meant(key, values)
+            _mark_intended_uncertain(key, values)
 
 
 def _take(given: _Given, values: Values) -> None:
     if given.key not in setting_types():
         values.faults.append(f"unknown setting {given.key} ({given.origin}){nearest(given.key, setting_types())}")
-        _doubt_meant(given.key, values)
+        _mark_intended_uncertain(given.key, values)
         return
     try:
         value = convert(given.key, given.raw, text=given.is_text)
     except Fault as fault:
         values.faults.append(f"{given.key} {fault} ({given.origin})")
-        values.doubt(given.key)
+        values.mark_uncertain(given.key)
         return
     values.put(given.key, value, given.origin, given.rank)
 
 
-def _doubt_meant(name: str, values: Values) -> None:
+def _mark_intended_uncertain(name: str, values: Values) -> None:
     """After a misspelled name, mark the setting that was probably meant as uncertain."""
     if meant := closest(name, setting_types()):
-        values.doubt(meant)
+        values.mark_uncertain(meant)
 
 
 def _build(values: Values) -> Settings:

@@ -12,7 +12,7 @@ from bench.week.bound import Bound
 from bench.week.plan import DAY_S, Config, Job, Machine, Week
 from bench.week.scheduler import Grant
 from ringraft.archive.results import Results
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.config import load_settings
 from ringraft.consensus.base import Consensus
 from ringraft.duties.populator import Populator
@@ -42,7 +42,7 @@ class Ours:
         settings = load_settings(env={})
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.bound = Bound(self.machine.tables)
-        self._clock = TurnableClock()
+        self._clock = ManualClock()
         self._kinds: dict[str, Job] = {}
         self._game_s = {config.name: config.game_s for config in week.configs}
         self._incarnations: dict[str, int] = {}
@@ -138,7 +138,7 @@ class Ours:
 class _Rated:
     """Ratings of each config: its first model, and one that is better by what the config gains in a day."""
 
-    def __init__(self, configs: Sequence[Config], clock: TurnableClock) -> None:
+    def __init__(self, configs: Sequence[Config], clock: ManualClock) -> None:
         self._configs = {config.name: config for config in configs}
         self._clock = clock
 

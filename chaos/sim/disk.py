@@ -19,7 +19,7 @@ from typing import Protocol
 
 from chaos.sim.died import Died
 from chaos.sim.loop import NodeLoop
-from ringraft.base.failpoints import step_of
+from ringraft.consensus.storage.failpoints import step_of
 
 SECTOR = 512
 TORN = 0.15

@@ -438,7 +438,7 @@ class Process:
 
     async def stop(self) -> None:
         """End in order, handing nothing over."""
-        self.replica.release_parked()
+        self.replica.release_waiting_claims()
         await self.consensus.stop()
 
     async def _follow_leadership(self) -> None:
@@ -448,12 +448,12 @@ class Process:
             world.role_changed(self)
             self.door.leadership_changed()
             if leadership.leader_id != self.node_id:
-                self.replica.release_parked()
+                self.replica.release_waiting_claims()
 
     async def _sweep(self) -> None:
         while True:
             await asyncio.sleep(SWEEP_S)
-            self.replica.sweep_parked()
+            self.replica.sweep_waiting_claims()
 
     def _failed(self, error: BaseException) -> None:
         self.machine.world.process_failed(self, error)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ringraft.base.failpoints import LOG_STEPS
+from ringraft.consensus.storage.failpoints import LOG_STEPS
 
 WARM_UP_S = 2.0
 """No faults before the first leader."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 from ringraft.state.model import FINAL
 
 log = logging.getLogger(__name__)
@@ -52,13 +52,13 @@ class Record(Protocol):
     def is_final(self) -> bool: ...
 
 
-class Shelf(Protocol):
+class ArchiveWriter(Protocol):
     """The part of ``Archive`` that the backlog writes to."""
 
     archived_index: int
     is_lacking: bool
 
-    async def store(self, items: Sequence[Sealed], reopened: Sequence[str], through: int) -> None: ...
+    async def store(self, items: Sequence[ArchiveRow], reopened: Sequence[str], through: int) -> None: ...
 
 
 class Backlog:
@@ -66,15 +66,15 @@ class Backlog:
 
     def __init__(
         self,
-        shelf: Shelf,
+        archive: ArchiveWriter,
         *,
         state: Callable[[], Items],
         find: Callable[[str], Record | None],
-        seal: Callable[[Any], Sealed],
+        seal: Callable[[Any], ArchiveRow],
         pending_max: int = PENDING_MAX,
     ) -> None:
         """``find`` returns an item's current record, and ``seal`` converts a record to a row."""
-        self._shelf = shelf
+        self._archive = archive
         self._state = state
         self._find = find
         self._seal = seal
@@ -105,14 +105,14 @@ class Backlog:
         """A snapshot at ``index`` replaced the state. It may contain finished items that the archive lacks."""
         self._pending.clear()
         # Items may have finished and been retired between the archived index and the snapshot.
-        is_ahead = index > self._shelf.archived_index
-        self._shelf.is_lacking = self._shelf.is_lacking or is_ahead
+        is_ahead = index > self._archive.archived_index
+        self._archive.is_lacking = self._archive.is_lacking or is_ahead
         self._scan = _Scan() if is_ahead else None
         self._work.set()
 
     def _note(self, index: int, work_id: str) -> None:
         # Replaying the log after a restart reports items that are archived already.
-        if index <= self._shelf.archived_index:
+        if index <= self._archive.archived_index:
             return
         if len(self._pending) >= self._pending_max:
             log.warning("archive backlog overflowed; rescanning action=archive_rescan pending=%d", len(self._pending))
@@ -164,8 +164,8 @@ class Backlog:
         scan = self._scan
         page, scan_next = scan.page(state) if scan is not None else ([], scan)
         final += [self._seal(record) for record in page]
-        through = self._through(len(batch), state.index) if scan_next is None else self._shelf.archived_index
-        await self._shelf.store(final, reopened, through)
+        through = self._through(len(batch), state.index) if scan_next is None else self._archive.archived_index
+        await self._archive.store(final, reopened, through)
         # A rescan that began during the write has cleared the queue and replaced the scan.
         if self._scan is scan:
             self._scan = scan_next
@@ -178,7 +178,7 @@ class Backlog:
     def _through(self, taken: int, index: int) -> int:
         """Return the log index that is fully archived once the first ``taken`` queued items are stored."""
         reached = self._pending[taken][0] - 1 if taken < len(self._pending) else index
-        return max(self._shelf.archived_index, reached)
+        return max(self._archive.archived_index, reached)
 
 
 class _Scan:

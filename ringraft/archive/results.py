@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Final
 
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive, parse_cursor
 from ringraft.training.ladder import Ladder
 from ringraft.training.ratings import ANCHORS, Rating, Result, ratings
@@ -64,7 +64,7 @@ class Bucket:
 
 
 class ResultTable:
-    """Maintains the result tables inside the archive's transactions (``archive.store.Beside``)."""
+    """Maintains the result tables inside the archive's transactions (``archive.store.DerivedTables``)."""
 
     def __init__(self, unseal: Callable[[bytes], dict[str, Any]]) -> None:
         self._unseal = unseal
@@ -95,9 +95,9 @@ class ResultTable:
             if not rows:
                 return
             after = rows[-1][0]
-            self.stored(connection, [Sealed(*row[1:]) for row in rows])
+            self.stored(connection, [ArchiveRow(*row[1:]) for row in rows])
 
-    def stored(self, connection: sqlite3.Connection, rows: Sequence[Sealed]) -> None:
+    def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         found = [
             result_of(self._unseal(row.body), row.finished_wall_ms)
             for row in rows
@@ -160,8 +160,8 @@ def _hash(body: bytes) -> int:
 
 def digest_of(buckets: Mapping[int, Bucket]) -> str:
     """Return one hash of all results. It is equal on nodes that hold the same results."""
-    told = "".join(f"{number}:{each.digest}\n" for number, each in sorted(buckets.items()) if each.count)
-    return hashlib.sha256(told.encode()).hexdigest()
+    text = "".join(f"{number}:{each.digest}\n" for number, each in sorted(buckets.items()) if each.count)
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 class Results:
@@ -284,7 +284,9 @@ class Results:
             if self._anchors.get(config) != anchors:
                 self._ladders.pop(config, None)
             is_ladder = int(config[-2]) > 2
-            found = await (self._climb(config, version[1], anchors) if is_ladder else self._rate(config, anchors))
+            found = await (
+                self._update_ladder(config, version[1], anchors) if is_ladder else self._rate(config, anchors)
+            )
             if len(self._known) >= CONFIGS_KEPT and config not in self._known:
                 forgotten = next(iter(self._known))
                 del self._known[forgotten], self._anchors[forgotten]
@@ -296,7 +298,7 @@ class Results:
         pairs = await self._archive.read(lambda connection: _pairs(connection, config))
         return await asyncio.get_running_loop().run_in_executor(self._thread, ratings, pairs, anchors)
 
-    async def _climb(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
+    async def _update_ladder(self, config: str, replaced: int, anchors: Mapping[str, float]) -> list[Rating]:
         """Update multiplayer ratings with the new matches. Start over if an older match has arrived since."""
         # A partly updated ladder is invalid, so it returns to the cache only when it is complete.
         of_count, ladder = self._ladders.pop(config, (replaced, Ladder(config, int(config[-2]), anchors)))

@@ -12,7 +12,7 @@ from ringraft.state import snapshot, view
 from ringraft.state.records import Item
 
 
-class Sealed(NamedTuple):
+class ArchiveRow(NamedTuple):
     """One row of the archive."""
 
     key: str
@@ -26,12 +26,12 @@ class Sealed(NamedTuple):
     body: bytes
 
 
-def seal(item: Item, body: bytes) -> Sealed:
+def seal(item: Item, body: bytes) -> ArchiveRow:
     """Build the row of a finished item. ``body`` is the item as the state machine packs it."""
     new, end, grant = item.spec.new, item.end, item.grant
     assert end is not None, f"{item.spec.work_id} is not final"
     node_id = None if grant is None else grant.node_id
-    return Sealed(item.spec.id, item.state, new.work_type, new.group, node_id, end.wall_ms, body)
+    return ArchiveRow(item.spec.id, item.state, new.work_type, new.group, node_id, end.wall_ms, body)
 
 
 def unseal(body: bytes) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 
 T = TypeVar("T")
 
@@ -89,14 +89,14 @@ class BadCursor(Exception):
     """The cursor was not returned by ``history``."""
 
 
-class Beside(Protocol):
+class DerivedTables(Protocol):
     """Tables in the same database that are derived from archived items. Called on the archive's thread."""
 
     def opened(self, connection: sqlite3.Connection) -> None:
         """Create or migrate the tables. This may read the whole archive."""
         ...
 
-    def stored(self, connection: sqlite3.Connection, rows: Sequence[Sealed]) -> None:
+    def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         """Process rows that were inserted in the open transaction."""
         ...
 
@@ -104,11 +104,13 @@ class Beside(Protocol):
 class Archive:
     """Finished items by id and by finish time. The archive has no size limit, because it is the record of all work."""
 
-    def __init__(self, path: Path, *, unseal: Callable[[bytes], dict[str, Any]], beside: Sequence[Beside] = ()) -> None:
+    def __init__(
+        self, path: Path, *, unseal: Callable[[bytes], dict[str, Any]], derived: Sequence[DerivedTables] = ()
+    ) -> None:
         """``unseal`` renders the body of a row."""
         self._path = path
         self._unseal = unseal
-        self._beside = beside
+        self._derived = derived
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="ringraft-archive")
         self._connection: sqlite3.Connection | None = None
         self._reads = 0
@@ -132,7 +134,7 @@ class Archive:
         await self._on_thread(self._close)
         self._thread.shutdown(wait=True)
 
-    async def store(self, items: Sequence[Sealed], reopened: Sequence[str], through: int) -> None:
+    async def store(self, items: Sequence[ArchiveRow], reopened: Sequence[str], through: int) -> None:
         """Insert finished items, delete retried ones and advance ``archived_index``, in one transaction.
 
         Raises sqlite3.Error, in which case nothing is stored.
@@ -172,15 +174,15 @@ class Archive:
         """Return the newest rowid, for use with ``page``. Raises ArchiveBusy."""
         return await self.read(_newest_row)
 
-    async def page(self, after: int, upto: int, limit: int) -> tuple[list[Sealed], int]:
+    async def page(self, after: int, upto: int, limit: int) -> tuple[list[ArchiveRow], int]:
         """Return rows with ``after < rowid <= upto``, and the last rowid returned. Raises ArchiveBusy."""
         return await self.read(lambda connection: _page(connection, after, upto, limit))
 
-    async def page_of_bytes(self, after: int, limit: int, bytes_max: int) -> tuple[list[Sealed], int]:
+    async def page_of_bytes(self, after: int, limit: int, bytes_max: int) -> tuple[list[ArchiveRow], int]:
         """Like ``page``, but stop after the row that takes the total size over ``bytes_max``. Raises ArchiveBusy."""
         return await self.read(lambda connection: _page_of_bytes(connection, after, limit, bytes_max))
 
-    async def add(self, rows: Sequence[Sealed]) -> None:
+    async def add(self, rows: Sequence[ArchiveRow]) -> None:
         """Insert rows from another voter's archive. If an item finished twice, the later row wins.
 
         Raises ArchiveBusy, sqlite3.Error.
@@ -247,7 +249,7 @@ class Archive:
             connection.executescript(SCHEMA)
             connection.execute(f"PRAGMA user_version={SCHEMA_VERSION}")
             meta = dict(connection.execute("SELECT name, value FROM meta").fetchall())
-            for each in self._beside:
+            for each in self._derived:
                 each.opened(connection)
         except sqlite3.DatabaseError:
             connection.close()
@@ -260,7 +262,7 @@ class Archive:
             self._connection.close()
             self._connection = None
 
-    def _store(self, rows: Sequence[Sealed], keys: list[tuple[str]], meta: Iterable[tuple[str, int]]) -> None:
+    def _store(self, rows: Sequence[ArchiveRow], keys: list[tuple[str]], meta: Iterable[tuple[str, int]]) -> None:
         def change(connection: sqlite3.Connection) -> None:
             connection.executemany("DELETE FROM item WHERE key = ?", keys)
             whole = len(rows) - len(rows) % ROWS_AT_ONCE
@@ -268,15 +270,15 @@ class Archive:
                 values = list(chain.from_iterable(rows[start : start + ROWS_AT_ONCE]))
                 connection.execute(INSERT + ", ".join([ROW] * ROWS_AT_ONCE), values)
             connection.executemany(INSERT + ROW, rows[whole:])
-            for each in self._beside:
+            for each in self._derived:
                 each.stored(connection, rows)
             _set_meta(connection, meta)
 
         self._changed(change)
 
-    def _add(self, connection: sqlite3.Connection, rows: Sequence[Sealed]) -> None:
+    def _add(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         new = [row for row in rows if connection.execute(ADD, row).rowcount]
-        for each in self._beside:
+        for each in self._derived:
             each.stored(connection, new)
 
     def _changed(self, change: Callable[[sqlite3.Connection], T]) -> T:
@@ -291,7 +293,7 @@ class Archive:
         return done
 
 
-def fill(path: Path, rows: Iterable[Sealed]) -> int:
+def fill(path: Path, rows: Iterable[ArchiveRow]) -> int:
     """Create an archive for a node that has not started yet, and return the row count. Raises sqlite3.Error."""
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -314,20 +316,22 @@ def _newest_row(connection: sqlite3.Connection) -> int:
     return int(newest or 0)
 
 
-def _page(connection: sqlite3.Connection, after: int, upto: int, limit: int) -> tuple[list[Sealed], int]:
+def _page(connection: sqlite3.Connection, after: int, upto: int, limit: int) -> tuple[list[ArchiveRow], int]:
     rows = connection.execute(
         "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item "
         "WHERE rowid > ? AND rowid <= ? ORDER BY rowid LIMIT ?",
         (after, upto, limit),
     ).fetchall()
-    return [Sealed(*row[1:]) for row in rows], rows[-1][0] if rows else upto
+    return [ArchiveRow(*row[1:]) for row in rows], rows[-1][0] if rows else upto
 
 
-def _page_of_bytes(connection: sqlite3.Connection, after: int, limit: int, bytes_max: int) -> tuple[list[Sealed], int]:
+def _page_of_bytes(
+    connection: sqlite3.Connection, after: int, limit: int, bytes_max: int
+) -> tuple[list[ArchiveRow], int]:
     found, size, last = [], 0, after
     query = "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item WHERE rowid > ? "
     for row in connection.execute(query + "ORDER BY rowid LIMIT ?", (after, limit)):
-        found.append(Sealed(*row[1:]))
+        found.append(ArchiveRow(*row[1:]))
         last, size = row[0], size + len(row[-1])
         if size > bytes_max:
             break

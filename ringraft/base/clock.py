@@ -35,7 +35,7 @@ class SystemClock:
         return time.time_ns() // 1_000_000
 
 
-class TurnableClock:
+class ManualClock:
     """A clock for tests that moves only when it is advanced."""
 
     def __init__(self, *, monotonic_s: float = 0.0, wall_ms: int = 1_700_000_000_000) -> None:

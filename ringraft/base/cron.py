@@ -18,7 +18,7 @@ LAST_WALL_MS = 4_102_444_800_000
 """The year 2100. Later times count as never."""
 
 
-class BadTimes(ValueError):
+class InvalidSchedule(ValueError):
     """An invalid cron expression or time zone. ``pointer`` is the JSON pointer of the field."""
 
     def __init__(self, pointer: str, message: str) -> None:
@@ -55,11 +55,13 @@ def _cron(expression: str, start: datetime) -> CronSim:
         return CronSim(expression, start)
     except CronSimError as fault:
         message = f"{expression!r} is not a cron expression ({fault}); use five fields, such as '*/15 * * * *'"
-        raise BadTimes("/cron", message) from None
+        raise InvalidSchedule("/cron", message) from None
 
 
 def _zone(name: str) -> ZoneInfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
-        raise BadTimes("/time_zone", f"{name!r} is not a known time zone; use one like Europe/Berlin or UTC") from None
+        raise InvalidSchedule(
+            "/time_zone", f"{name!r} is not a known time zone; use one like Europe/Berlin or UTC"
+        ) from None

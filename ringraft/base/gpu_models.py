@@ -59,12 +59,12 @@ MIG_SLICES: Final = 7
 """Compute slices of a data-centre card."""
 WITH_PROCESSOR: Final = ("gh200", "gb200", "gb300")
 """A size in these names may be the processor's memory: ``GH200 480GB``."""
-KEPT_SHARE: Final = 0.15
+RESERVED_SHARE: Final = 0.15
 """Drivers, ECC and MIG reserve up to this share of the memory."""
 
 NVIDIA: Final = re.compile(r"nvidia|geforce|quadro|tesla", re.IGNORECASE)
 USUAL_SIZES_GB: Final = (2, 3, 4, 5, 6, 8, 10, 11, 12, 16, 20, 24, 32, 40, 48, 64, 72, 80, 96, 141, 144, 192, 288)
-USUAL_KEPT_SHARE: Final = 0.07
+USUAL_RESERVED_SHARE: Final = 0.07
 """An NVIDIA card that is not in the table counts as the next usual size if it is this close."""
 
 
@@ -95,11 +95,11 @@ def memory_gb(name: str) -> float | None:
 
 def sold_gb(name: str, found_gb: float) -> float:
     """Round the memory that the driver reports up to the nominal size: 80 for an H100 that reports 79.6."""
-    known, said_gb = card(name), memory_gb(name)
-    sizes = [*(() if said_gb is None else (said_gb,)), *(known.other_sizes_gb if known else ())]
-    near = [size for size in sizes if (1 - KEPT_SHARE) * size <= found_gb <= size]
+    known, named_gb = card(name), memory_gb(name)
+    sizes = [*(() if named_gb is None else (named_gb,)), *(known.other_sizes_gb if known else ())]
+    near = [size for size in sizes if (1 - RESERVED_SHARE) * size <= found_gb <= size]
     if not sizes and NVIDIA.search(name):
-        near = [size for size in USUAL_SIZES_GB if (1 - USUAL_KEPT_SHARE) * size <= found_gb <= size]
+        near = [size for size in USUAL_SIZES_GB if (1 - USUAL_RESERVED_SHARE) * size <= found_gb <= size]
     return min(near, default=found_gb)
 
 

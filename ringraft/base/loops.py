@@ -51,7 +51,7 @@ class LoopStats:
     """The last error. Cleared on recovery."""
     retry_at_s: float | None = None
 
-    def does_well(self) -> None:
+    def mark_recovered(self) -> None:
         self.failures, self.fault = 0, None
 
 
@@ -122,7 +122,7 @@ class Loops:
         """Clear the failures of a standing loop that has run for ``STEADY_S``."""
         if stats.every_s is None and stats.state == "running" and stats.last_started_s is not None:
             if self._clock.monotonic_s() - stats.last_started_s >= STEADY_S:
-                stats.does_well()
+                stats.mark_recovered()
         return stats
 
     def _begin(self, stats: LoopStats, body: Callable[[], Awaitable[None]]) -> None:
@@ -163,7 +163,7 @@ class Loops:
             stats.fault = f"took longer than {stats.deadline_s:g} s" if is_late else f"{type(fault).__name__}: {fault}"
             log.exception("loop failed action=loop_failed loop=%s vital=%s", stats.name, stats.vital)
             return fault
-        stats.does_well()
+        stats.mark_recovered()
         stats.runs += 1
         stats.last_duration_s = round(self._clock.monotonic_s() - started_s, 6)
         stats.longest_s = max(stats.longest_s, stats.last_duration_s)

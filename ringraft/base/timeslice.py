@@ -11,7 +11,7 @@ ROUNDS = 3
 """A task whose sleep has ended needs three iterations of the event loop: to see its timer, fire it and run."""
 
 
-async def others_first() -> None:
+async def yield_to_others() -> None:
     """Yield until every task that is due has run. A single ``sleep(0)`` is not enough for tasks that were sleeping."""
     for _ in range(ROUNDS):
         await asyncio.sleep(0)
@@ -22,5 +22,5 @@ async def in_slices(steps: Iterator[None], clock: Clock, slice_ms: float) -> Non
     until_s = clock.monotonic_s() + slice_ms / 1000
     for _ in steps:
         if clock.monotonic_s() >= until_s:
-            await others_first()
+            await yield_to_others()
             until_s = clock.monotonic_s() + slice_ms / 1000

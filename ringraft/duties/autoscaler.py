@@ -90,7 +90,7 @@ class Peak:
         return self._falling[0][1] if now_s - self._since_s >= idle_s else None
 
 
-class Scaler:
+class Autoscaler:
     """Runs on every voter, and acts only on the leader."""
 
     def __init__(
@@ -127,7 +127,7 @@ class Scaler:
         """The workers that were up in the last round."""
         self._is_full = False
         """True after logging that demand exceeds ``workers_max``."""
-        self._told_s: dict[str, float] = {}
+        self._removal_requested_s: dict[str, float] = {}
         """Time at which the program was asked to remove a node, by lower-case node id."""
         self.last: Mapping[str, Wanted] = {}
         """Demand by GPU model in the last round. Empty unless this node is the leader."""
@@ -140,7 +140,7 @@ class Scaler:
         """Run one round, which adds or drains workers at most once. Raises the errors of ``run_program``."""
         if not self._leads():
             self.last, self._acted_s = {}, None
-            self._peaks, self._asked_s, self._told_s = {}, {}, {}
+            self._peaks, self._asked_s, self._removal_requested_s = {}, {}, {}
             self._coming_s.clear()
             return
         settings, now_s = self._settings, self._clock.monotonic_s()
@@ -161,7 +161,7 @@ class Scaler:
         if not settings.command:
             return
         await self._finish_removals(now_s)
-        await self._take_back()
+        await self._undrain_needed()
         # Leadership may have changed while the program ran.
         if self._leads() and now_s - self._acted_s >= settings.cooldown_s and not await self._add(now_s):
             await self._drain(now_s)
@@ -181,7 +181,7 @@ class Scaler:
 
     # Scaling up.
 
-    async def _take_back(self) -> None:
+    async def _undrain_needed(self) -> None:
         """Undrain nodes that are needed again. Only busy nodes qualify: the program may be removing the idle ones."""
         tables = self._replica.machine.tables
         lacking = {name: one.workers - one.there for name, one in self.last.items()}
@@ -193,7 +193,7 @@ class Scaler:
             if lacking.get(gpu, 0) > 0:
                 lacking[gpu] -= 1
                 log.info("a draining worker is needed again action=scale_take_back node=%s gpu=%s", node.node_id, gpu)
-                await self._say(UndrainNode(node.node_id))
+                await self._propose(UndrainNode(node.node_id))
 
     async def _add(self, now_s: float) -> bool:
         """Request more workers of one GPU model. Return True if a request was made."""
@@ -226,7 +226,7 @@ class Scaler:
     async def _ask_for(self, count: int, gpu: str, now_s: float) -> None:
         self._coming_s.extend([now_s] * count)
         try:
-            await self._tell("add", str(count), gpu)
+            await self._call_program("add", str(count), gpu)
         except (ProgramFailed, OSError):
             for _ in range(count):
                 self._coming_s.pop()
@@ -241,7 +241,9 @@ class Scaler:
         for name, one in self.last.items():
             highest = self._peaks[name].highest(now_s, settings.idle_s)
             spare = 0 if highest is None else min(left, one.there - highest)
-            able = [node for node in self._workers() if self._may_go(node) and gpu_of(node.capabilities)[0] == name]
+            able = [
+                node for node in self._workers() if self._is_removable(node) and gpu_of(node.capabilities)[0] == name
+            ]
             able.sort(key=lambda node: (len(leases.get(node.node_id.lower(), ())), node.node_id))
             for node in able[: max(0, spare)]:
                 log.info(
@@ -249,9 +251,9 @@ class Scaler:
                     node.node_id, name, one.workers, one.there, settings.dry_run,
                 )  # fmt: skip
                 left, self._acted_s = left - 1, now_s
-                await self._say(DrainNode(node.node_id, BY))
+                await self._propose(DrainNode(node.node_id, BY))
 
-    def _may_go(self, node: NodeRecord) -> bool:
+    def _is_removable(self, node: NodeRecord) -> bool:
         """Return True if the node has the scaling label, is not a voter and is not drained already."""
         tables, labels = self._replica.machine.tables, unpack_map(node.capabilities).get("labels") or {}
         is_free = not is_drained(tables, node.node_id) and node.node_id.lower() not in tables.voters
@@ -260,32 +262,36 @@ class Scaler:
     async def _finish_removals(self, now_s: float) -> None:
         """Ask the program to remove the drained nodes that hold no more leases."""
         tables, ready = self._replica.machine.tables, []
-        self._told_s = {name: told_s for name, told_s in self._told_s.items() if name in tables.drained}
+        self._removal_requested_s = {
+            name: requested_s for name, requested_s in self._removal_requested_s.items() if name in tables.drained
+        }
         for name, record in list(tables.drained.items()):
             if record.by != BY or name in tables.indexes.leases:
                 continue
-            told_s, node = self._told_s.get(name), tables.nodes.get(name)
-            if told_s is None or (now_s - told_s >= self._settings.cooldown_s and node is not None and node.is_up):
+            requested_s, node = self._removal_requested_s.get(name), tables.nodes.get(name)
+            if requested_s is None or (
+                now_s - requested_s >= self._settings.cooldown_s and node is not None and node.is_up
+            ):
                 ready.append(record.node_id)
             elif node is None or not node.is_up:
                 # The node is gone. Undrain its id, so that a new machine with that name gets work.
-                await self._say(UndrainNode(record.node_id))
+                await self._propose(UndrainNode(record.node_id))
         if ready:
             log.info("removing workers action=scale_remove nodes=%s", ",".join(ready))
             if not self._settings.dry_run:
-                await self._tell("remove", *ready)
-            self._told_s.update((node_id.lower(), now_s) for node_id in ready)
+                await self._call_program("remove", *ready)
+            self._removal_requested_s.update((node_id.lower(), now_s) for node_id in ready)
 
     # Shared by both directions.
 
     def _workers(self) -> list[NodeRecord]:
         return [node for node in self._replica.machine.tables.nodes.values() if node.is_worker and node.is_up]
 
-    async def _tell(self, *words: str) -> None:
+    async def _call_program(self, *words: str) -> None:
         assert self._settings.command is not None
         await self._run([*self._settings.command, *words])
 
-    async def _say(self, op: DrainNode | UndrainNode) -> None:
+    async def _propose(self, op: DrainNode | UndrainNode) -> None:
         """Propose the command. If that fails, the next round tries again."""
         if self._settings.dry_run:
             return

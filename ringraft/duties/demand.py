@@ -145,8 +145,8 @@ class GpuClass:
             self.due += count
 
     def wanted(self) -> Wanted:
-        beside = self.kept + _whole(self.late / self.at_once)
-        return Wanted(max(beside, _whole((self.late + self.due) / self.at_once)), self.there)
+        derived = self.kept + _whole(self.late / self.at_once)
+        return Wanted(max(derived, _whole((self.late + self.due) / self.at_once)), self.there)
 
 
 @dataclass(frozen=True, slots=True)

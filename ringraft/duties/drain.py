@@ -17,7 +17,7 @@ ROUND_S = 1.0
 TRANSFER_S = 2.0
 
 
-class Rest:
+class DrainTransfer:
     """Keeps trying to transfer leadership while this node is drained."""
 
     def __init__(self, node_id: str, is_drained: Callable[[str], bool], consensus: Consensus) -> None:
@@ -38,10 +38,10 @@ class Rest:
         """Run until cancelled."""
         while True:
             await self._drained.wait()
-            await self.hand_on()
+            await self.transfer_leadership()
             await asyncio.sleep(ROUND_S)
 
-    async def hand_on(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Transfer leadership to a voter that is connected and not drained, if there is one."""
         status = self._consensus.status()
         others = [one for one in status.voters if one.node_id != self._node_id and one.connected]

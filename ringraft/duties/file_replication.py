@@ -33,7 +33,7 @@ LOOK_S: Final = 600.0
 """Interval between garbage collections."""
 DEADLINE_S: Final = 600.0
 """Timeout of one round. Scanning two million items takes a busy leader more than a minute."""
-TRAINERS_TOLD: Final = 2
+TRAINERS_MAX: Final = 2
 """Number of trainers that receive game files in advance. The second is a fallback in case the first is full."""
 TRAINING: Final = "training"
 
@@ -52,7 +52,7 @@ class StateHolder(Protocol):
     def machine(self) -> State: ...
 
 
-class Keeper:
+class FileReplicator:
     """Runs on every voter, and acts only on the leader."""
 
     def __init__(
@@ -73,8 +73,8 @@ class Keeper:
         self.leads = leads
         self.every_s = settings.sync_s
         self._catalog: Catalog | None = None
-        self._looked_s = clock.monotonic_s()
-        self._looked_seq = -1
+        self._collected_s = clock.monotonic_s()
+        self._collected_seq = -1
         """Sequence number of the newest item at the last garbage collection."""
         self._turn = asyncio.Lock()
         self.last = Plan()
@@ -103,19 +103,19 @@ class Keeper:
             self._catalog = None
             return
         if self.has_settled():
-            is_due = self._clock.monotonic_s() - self._looked_s >= LOOK_S
-            await self.carry_out(looks=is_due)
+            is_due = self._clock.monotonic_s() - self._collected_s >= LOOK_S
+            await self.carry_out(collect_garbage=is_due)
 
-    async def carry_out(self, *, looks: bool) -> Plan:
-        """Make a plan and queue its orders. With ``looks``, also collect garbage, which scans every item."""
+    async def carry_out(self, *, collect_garbage: bool) -> Plan:
+        """Make a plan and queue its orders. With ``collect_garbage``, also collect garbage, which scans every item."""
         async with self._turn:
             catalog, newest = self.catalog, self._replica.machine.tables.items.newest_seq
-            if looks:
+            if collect_garbage:
                 # Cancel older deletions first: they could remove a replica that the new plan counts on.
                 catalog.recall()
-            found = await self._plan(looks=looks)
-            if looks:
-                self._looked_s, self._looked_seq = self._clock.monotonic_s(), newest
+            found = await self._plan(collect_garbage=collect_garbage)
+            if collect_garbage:
+                self._collected_s, self._collected_seq = self._clock.monotonic_s(), newest
             # If the epoch ended meanwhile, these orders go to a discarded catalog and reach no node.
             catalog.order(found, self._clock.monotonic_s())
             self.last, self.last_s = found, self._clock.monotonic_s()
@@ -126,12 +126,12 @@ class Keeper:
     async def preview(self) -> Plan:
         """Return the plan, including deletions, without carrying it out."""
         async with self._turn:
-            return await self._plan(looks=True)
+            return await self._plan(collect_garbage=True)
 
-    async def _plan(self, *, looks: bool) -> Plan:
+    async def _plan(self, *, collect_garbage: bool) -> Plan:
         now_s, catalog = self._clock.monotonic_s(), self.catalog
-        kept = await self._kept() if looks else None
-        for node_id in [name for name, told in catalog.nodes.items() if now_s - told.at_s > AWAY_S]:
+        kept = await self._referenced() if collect_garbage else None
+        for node_id in [name for name, announced in catalog.nodes.items() if now_s - announced.at_s > AWAY_S]:
             catalog.forget(node_id)
         for _ in catalog.sweep():
             await asyncio.sleep(0)
@@ -147,7 +147,7 @@ class Keeper:
         found, self.by_copies = await asyncio.to_thread(make)
         return found
 
-    async def _kept(self, after_seq: int = -1) -> set[str] | None:
+    async def _referenced(self, after_seq: int = -1) -> set[str] | None:
         """Return the referenced files, or None if this node cannot confirm that its state is current.
 
         Items up to ``after_seq`` are skipped.
@@ -166,10 +166,10 @@ class Keeper:
     def has_settled(self) -> bool:
         """Return True if every live node has announced its files, or has had enough time to do so."""
         catalog = self.catalog
-        told = {name.lower() for name, each in catalog.nodes.items() if each.is_all}
+        announced = {name.lower() for name, each in catalog.nodes.items() if each.is_all}
         is_up = {name.lower() for name, member in self._members().items() if member.state is MemberState.ALIVE}
         waited_s = self._clock.monotonic_s() - catalog.begun_s
-        return is_up <= told or waited_s >= SETTLE_ROUNDS * self._settings.sync_s
+        return is_up <= announced or waited_s >= SETTLE_ROUNDS * self._settings.sync_s
 
     def sites(self) -> dict[str, Site]:
         """Return the nodes that have announced their files."""
@@ -179,12 +179,12 @@ class Keeper:
         return {
             name: Site(
                 name,
-                told.room_bytes,
+                announced.room_bytes,
                 is_voter=name.lower() in tables.voters,
                 is_trainer=name.lower() in trainers,
                 is_up=name.lower() in is_up,
             )
-            for name, told in self.catalog.nodes.items()
+            for name, announced in self.catalog.nodes.items()
         }
 
     def trainers(self) -> list[str]:
@@ -197,7 +197,7 @@ class Keeper:
         ]
         speed = speeds(tables, TRAINING)
         able.sort(key=lambda node: (-speed[node.node_id.lower()], -vram_gb(node), node.node_id))
-        return [node.node_id for node in able[:TRAINERS_TOLD]]
+        return [node.node_id for node in able[:TRAINERS_MAX]]
 
     def status(self) -> dict[str, Any]:
         """Return the replication status as of the last round."""
@@ -215,21 +215,21 @@ class Keeper:
             "nodes": [
                 {
                     "node_id": name,
-                    "files": len(told.files),
-                    "size_bytes": told.size_bytes,
-                    "room_bytes": told.room_bytes,
-                    "is_short": told.room_bytes < self._rules.spare_bytes,
+                    "files": len(announced.files),
+                    "size_bytes": announced.size_bytes,
+                    "room_bytes": announced.room_bytes,
+                    "is_short": announced.room_bytes < self._rules.spare_bytes,
                     "is_up": sites[name].is_up,
-                    "is_all": told.is_all,
+                    "is_all": announced.is_all,
                     "is_trainer": sites[name].is_trainer,
-                    "told_s": round(now_s - told.at_s, 3),
+                    "told_s": round(now_s - announced.at_s, 3),
                 }
-                for name, told in sorted(catalog.nodes.items())
+                for name, announced in sorted(catalog.nodes.items())
             ],
             "faults": list(reversed(catalog.faults)),
         }
 
-    def _may_go(self, removals: Sequence[Removal], kept: Set[str]) -> list[str]:
+    def _is_removable(self, removals: Sequence[Removal], kept: Set[str]) -> list[str]:
         """Filter a node's deletions to those that are still safe.
 
         An expired file must still be unreferenced. A surplus replica needs enough other replicas on live nodes.
@@ -246,17 +246,17 @@ class Keeper:
             )
         ]
 
-    async def take(self, said: Mapping[str, Any]) -> dict[str, Any]:
+    async def take(self, announcement: Mapping[str, Any]) -> dict[str, Any]:
         """Process a node's announcement and return its orders."""
         catalog, now_s = self.catalog, self._clock.monotonic_s()
-        is_voter = said["node_id"].lower() in self._replica.machine.tables.voters
-        is_known = catalog.take(said, now_s, is_voter=is_voter)
-        copies, removals = catalog.orders(said["node_id"], now_s) if is_known else ((), ())
+        is_voter = announcement["node_id"].lower() in self._replica.machine.tables.voters
+        is_known = catalog.take(announcement, now_s, is_voter=is_voter)
+        copies, removals = catalog.orders(announcement["node_id"], now_s) if is_known else ((), ())
         going: list[str] = []
         if removals:
             # A file may have been pinned, referenced or lost elsewhere since the deletions were planned.
-            kept = await self._kept(self._looked_seq)
-            going = [] if kept is None else self._may_go(removals, kept)
+            kept = await self._referenced(self._collected_seq)
+            going = [] if kept is None else self._is_removable(removals, kept)
         return {
             "catalog": catalog.catalog_id,
             "is_known": is_known,

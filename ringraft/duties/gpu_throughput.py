@@ -26,21 +26,21 @@ def speeds(tables: Tables, work_type: str) -> dict[str, float]:
     Measurements override estimates. Configs differ in cost, so each config's times are normalised by the estimated
     speeds of the workers that ran it. A worker that is the only one measured keeps its estimate.
     """
-    said = {name: _said(node) for name, node in tables.nodes.items() if node.is_worker}
+    estimated = {name: _estimated_speed(node) for name, node in tables.nodes.items() if node.is_worker}
     units: dict[str, dict[str, int]] = {}
     for name, record in tables.paces.items():
         for of_type, config, unit_us in record.paces:
-            if of_type == work_type and name in said:
+            if of_type == work_type and name in estimated:
                 units.setdefault(config, {})[name] = unit_us
     measured: dict[str, list[float]] = {}
     for took_us in units.values():
-        usual = geometric_mean(unit_us * said[name] for name, unit_us in took_us.items())
+        usual = geometric_mean(unit_us * estimated[name] for name, unit_us in took_us.items())
         for name, unit_us in took_us.items():
             measured.setdefault(name, []).append(usual / unit_us)
-    return {name: fmean(measured[name]) if name in measured else speed for name, speed in said.items()}
+    return {name: fmean(measured[name]) if name in measured else speed for name, speed in estimated.items()}
 
 
-def _said(node: NodeRecord) -> float:
+def _estimated_speed(node: NodeRecord) -> float:
     return sum(one.speed for gpu in _gpus(node) if (one := card(gpu["name"]))) or PROCESSORS_SPEED
 
 

@@ -78,7 +78,7 @@ class StateHolder(Protocol):
     def listen(self, listener: Any) -> None: ...
 
 
-class Verdicts(Protocol):
+class MembershipView(Protocol):
     """The part of the membership that the duties use."""
 
     def members(self) -> Mapping[str, Member]: ...
@@ -114,14 +114,14 @@ class Duties:
         node_id: str,
         replica: StateHolder,
         consensus: Consensus,
-        membership: Verdicts,
+        membership: MembershipView,
         limits: Limits,
         clock: Clock,
-        unsaid: Callable[[], Op | None] = lambda: None,
+        next_initial_command: Callable[[], Op | None] = lambda: None,
     ) -> None:
         """``limits`` are this node's settings, used if the log has none yet.
 
-        ``unsaid`` returns the next initial command that the log lacks, or None.
+        ``next_initial_command`` returns the next initial command that the log lacks, or None.
         """
         self._node_id = node_id
         self._replica = replica
@@ -129,7 +129,7 @@ class Duties:
         self._membership = membership
         self._limits = limits
         self._clock = clock
-        self._unsaid = unsaid
+        self._next_initial_command = next_initial_command
         self._is_leading = False
         self._rearm = asyncio.Event()
         self._verdicts_changed = asyncio.Event()
@@ -157,9 +157,9 @@ class Duties:
     async def _lead(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._configure(), name="duties-configure")
-            group.create_task(self._say_first(), name="duties-initialize")
+            group.create_task(self._initialize(), name="duties-initialize")
             group.create_task(self._tick(), name="duties-tick")
-            group.create_task(self._enter_verdicts(), name="duties-verdicts")
+            group.create_task(self._record_node_status(), name="duties-verdicts")
             group.create_task(self._follow_members(), name="duties-members")
 
     # Timers.
@@ -214,10 +214,10 @@ class Duties:
         if isinstance(outcome, Rejected):
             log.error("the limits were rejected action=configure_refused code=%s %s", outcome.code, outcome.detail)
 
-    async def _say_first(self) -> None:
+    async def _initialize(self) -> None:
         """Propose the initial commands that no earlier leader has written."""
         await self._catch_up()
-        while (op := self._unsaid()) is not None:
+        while (op := self._next_initial_command()) is not None:
             outcome = await self._propose(op)
             if isinstance(outcome, Rejected):
                 await asyncio.sleep(RETRY_S)
@@ -251,14 +251,14 @@ class Duties:
         async for _ in self._membership.watch():
             self._verdicts_changed.set()
 
-    async def _enter_verdicts(self) -> None:
+    async def _record_node_status(self) -> None:
         """Keep the node status in the log in line with the failure detector."""
         self._verdicts_changed.set()
         while True:
             await _wait(self._verdicts_changed, VERDICT_ROUND_S)
             self._verdicts_changed.clear()
             await self._catch_up()
-            differing = differing_verdicts(
+            differing = status_changes(
                 self._membership.members(),
                 self._replica.machine.nodes(),
                 unheard_are_down=self._membership.has_listened(),
@@ -283,7 +283,7 @@ class Duties:
         return None
 
 
-def differing_verdicts(
+def status_changes(
     members: Mapping[str, Member], nodes: Mapping[str, NodeRecord], *, unheard_are_down: bool
 ) -> list[NodeStatus]:
     """Return the status changes to propose.

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 PROPOSE_S: Final = 5.0
 DAY_S: Final = 86_400.0
-CURRICULUM_UNSAID: Final = 0.5
+CURRICULUM_DEFAULT: Final = 0.5
 POINTS_NOISE: Final = 20
 """A factor must change by more than this many thousandths to justify a log entry."""
 MILLION: Final = 1_000_000
@@ -103,9 +103,9 @@ class Populator:
         """
         pending, is_held = runnable_items(tables, ""), bool(tables.held)
         if is_held and pending <= self._settings.pending_low:
-            await self._say(HoldCampaigns(False, pending))
+            await self._propose(HoldCampaigns(False, pending))
         elif not is_held and pending >= self._settings.pending_high:
-            await self._say(HoldCampaigns(True, pending))
+            await self._propose(HoldCampaigns(True, pending))
 
     async def _rated(self, configs: Sequence[str]) -> dict[str, Rated]:
         """Return the ratings of each config that can be read now."""
@@ -124,7 +124,7 @@ class Populator:
         weighed = tuple(self._weighed(tables, config, ratings.get(config)) for config in configs)
         types = tuple(self._mix(tables, weighed).items()) if has_campaigns else ()
         if differs(tables, types, weighed):
-            await self._say(SetFactors(types, weighed))
+            await self._propose(SetFactors(types, weighed))
 
     def _weighed(
         self, tables: Tables, config: str, rated: Rated | None
@@ -135,7 +135,7 @@ class Populator:
         age_s = None if newest_ms is None else (self._clock.wall_ms() - newest_ms) / 1000
         found = factors.points(
             {
-                "curriculum": CURRICULUM_UNSAID if place is None else place.weight / 1000,
+                "curriculum": CURRICULUM_DEFAULT if place is None else place.weight / 1000,
                 "velocity": factors.velocity(None if rated is None else elo_a_day(*rated, self._clock.wall_ms())),
                 "freshness": factors.staleness(age_s),
                 "gpu": gpu_share(tables, config),
@@ -147,8 +147,8 @@ class Populator:
         settings, weights = self._settings, {config: weight for config, weight, _ in configs}
         loads: dict[str, float] = {}
         for work_type, class_key in dict.fromkeys(key[:2] for key in tables.classes):
-            said = tables.weights.get(("config", class_key))
-            weight = said.weight if said is not None else weights.get(class_key, WEIGHT_DEFAULT)
+            wanted = tables.weights.get(("config", class_key))
+            weight = wanted.weight if wanted is not None else weights.get(class_key, WEIGHT_DEFAULT)
             loads[work_type] = loads.get(work_type, 0) + weight / WEIGHT_DEFAULT
         shares = {
             "selfplay": settings.mix_selfplay,
@@ -160,7 +160,7 @@ class Populator:
     async def _stop(self, tables: Tables, ratings: Mapping[str, Rated]) -> None:
         for record in list(tables.campaigns.values()):
             if not record.has_ended and (why := self._met(tables, record, ratings.get(record.order.class_key))):
-                await self._say(EndCampaign(record.campaign_id, why, record.born))
+                await self._propose(EndCampaign(record.campaign_id, why, record.born))
 
     def _met(self, tables: Tables, record: CampaignRecord, rated: Rated | None) -> str:
         """Describe the stop rule that is met. Return an empty string if none is."""
@@ -177,7 +177,7 @@ class Populator:
                 return f"its best model is rated {best:.0f}, {order.target_elo} was wanted"
         return ""
 
-    async def _say(self, op: Op) -> None:
+    async def _propose(self, op: Op) -> None:
         """Propose the command. If that fails, the next round tries again."""
         try:
             outcome = await self._consensus.propose(Command(op), deadline_s=PROPOSE_S)
@@ -197,11 +197,11 @@ class Populator:
 def differs(tables: Tables, types: tuple[tuple[str, int], ...], configs: Factors) -> bool:
     """Return True if the weights changed, or a factor changed by more than ``POINTS_NOISE``."""
     known = {key: record for key, record in tables.factors.items() if key[0] != "curriculum"}
-    said: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
-    said |= {("config", name): (weight, points) for name, weight, points in configs}
-    if known.keys() != said.keys():
+    wanted: dict[tuple[str, str], tuple[int, Points]] = {("type", name): (weight, ()) for name, weight in types}
+    wanted |= {("config", name): (weight, points) for name, weight, points in configs}
+    if known.keys() != wanted.keys():
         return True
-    for key, (weight, points) in said.items():
+    for key, (weight, points) in wanted.items():
         before = dict(known[key].points)
         moved = max((abs(count - before.get(name, 0)) for name, count in points), default=0)
         if known[key].weight != weight or moved > POINTS_NOISE:

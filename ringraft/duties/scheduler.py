@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ringraft.base.clock import Clock
-from ringraft.base.cron import BadTimes, next_after
+from ringraft.base.cron import InvalidSchedule, next_after
 from ringraft.consensus.base import Consensus, ProposalError
 from ringraft.duties.populator import StateHolder
 from ringraft.state.commands import FireSchedule
@@ -29,7 +29,7 @@ FIRES_MAX: Final = 64
 PROPOSE_S: Final = 5.0
 
 
-class Timetable:
+class Scheduler:
     """Runs on every voter, and acts only on the leader."""
 
     def __init__(self, *, replica: StateHolder, consensus: Consensus, clock: Clock, leads: Callable[[], bool]) -> None:
@@ -59,7 +59,7 @@ class Timetable:
         after_ms = max(due_ms, now_ms - record.order.catch_up_ms - GRACE_MS)
         try:
             next_ms = next_after(record.order, after_ms, from_wall_ms=due_ms)
-        except BadTimes as fault:
+        except InvalidSchedule as fault:
             log.warning(
                 "this node cannot evaluate a schedule action=schedule_bad schedule=%s %s", record.schedule_id, fault
             )

@@ -29,28 +29,25 @@ from ringraft.data.checkpoints import SWEEP_S, CheckpointSweeper
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
-from ringraft.duties.file_replication import Keeper
+from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
 from ringraft.membership.table import Report
-from ringraft.node.agreed import AgreedMode
 from ringraft.node.certificate import follow_files, open_channel
 from ringraft.node.detection import Detection
 from ringraft.node.file_transfer import build_announcer, open_client
-from ringraft.node.gc import LOOK_S, Memory
+from ringraft.node.gc import LOOK_S, GcPolicy
 from ringraft.node.gossip import PeersFile, build_gossip, doors, open_book
 from ringraft.node.joining import ask_cluster
-from ringraft.node.listener import address_of, bind, check_exposure
 from ringraft.node.load import SAMPLE_S, Load
-from ringraft.node.membership import Surroundings, build_detection, build_membership
+from ringraft.node.membership import MembershipContext, build_detection, build_membership, count_suspicions
+from ringraft.node.membership_mode import MembershipModeSelector
 from ringraft.node.modes import lease_of
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
-from ringraft.node.rates import Rates
 from ringraft.node.relay import build_outgoing, cluster_addresses, listening_at, way_to
-from ringraft.node.server import Front
+from ringraft.node.server import HttpServer, address_of, bind, check_exposure
 from ringraft.node.status import machine_report, metrics_snapshot, status_fields
-from ringraft.node.suspicions import count_suspicions
 from ringraft.node.voter import Voter
 from ringraft.reach.book import Book
 from ringraft.relay.outgoing import Outgoing
@@ -60,8 +57,9 @@ from ringraft.replica.replica import Replica
 from ringraft.run.executor import with_run
 from ringraft.settings.tree import Settings
 from ringraft.telemetry.history import HISTORY_FILE, History
-from ringraft.telemetry.history import SAMPLE_S as FIGURES_S
+from ringraft.telemetry.history import SAMPLE_S as HISTORY_SAMPLE_S
 from ringraft.telemetry.metrics import Metrics, Snapshot
+from ringraft.telemetry.rates import Rates
 from ringraft.tls.channel import CLEAR, Channel
 from ringraft.training.executors import built_in_executors
 from ringraft.worker.executors import ExecutorError
@@ -81,11 +79,11 @@ class Node:
         self.settings = settings
         self.clock = SystemClock()
         self.loops = Loops(self.clock, self.fail)
-        self._memory = Memory(clock=self.clock, items=lambda: self.voter.replica.items_held if self.voter else 0)
+        self._gc = GcPolicy(clock=self.clock, items=lambda: self.voter.replica.items_held if self.voter else 0)
         self.identity: Identity
         self.membership: HeartbeatMembership | GuestMembership
         self.detection: Detection
-        self._agreed: AgreedMode
+        self._agreed: MembershipModeSelector
         self.metrics: Metrics
         self.worker: Worker | None = None
         self.is_stopping = False
@@ -108,7 +106,7 @@ class Node:
         self.voter: Voter | None = None
         self._own_client: Client | None = None
         self._app: web.Application
-        self._front: Front | None = None
+        self._server: HttpServer | None = None
         self.started_s = self.clock.monotonic_s()
         self._ended: asyncio.Future[int]
         self._is_graceful = True
@@ -134,7 +132,7 @@ class Node:
         return self.voter.results if self.voter else None
 
     @property
-    def keeper(self) -> Keeper | None:
+    def keeper(self) -> FileReplicator | None:
         return self.voter.keeper if self.voter else None
 
     @property
@@ -229,14 +227,14 @@ class Node:
         return metrics_snapshot(self)
 
     @property
-    def has_swum(self) -> bool:
+    def has_run_swim(self) -> bool:
         """True if SWIM runs or has run in this process."""
-        return hasattr(self, "detection") and self.detection.has_swum
+        return hasattr(self, "detection") and self.detection.has_run_swim
 
     @property
     def connections(self) -> int:
         """The number of open incoming connections."""
-        return len(self._front.limiter) if self._front is not None else 0
+        return len(self._server.limiter) if self._server is not None else 0
 
     # Starting and stopping.
 
@@ -295,7 +293,7 @@ class Node:
         if graceful:
             await self.gossip.keep()
             if self.voter is not None:
-                await self.voter.hand_over()
+                await self.voter.transfer_leadership()
             await self.membership.stop()
         await self.detection.stop(graceful=graceful)
         await self._close()
@@ -311,12 +309,12 @@ class Node:
         if self.voter is not None:
             # Close the voter before waiting for requests in flight, because its peers' connections are among them.
             await self.voter.close()
-        if self._front is not None:
-            await self._front.close()
+        if self._server is not None:
+            await self._server.close()
         for session in (self._own_client, self._client):
             if session is not None:
                 await session.close()
-        if self.has_swum:
+        if self.has_run_swim:
             await self.detection.stop(graceful=False)
         if self._load is not None:
             self._load.close()
@@ -366,14 +364,14 @@ class Node:
         peers = PeersFile(directory.path)
         self.book = open_book(self.clock, self._advertised, peers.kept)
         if settings.node.is_voter:
-            with self._memory.restoring():
+            with self._gc.restoring():
                 await self._open_log(directory)
         directory.save(self.identity)
         self._client = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX))
         self._begin_membership(peers)
         self.metrics = Metrics(self, version=__version__, node_id=self.identity.node_id)
         self._app = build_app(self)
-        self._front = await Front.open(self._app, bound, settings.http, self.channel.contexts())
+        self._server = await HttpServer.open(self._app, bound, settings.http, self.channel.contexts())
         self.outgoing = build_outgoing(
             self, self._app[SERVICE].signer, listening_at(settings.node.bind, bound.getsockname()[1])
         )
@@ -388,8 +386,8 @@ class Node:
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
         if settings.node.is_worker:
             await self._begin_work(directory)
-        self._memory.settle()
-        self.loops.every("memory", LOOK_S, self._memory.look)
+        self._gc.settle()
+        self.loops.every("memory", LOOK_S, self._gc.look)
 
     def _begin_loops(self) -> None:
         if self.voter is not None:
@@ -405,7 +403,7 @@ class Node:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.standing("suspicions", lambda: count_suspicions(self.membership, self.metrics))
         self.loops.every("load", SAMPLE_S, self.load.sample)
-        self.loops.every("history", FIGURES_S, self.history.sample)
+        self.loops.every("history", HISTORY_SAMPLE_S, self.history.sample)
         self.loops.standing("loop_lag", self.load.watch_lag)
 
     def _removed(self) -> None:
@@ -449,7 +447,7 @@ class Node:
             version=__version__,
             priority=self.settings.node.priority,
         )
-        at = Surroundings(
+        at = MembershipContext(
             settings=self.settings,
             own=own,
             identity=self.identity,
@@ -471,7 +469,7 @@ class Node:
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=self.fail)
         is_new = self.identity.incarnation == 1
-        self._agreed = AgreedMode(self.settings, self.detection, is_new=is_new, refuse=self._refuse)
+        self._agreed = MembershipModeSelector(self.settings, self.detection, is_new=is_new, refuse=self._refuse)
         self.gossip = build_gossip(self, peers, self._advertised)
 
     def _registered(self, node_id: str) -> Registered:

@@ -40,7 +40,7 @@ class Detection:
         self.mode: MembershipMode | None = None
         """None until the first mode is set. A worker learns the mode from the cluster."""
         self.swim: Swim | None = None
-        self.has_swum = False
+        self.has_run_swim = False
         """True if the SWIM library's thread has run in this process. See ``node.process.leave``."""
 
     async def follow(self, mode: MembershipMode) -> None:
@@ -85,7 +85,7 @@ class Detection:
             swim = self._make_swim()
             if swim is None:
                 return BySilence()
-            self.has_swum = True
+            self.has_run_swim = True
             self._membership.announce_swim(await swim.start())
             self.swim = swim
         if mode is MembershipMode.SWIM:

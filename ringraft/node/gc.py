@@ -32,12 +32,12 @@ OLD_MAX = 20_000
 """Largest old generation that is still collected: 8 ms at 0.4 µs per uncached object."""
 FULL_PERIOD_S = 600.0
 FULL_MS_MAX = 25.0
-FULL_US_AN_ITEM = 1.2
-FULL_MS_BESIDE = 15.0
+FULL_US_PER_ITEM = 1.2
+FULL_MS_BASE = 15.0
 """Estimated duration of a full collection without any items."""
 
 
-class Memory:
+class GcPolicy:
     """Applies the policy to this process. ``items`` returns the number of items in memory."""
 
     def __init__(self, *, clock: Clock, items: Callable[[], int]) -> None:
@@ -76,7 +76,7 @@ class Memory:
             gc.collect()
 
     def _is_full_due(self) -> bool:
-        takes_ms = FULL_MS_BESIDE + self._items() * FULL_US_AN_ITEM / 1000
+        takes_ms = FULL_MS_BASE + self._items() * FULL_US_PER_ITEM / 1000
         return takes_ms <= FULL_MS_MAX and self._clock.monotonic_s() - self._full_s >= FULL_PERIOD_S
 
     def _collect_all(self) -> None:

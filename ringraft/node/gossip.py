@@ -18,14 +18,13 @@ import psutil
 
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
-from ringraft.base.address import split_address
+from ringraft.base.address import is_tailnet, split_address
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.clock import Clock
 from ringraft.base.schema import ID_PATTERN
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.gossip.wire import NODES_MAX, Model
-from ringraft.reach.addresses import is_tailnet
 from ringraft.reach.backoff import retry_after_s
 from ringraft.reach.book import Book
 from ringraft.settings.tree import Settings
@@ -41,7 +40,7 @@ ASK_S: Final = 5.0
 """Timeout of one gossip request."""
 PEERS_FILE: Final = "peers.json"
 PEERS_BYTES_MAX: Final = 4 * 1024 * 1024
-MODELS_SAID_MAX: Final = 32
+MODELS_PUBLISHED_MAX: Final = 32
 """Maximum number of models published. This leaves room for the file list in a node's entry."""
 NAMED: Final = re.compile(ID_PATTERN)
 """Configs whose names do not match, such as names with spaces, are not published."""
@@ -178,7 +177,7 @@ def _models(node: Node) -> dict[str, str]:
         known = (
             one for one in node.replica.machine.tables.configs.values() if one.model and NAMED.match(one.class_key)
         )
-        newest = heapq.nlargest(MODELS_SAID_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
+        newest = heapq.nlargest(MODELS_PUBLISHED_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
         promoted = [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]
     return {one.config: one.said() for one in promoted if node.announcer.has(one.sha256)}
 

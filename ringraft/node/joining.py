@@ -15,7 +15,7 @@ ASK_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Met:
+class ClusterInfo:
     """The cluster's id, and each voter's ``host:port`` by node id."""
 
     cluster_id: str
@@ -30,7 +30,7 @@ def differing_mode(mode: str, origin: str, counts: str) -> str:
     )
 
 
-async def ask_cluster(settings: Settings, channel: Channel) -> Met:
+async def ask_cluster(settings: Settings, channel: Channel) -> ClusterInfo:
     """Query the cluster that ``cluster.join`` names. Raises StartRefused if no node answers."""
     join = ", ".join(settings.cluster.join)
     credential = settings.auth.credential()
@@ -51,4 +51,4 @@ async def ask_cluster(settings: Settings, channel: Channel) -> Met:
     if not isinstance(cluster_id, str):
         raise StartRefused(f"{join} has not joined a cluster yet; name a voter with --join")
     rows = [(row["node_id"], row["url"]) for row in status["voters"] if row.get("url")]
-    return Met(cluster_id, {node_id: url.partition("://")[2].rstrip("/") for node_id, url in rows})
+    return ClusterInfo(cluster_id, {node_id: url.partition("://")[2].rstrip("/") for node_id, url in rows})

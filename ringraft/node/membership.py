@@ -13,6 +13,7 @@ from ringraft.base.address import PORT_MAX, is_loopback, split_address
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity, StartRefused
 from ringraft.consensus.base import Consensus
+from ringraft.membership.base import Membership, MemberState
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
 from ringraft.membership.http import HttpTransport
@@ -22,6 +23,7 @@ from ringraft.node.detection import Detection
 from ringraft.reach.book import Book
 from ringraft.settings.derive import SWIM_PORT_OFFSET
 from ringraft.settings.tree import NodeEntry, Settings
+from ringraft.telemetry.metrics import Metrics
 from ringraft.tls.channel import CLEAR, Channel
 
 log = logging.getLogger(__name__)
@@ -30,7 +32,7 @@ ANY_HOSTS = ("0.0.0.0", "[::]")
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class MembershipContext:
     """The values that membership needs from the node. ``consensus`` is None unless the node is a voter."""
 
     settings: Settings
@@ -54,7 +56,7 @@ class Surroundings:
     on_id_in_use: Callable[[str], None] = lambda reason: None
 
 
-def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
+def build_membership(at: MembershipContext) -> HeartbeatMembership | GuestMembership:
     """Build the heartbeat service, which every mode uses. Does not start it. Raises StartRefused."""
     settings = at.settings.membership
     if settings.trace:
@@ -96,7 +98,7 @@ def build_membership(at: Surroundings) -> HeartbeatMembership | GuestMembership:
 
 
 def build_detection(
-    at: Surroundings, membership: HeartbeatMembership | GuestMembership, *, on_failure: Callable[[str], None]
+    at: MembershipContext, membership: HeartbeatMembership | GuestMembership, *, on_failure: Callable[[str], None]
 ) -> Detection:
     """Build the failure detection, with no mode set yet. Raises StartRefused if the timers are inconsistent."""
     timers = _timers(at.settings)
@@ -168,3 +170,16 @@ def _place(settings: Settings, address: str) -> SwimPlace | None:
     if advertise is None and host in ANY_HOSTS:
         advertise = f"{split_address(address)[0]}:{port}"
     return SwimPlace(bind, advertise, tuple(map(swim_key, secret.keys())) if secret is not None else ())
+
+
+async def count_suspicions(membership: Membership, metrics: Metrics) -> None:
+    """Count until cancelled. An alarm was false if the node returns without having restarted."""
+    seen: dict[str, int] = {}
+    async for change in membership.watch():
+        node_id, incarnation = change.member.node_id, change.member.incarnation
+        if change.member.state is MemberState.SUSPECT:
+            metrics.suspected()
+        elif change.member.state is MemberState.ALIVE and seen.get(node_id) == incarnation:
+            if change.before in (MemberState.SUSPECT, MemberState.DEAD):
+                metrics.reappeared(was_dead=change.before is MemberState.DEAD)
+        seen[node_id] = incarnation

@@ -3,14 +3,77 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
-from ringraft.consensus.modes.bully import Bully
+from ringraft.consensus.modes.bully import Bully, Grant
 from ringraft.consensus.modes.candidate import Times
 from ringraft.consensus.modes.hybrid import Hybrid
 from ringraft.consensus.modes.policy import PolicyFactory, RaftPolicy
 from ringraft.consensus.raft import RaftConsensus
-from ringraft.node.leader_lease import VoterLease
 from ringraft.settings.tree import Settings
+
+
+class VoterLease:
+    """Implements the API's ``LeaderLease``. Voters use their Raft connections instead; both reach the same grant."""
+
+    def __init__(self, bully: Bully, voter_id: str) -> None:
+        self._bully = bully
+        self._voter_id = voter_id
+
+    async def request(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle ``{holder, ttl_s, priority?}``: grant the lease if the rules allow it.
+
+        The grant is durable on return.
+        """
+        grant = await self._bully.ask(
+            body["holder"], priority=body.get("priority"), epoch=0, lease_ms=round(body["ttl_s"] * 1000)
+        )
+        return self._response(grant)
+
+    async def renew(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle ``{holder?, token, ttl_s?}``: durably extend the grant. The token is the epoch."""
+        holder, ttl_s = body.get("holder") or self._bully.grant.holder, body.get("ttl_s")
+        lease_ms = None if ttl_s is None else round(ttl_s * 1000)
+        return self._response(await self._bully.renew(holder, epoch=body["token"], lease_ms=lease_ms))
+
+    async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle ``{holder, token}``: withdraw this voter's grant if that holder has it."""
+        present = self._bully.grant
+        holder = body.get("holder") or present.holder
+        if present.is_granted and (holder != present.holder or body["token"] != present.epoch):
+            return self._response(Grant(False, present.holder, present.epoch, present.left_ms))
+        await self._bully.release(holder)
+        return {"status": "released", "holder": None, "token": body["token"], "expires_in_s": 0.0}
+
+    def left_s(self) -> float:
+        """Return the lease's remaining time: as the holder counts it, or on another voter as it was granted."""
+        lease = self._bully.lease
+        return (self._bully.grant.left_ms if lease is None else lease.left_ms) / 1000
+
+    def announced(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle ``{holder, epoch, priority}``, a leader's announcement.
+
+        ``accepted`` is False if a newer epoch is known.
+        """
+        accepted = self._bully.announced(body["holder"], epoch=body["epoch"], priority=body["priority"])
+        return {"accepted": accepted, **self.greeted({})}
+
+    def greeted(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Handle ``{node_id, priority}``, a peer's presence message, and return this node's own."""
+        if "node_id" in body:
+            self._bully.greeted(body["node_id"], priority=body["priority"])
+        lease, own = self._bully.lease, self._bully.priorities[self._voter_id]
+        epoch = None if lease is None else lease.epoch
+        return {"node_id": self._voter_id, "priority": own, "epoch": epoch, "leader_id": self._bully.leader_id()}
+
+    def _response(self, grant: Grant) -> Mapping[str, Any]:
+        return {
+            "granted": grant.is_granted,
+            "holder": grant.holder or None,
+            "epoch": grant.epoch,
+            "expires_in_s": grant.left_ms / 1000,
+            "voter_id": self._voter_id,
+        }
 
 
 def times_of(settings: Settings) -> Times:

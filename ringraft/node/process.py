@@ -17,20 +17,20 @@ log = logging.getLogger(__name__)
 
 EXIT_DONE, EXIT_FAILED, EXIT_REFUSED = 0, 1, 2
 
-FILES_BESIDE = 256
+FILES_RESERVED = 256
 """File descriptors reserved for the log, the archive, executors and outgoing connections."""
 
 
 def connections_allowed(wanted: int) -> int:
     """Raise the open-file limit as far as needed and allowed. Return the number of connections that fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    need = wanted + FILES_BESIDE
+    need = wanted + FILES_RESERVED
     if soft != resource.RLIM_INFINITY and soft < need:
         soft = need if hard == resource.RLIM_INFINITY else min(need, hard)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     if soft == resource.RLIM_INFINITY or soft >= need:
         return wanted
-    allowed = max(1, soft - FILES_BESIDE)
+    allowed = max(1, soft - FILES_RESERVED)
     log.warning(
         "the open-file limit is too low for http.connections_max; raise it action=files_limited "
         "limit=%d allowed=%d wanted=%d", soft, allowed, wanted,
@@ -50,7 +50,7 @@ def leave(code: int) -> NoReturn:
     os._exit(code)
 
 
-def say_ready(node_id: str, url: str) -> None:
+def print_ready(node_id: str, url: str) -> None:
     """Print the node's only line on stdout, which means that it is listening and has replayed its log."""
     print(
         json.dumps({"event": "ready", "node_id": node_id, "url": url, "pid": os.getpid()}, separators=(",", ":")),

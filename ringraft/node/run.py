@@ -9,7 +9,7 @@ import sys
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
-from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, leave, say_ready
+from ringraft.node.process import EXIT_DONE, EXIT_FAILED, EXIT_REFUSED, end_on_signals, leave, print_ready
 from ringraft.settings.tree import Settings
 from ringraft.telemetry import trace
 from ringraft.telemetry.process_log import begin_logging
@@ -39,13 +39,13 @@ def run(settings: Settings) -> int:
         print(f"ringraft: {refusal}", file=sys.stderr)
         code = EXIT_REFUSED
     except Exception:
-        if not node.has_swum:
+        if not node.has_run_swim:
             raise
         log.exception("node crashed action=node_broke")
         code = EXIT_FAILED
     finally:
         trace.tracer.close()
-    if node.has_swum:
+    if node.has_run_swim:
         leave(code)
     return code
 
@@ -80,5 +80,5 @@ async def _run(node: Node) -> int:
         log.info("stopped before it was ready action=start_cancelled")
         return EXIT_DONE
     starting.result()
-    say_ready(node.identity.node_id, node.url)
+    print_ready(node.identity.node_id, node.url)
     return await node.run_until_ended()

@@ -3,16 +3,76 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
+import stat
 
-from aiohttp import web
+from aiohttp import http_parser, web
 
 from ringraft.api.app import SERVICE
 from ringraft.api.server.connection import ConnectionLimiter, listen
-from ringraft.node.listener import BACKLOG
+from ringraft.base.address import ANY_HOSTS, is_loopback
+from ringraft.base.datadir import StartRefused
 from ringraft.node.process import connections_allowed
-from ringraft.settings.tree import HttpSettings
+from ringraft.settings.tree import HttpSettings, Settings
 from ringraft.tls.contexts import Contexts
+
+BACKLOG = 1024
+
+
+def check_exposure(settings: Settings) -> None:
+    """Refuse to expose a port without authentication, or to use a world-readable credential. Raises StartRefused."""
+    if http_parser.HttpRequestParser is http_parser.HttpRequestParserPy:
+        raise StartRefused(
+            "aiohttp lacks its C parser, and the fallback is less strict; reinstall aiohttp from a wheel"
+        )
+    if not is_loopback(settings.node.bind) and not settings.knows_callers:
+        raise StartRefused(
+            f"node.bind {settings.node.bind} can be reached from other machines and there is no cluster secret; "
+            "set auth.secret_file (a worker: --token-file), or bind to 127.0.0.1"
+        )
+    for key, file in (("auth.secret_file", settings.auth.secret_file), ("auth.token_file", settings.auth.token_file)):
+        if not is_loopback(settings.node.bind) and file is not None and file.stat().st_mode & stat.S_IROTH:
+            raise StartRefused(f"{key}: every user of this machine can read the file; run: chmod 600 {file}")
+
+
+def bind(host: str, port: int) -> socket.socket:
+    """Return a listening socket on ``host:port``. Port 0 picks a free port. Raises StartRefused."""
+    name = host.strip("[]")
+    try:
+        family, kind, protocol, _, address = socket.getaddrinfo(
+            name, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )[0]
+    except socket.gaierror as fault:
+        raise StartRefused(
+            f"node.bind {host}:{port}: {host} is not an address of this machine ({fault.strerror})"
+        ) from fault
+    bound = socket.socket(family, kind, protocol)
+    try:
+        # Lets a killed node restart at once.
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bound.bind(address)
+        # Listen now, so that a second process on this port fails here and not later.
+        bound.listen(BACKLOG)
+    except OSError as fault:
+        bound.close()
+        if fault.errno == errno.EADDRINUSE:
+            raise StartRefused(
+                f"port {port} on {host} is in use; stop the process that has it (lsof -i :{port}), "
+                "or choose another with --bind"
+            ) from fault
+        raise StartRefused(f"node.bind {host}:{port} cannot be bound ({fault.strerror})") from fault
+    bound.setblocking(False)
+    return bound
+
+
+def address_of(bound: socket.socket, host: str) -> str:
+    """Return the ``host:port`` at which machines on the same network reach ``bound``."""
+    port = bound.getsockname()[1]
+    if host in ANY_HOSTS:
+        return f"{socket.gethostname()}:{port}"
+    return f"{host}:{port}"
+
 
 CLOSE_REQUESTS_S = 1.0
 """Time that requests in flight get to finish when the node stops."""
@@ -21,7 +81,7 @@ LINGER_S = 2.0
 """Time spent discarding the rest of a refused body, so that the sender receives the error."""
 
 
-class Front:
+class HttpServer:
     """Serves the aiohttp application on the node's socket."""
 
     def __init__(self, runner: web.AppRunner, listener: asyncio.Server, limiter: ConnectionLimiter) -> None:
@@ -32,7 +92,7 @@ class Front:
     @classmethod
     async def open(
         cls, app: web.Application, bound: socket.socket, http: HttpSettings, contexts: Contexts | None = None
-    ) -> Front:
+    ) -> HttpServer:
         """Serve ``app`` on ``bound``, with TLS if ``contexts`` is given. Closing the server closes the socket."""
         runner = web.AppRunner(
             app,

@@ -14,7 +14,6 @@ from ringraft.archive.row import seal, unseal
 from ringraft.archive.store import Archive, ArchiveDamaged
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import StartRefused
-from ringraft.base.failpoints import Failpoint, FailpointDisk
 from ringraft.base.loops import Loops
 from ringraft.config import failpoint
 from ringraft.consensus.base import ProposalError, Role
@@ -23,16 +22,17 @@ from ringraft.consensus.modes.switch import Modes
 from ringraft.consensus.opening import VoterRemoved
 from ringraft.consensus.raft import RaftConsensus
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
+from ringraft.consensus.storage.failpoints import Failpoint, FailpointDisk
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 from ringraft.consensus.voters import LocalNode, ProgramTooOld
 from ringraft.duties.autoscaler import DEADLINE_S as SCALING_S
-from ringraft.duties.autoscaler import Scaler
-from ringraft.duties.drain import Rest
-from ringraft.duties.file_replication import DEADLINE_S, Keeper
+from ringraft.duties.autoscaler import Autoscaler
+from ringraft.duties.drain import DrainTransfer
+from ringraft.duties.file_replication import DEADLINE_S, FileReplicator
 from ringraft.duties.leader import Duties
 from ringraft.duties.populator import Populator
-from ringraft.duties.scheduler import LOOK_S, Timetable
+from ringraft.duties.scheduler import LOOK_S, Scheduler
 from ringraft.membership.base import Member
 from ringraft.membership.heartbeat import HeartbeatMembership
 from ringraft.node.joining import differing_mode
@@ -59,7 +59,7 @@ LOCAL_ADDS_DIRECTORY = "spool/local"
 SWEEP_S = 1.0
 """Interval at which long-polling claims are checked for work that no event announced."""
 
-HANDOVER_S = 2.0
+TRANSFER_S = 2.0
 """Time that a stopping leader waits for the leadership transfer."""
 
 CATCH_UP_S = 5.0
@@ -113,14 +113,14 @@ class Voter:
         self._mode = str(settings.consensus.mode)
         self._configured_membership = str(settings.membership.mode)
         self._noted_mode = ""
-        self._mode_news = asyncio.Event()
+        self._mode_changed = asyncio.Event()
         self._mode_origin = settings.origin("consensus.mode")
         self._may_be_refused = own.incarnation == 1 and self._mode_origin != "default"
         """True on a first start with an explicit consensus mode, which must then match the cluster's."""
         self._on_refused = on_refused
         self._limits = settings.limits()
         self._campaign = settings.campaign
-        self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, beside=(ResultTable(unseal),))
+        self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, derived=(ResultTable(unseal),))
         self.results = Results(self.archive, lambda config: anchor_of(self.replica.machine.tables, config))
         self.backlog = Backlog(
             self.archive,
@@ -142,14 +142,14 @@ class Voter:
         self.replica.listen(self.elections.applied)
         self.replica.listen(self._follow_voters)
         self.replica.listen(self._note_mode)
-        self.keeper = self._make_keeper(settings.data)
+        self.keeper = self._make_replicator(settings.data)
         self.scaler = self._make_scaler(settings.scaling)
         self.replica.listen(self.scaler.applied)
-        self._rest = Rest(settings.node.node_id, self.replica.is_drained, self.consensus)
-        self.replica.listen(self._rest.applied)
+        self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
+        self.replica.listen(self._drain_transfer.applied)
 
-    def _make_keeper(self, settings: DataSettings) -> Keeper:
-        return Keeper(
+    def _make_replicator(self, settings: DataSettings) -> FileReplicator:
+        return FileReplicator(
             replica=self.replica,
             consensus=self.consensus,
             members=self._members,
@@ -158,8 +158,8 @@ class Voter:
             leads=self._leads,
         )
 
-    def _make_scaler(self, settings: ScalingSettings) -> Scaler:
-        return Scaler(
+    def _make_scaler(self, settings: ScalingSettings) -> Autoscaler:
+        return Autoscaler(
             replica=self.replica,
             consensus=self.consensus,
             settings=settings,
@@ -225,8 +225,8 @@ class Voter:
     async def membership_mode_changed(self, known: str) -> str:
         """Wait until the log has a mode other than ``known``, and return it."""
         while self.membership_mode in ("", known):
-            self._mode_news.clear()
-            await self._mode_news.wait()
+            self._mode_changed.clear()
+            await self._mode_changed.wait()
         return self.membership_mode
 
     async def catch_up(self) -> None:
@@ -242,9 +242,9 @@ class Voter:
     def _note_mode(self, _applied: Applied) -> None:
         if self.membership_mode != self._noted_mode:
             self._noted_mode = self.membership_mode
-            self._mode_news.set()
+            self._mode_changed.set()
 
-    def _unsaid(self) -> Op | None:
+    def _next_initial_command(self) -> Op | None:
         return SetMembership(self._configured_membership, "") if not self.membership_mode else None
 
     def _compare_mode(self, mode: str) -> None:
@@ -309,12 +309,12 @@ class Voter:
             membership=membership,
             limits=self._limits,
             clock=self._clock,
-            unsaid=self._unsaid,
+            next_initial_command=self._next_initial_command,
         )
         self._loops.standing("duties", duties.run, vital=True)
         self._loops.standing("leadership", self._follow_leadership, vital=True)
         self._loops.standing("archive", self.backlog.run)
-        self._loops.standing("drain", self._rest.run)
+        self._loops.standing("drain", self._drain_transfer.run)
         self._loops.every("parked_claims", SWEEP_S, self._sweep)
         populator = Populator(
             replica=self.replica,
@@ -324,33 +324,33 @@ class Voter:
             clock=self._clock,
             leads=self._leads,
         )
-        timetable = Timetable(replica=self.replica, consensus=self.consensus, clock=self._clock, leads=self._leads)
+        scheduler = Scheduler(replica=self.replica, consensus=self.consensus, clock=self._clock, leads=self._leads)
         self._loops.every("queue_populator", self._campaign.populate_s, populator.run)
         self._loops.every("data_keeper", self.keeper.every_s, self.keeper.run, deadline_s=DEADLINE_S)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
-        self._loops.every("schedules", LOOK_S, timetable.run)
+        self._loops.every("schedules", LOOK_S, scheduler.run)
 
     def _leads(self) -> bool:
         return self.consensus.status().acting_leader_id == self._node_id
 
-    async def hand_over(self) -> None:
-        """If this node is the leader, transfer leadership to another voter within ``HANDOVER_S``."""
+    async def transfer_leadership(self) -> None:
+        """If this node is the leader, transfer leadership to another voter within ``TRANSFER_S``."""
         status = self.consensus.status()
         others = [voter for voter in status.voters if voter.node_id != self._node_id]
         if status.role is not Role.LEADER or not any(voter.connected for voter in others):
             return
         try:
-            leader_id = await self.consensus.transfer(None, deadline_s=HANDOVER_S)
+            leader_id = await self.consensus.transfer(None, deadline_s=TRANSFER_S)
         except ProposalError as fault:
             log.warning("leadership transfer failed action=hand_over_failed fault=%s", fault)
         else:
             log.info("transferred leadership action=hand_over to=%s", leader_id)
             # Release long polls while this node still serves, so that they continue at the new leader.
-            self.replica.release_parked()
+            self.replica.release_waiting_claims()
 
     async def close(self) -> None:
         """Stop the log, archive for at most ``DRAIN_S``, and close everything."""
-        self.replica.release_parked()
+        self.replica.release_waiting_claims()
         await self.consensus.stop()
         if not await self.backlog.drain(DRAIN_S):
             log.info("some items will be archived after the next start action=archive_left count=%d", len(self.backlog))
@@ -369,7 +369,7 @@ class Voter:
             self.elections.leader_is(leadership.leader_id)
             if leadership.leader_id != self._node_id:
                 # Only the leader holds long-polling claims.
-                self.replica.release_parked()
+                self.replica.release_waiting_claims()
 
     async def _sweep(self) -> None:
-        self.replica.sweep_parked()
+        self.replica.sweep_waiting_claims()

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from ringraft.reach.addresses import by_preference
+from ringraft.base.address import by_preference
 from ringraft.reach.breaker import Breaker, Circuit
 from ringraft.reach.reputation import Reputation, quality
 

@@ -11,8 +11,7 @@ import ipaddress
 import socket
 from collections.abc import Iterable, Sequence
 
-from ringraft.base.address import split_address
-from ringraft.reach.addresses import TAILNETS, ip_of
+from ringraft.base.address import TAILNETS, ip_of, split_address
 
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 

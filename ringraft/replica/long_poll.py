@@ -46,7 +46,7 @@ class Ready(Protocol):
     def could_claim(self, op: Claim) -> bool: ...
 
 
-class Spot:
+class WaitingClaim:
     """One waiting claim."""
 
     __slots__ = ("_wake", "op")
@@ -82,11 +82,11 @@ class Spot:
         self._wake = None
 
 
-class ParkedClaims:
+class WaitingClaims:
     """All waiting claims, in order of arrival."""
 
     def __init__(self) -> None:
-        self._spots: dict[int, Spot] = {}
+        self._spots: dict[int, WaitingClaim] = {}
         self._arrivals = 0
 
     @property
@@ -97,11 +97,11 @@ class ParkedClaims:
         return len(self._spots)
 
     @contextmanager
-    def park(self, op: Claim) -> Iterator[Spot]:
+    def park(self, op: Claim) -> Iterator[WaitingClaim]:
         """Register a waiting claim for the duration of the block. An unused credit goes to the next claim."""
         self._arrivals += 1
         number = self._arrivals
-        spot = Spot(op)
+        spot = WaitingClaim(op)
         self._spots[number] = spot
         try:
             yield spot

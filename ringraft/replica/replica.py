@@ -17,7 +17,7 @@ from weakref import WeakSet
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Consensus, Indeterminate, NotLeader, ProposalError, Status, Unavailable
 from ringraft.replica.events import EventRing
-from ringraft.replica.long_poll import RECLAIM_PAUSE_S, ParkedClaims
+from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaims
 from ringraft.state.commands import Claim
 from ringraft.state.encoding.versions import fitted
 from ringraft.state.machine import StateMachine
@@ -94,7 +94,7 @@ class Replica:
         self._consensus: Consensus | None = None
         self._waiters_max = waiters_max
         self._waiters = 0
-        self._parked = ParkedClaims()
+        self._waiting_claims = WaitingClaims()
         self._finals: dict[str, list[asyncio.Future[None]]] = {}
         self._indexes: list[tuple[int, int, asyncio.Future[None]]] = []
         self._tickets = itertools.count()
@@ -164,15 +164,15 @@ class Replica:
     def apply(self, index: int, entry: Entry) -> Applied:
         """Apply one entry and notify the listeners and waiters."""
         machine = self.machine
-        may_ready = self._parked.any and _timers_due(machine, entry)
+        may_ready = self._waiting_claims.any and _timers_due(machine, entry)
         applied = machine.apply(index, entry)
         self.applied_at_s = self._clock.monotonic_s()
         self.events.append(applied.events)
-        self._tell_archive(index, applied)
+        self._notify_archive(index, applied)
         self._wake_final(applied)
         self._wake_index(index)
-        if self._parked.any:
-            self._parked.applied(machine, applied, timers_fired=may_ready)
+        if self._waiting_claims.any:
+            self._waiting_claims.applied(machine, applied, timers_fired=may_ready)
         for listener in self._listeners:
             listener(applied)
         return applied
@@ -196,7 +196,7 @@ class Replica:
         """The number of items in memory, including those of a snapshot being installed."""
         return len(self.machine.tables.items) + sum(len(one.items) for one in self._buildings)
 
-    def stand_on(self, machine: StateMachine) -> None:
+    def replace_machine(self, machine: StateMachine) -> None:
         """Replace the state and wake all waiters."""
         self.machine = machine
         self.applied_at_s = self._clock.monotonic_s()
@@ -207,7 +207,7 @@ class Replica:
             _resolve(waiting)
         self._finals.clear()
         self._wake_index(machine.index)
-        self._parked.wake_all()
+        self._waiting_claims.wake_all()
 
     # Called by requests.
 
@@ -247,7 +247,7 @@ class Replica:
         assert isinstance(op, Claim)
         loop = asyncio.get_running_loop()
         until_s = loop.time() + wait_s
-        with _Waiting(self), self._parked.park(op) as spot:
+        with _Waiting(self), self._waiting_claims.park(op) as spot:
             pause_s = 0.0
             while may_wait(outcome):
                 remaining_s = until_s - loop.time()
@@ -262,7 +262,7 @@ class Replica:
                 outcome = await self.submit(command, deadline_s=deadline_s)
                 pause_s = RECLAIM_PAUSE_S
             # The entry that woke this claim may have made more items ready than the claim took.
-            self._parked.pass_on(self.machine, op)
+            self._waiting_claims.pass_on(self.machine, op)
         return outcome
 
     async def read_barrier(self, *, deadline_s: float) -> int:
@@ -304,17 +304,17 @@ class Replica:
         if self._archive is not None:
             await self._archive.wait_stored(self.machine.index)
 
-    def release_parked(self) -> None:
+    def release_waiting_claims(self) -> None:
         """Wake every waiting claim, because this node has lost leadership or is stopping."""
-        self._parked.wake_all()
+        self._waiting_claims.wake_all()
 
-    def sweep_parked(self) -> None:
+    def sweep_waiting_claims(self) -> None:
         """Wake the waiting claims that could get work now.
 
         This covers changes that have no event, such as a node falling below its lease limit.
         """
-        if self._parked.any:
-            self._parked.sweep(self.machine, SWEEP_CREDITS)
+        if self._waiting_claims.any:
+            self._waiting_claims.sweep(self.machine, SWEEP_CREDITS)
 
     def status(self) -> Status:
         """Return the consensus status, which is the only authority on who leads."""
@@ -326,7 +326,7 @@ class Replica:
         assert self._consensus is not None, "no consensus is attached"
         return self._consensus
 
-    def _tell_archive(self, index: int, applied: Applied) -> None:
+    def _notify_archive(self, index: int, applied: Applied) -> None:
         if self._archive is None:
             return
         for event in applied.events:
@@ -384,7 +384,7 @@ class Rebuilding:
         """Switch the replica to the new state. The returned steps free the old state."""
         assert self._built is not None, "the snapshot is not complete"
         old = self._replica.machine
-        self._replica.stand_on(self._built)
+        self._replica.replace_machine(self._built)
         return old.dismantle()
 
     def give_up(self) -> Iterator[None]:

@@ -17,7 +17,7 @@ from zlib import crc32
 
 import msgpack
 
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 
 FORMAT_VERSION = 1
 MAGIC = b"ringback"
@@ -29,7 +29,7 @@ END = struct.Struct("<QQQ32s")
 KIND_HEAD, KIND_STATE, KIND_ARCHIVE, KIND_END = 1, 2, 3, 4
 PAYLOAD_BYTES_MAX = 256 * 1024 * 1024
 """No frame is longer; one that says so is damaged."""
-ROW_FIELDS = len(Sealed._fields)
+ROW_FIELDS = len(ArchiveRow._fields)
 
 
 class BackupDamaged(Exception):
@@ -91,7 +91,7 @@ class Writer:
         self._bytes += len(chunk)
         return self._frame(KIND_STATE, chunk)
 
-    def archive(self, rows: Sequence[Sealed]) -> bytes:
+    def archive(self, rows: Sequence[ArchiveRow]) -> bytes:
         """Some items that were final long before."""
         self._rows += len(rows)
         return self._frame(KIND_ARCHIVE, msgpack.packb([list(row) for row in rows]))
@@ -130,14 +130,14 @@ def state_chunks(path: Path) -> Iterator[bytes]:
             yield payload
 
 
-def archived_rows(path: Path) -> Iterator[Sealed]:
+def archived_rows(path: Path) -> Iterator[ArchiveRow]:
     """The archived items, checked on the way. Raises BackupDamaged."""
     for kind, payload, offset in _frames(path):
         if kind == KIND_ARCHIVE:
             for row in _unpacked(path, offset, payload):
                 if type(row) is not list or len(row) != ROW_FIELDS:
                     raise BackupDamaged(path, offset, "an archived item is not one")
-                yield Sealed(*row)
+                yield ArchiveRow(*row)
 
 
 def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:

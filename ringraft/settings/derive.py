@@ -59,7 +59,7 @@ class Values:
         """Set a derived value. The rank is unchanged, because the user did not set it."""
         self.by_key[key], self.origins[key] = value, origin
 
-    def doubt(self, name: str) -> None:
+    def mark_uncertain(self, name: str) -> None:
         """Mark the settings whose names start with ``name`` as uncertain, because their input was invalid."""
         self._unread |= {name, *(one for key, found in FOLLOWING.items() if key.startswith(name) for one in found)}
 
@@ -116,7 +116,7 @@ def _secret_in(key: str, path: Path, values: Values, make: Callable[[list[str]],
         secret = make(read_credentials(path))
     except CredentialError as error:
         values.faults.append(f"{key} {path} {error}")
-        values.doubt("auth.")
+        values.mark_uncertain("auth.")
         return None
     if (mode := path.stat().st_mode & 0o777) & 0o077:
         values.warnings.append(f"{key} {path} can be read by others (mode {mode:o}); chmod 600 {path}")
@@ -155,15 +155,15 @@ def _derive_bind(values: Values) -> None:
 def _derive_roles(values: Values) -> None:
     node_id, voters = values.by_key["node.node_id"], values.by_key["cluster.voters"]
     roles, join = values.by_key["node.roles"], values.by_key["cluster.join"]
-    said_voter = NodeRole.VOTER in roles
+    wants_to_vote = NodeRole.VOTER in roles
     if voters:
         votes = node_id in voters
-        if said_voter and not votes:
+        if wants_to_vote and not votes:
             values.warnings.append(f"node {node_id} is not in cluster.voters ({', '.join(voters)}), so it is a worker")
-        if roles and not said_voter and votes:
+        if roles and not wants_to_vote and votes:
             values.warnings.append(f"node {node_id} is in cluster.voters, so it votes")
     else:
-        votes = said_voter or (not join and not roles)
+        votes = wants_to_vote or (not join and not roles)
     works = NodeRole.WORKER in roles or not votes
     found = tuple(role for role, has in ((NodeRole.VOTER, votes), (NodeRole.WORKER, works)) if has)
     if found != roles:

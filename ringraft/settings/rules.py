@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringraft.base import run_config
-from ringraft.base.address import is_loopback, split_address
 from ringraft.base.schema import Checker
-from ringraft.reach.addresses import why_unreachable
+from ringraft.base.address import is_loopback, split_address, unreachable_reason
 from ringraft.settings.choices import ConsensusMode, MembershipMode
 from ringraft.settings.tree import Settings
 
@@ -190,11 +189,11 @@ def _broken_transport(settings: Settings) -> Iterator[str]:
 def _broken_advertising(settings: Settings) -> Iterator[str]:
     """Refuse advertised addresses that peers cannot connect to, or that belong to another voter."""
     node = settings.node
-    said = {} if node.advertise is None else {node.advertise: settings.origin("node.advertise")}
-    said |= {address: "node.advertise_also" for address in node.advertise_also}
+    stated = {} if node.advertise is None else {node.advertise: settings.origin("node.advertise")}
+    stated |= {address: "node.advertise_also" for address in node.advertise_also}
     elsewhere = {address: voter for voter, address in settings.cluster.voters.items() if voter != node.node_id}
-    for address, origin in said.items():
-        why = None if is_loopback(node.bind) else why_unreachable(address)
+    for address, origin in stated.items():
+        why = None if is_loopback(node.bind) else unreachable_reason(address)
         if why is not None:
             yield (
                 f"node.bind {node.bind} serves other machines, and they are told to reach this node at {address} "

@@ -438,8 +438,8 @@ class Settings:
     @property
     def election_timeout_ms(self) -> int:
         """The timeout of a lease-based election."""
-        said_s = self.consensus.election_timeout_s
-        return 2 * self.raft.election_max_ms if said_s is None else round(said_s * 1000)
+        given_s = self.consensus.election_timeout_s
+        return 2 * self.raft.election_max_ms if given_s is None else round(given_s * 1000)
 
     def origin(self, key: str) -> str:
         """Where the value of ``section.key`` came from: ``default``, a file, a variable, the command line.
@@ -450,8 +450,8 @@ class Settings:
 
     def limits(self) -> Limits:
         """Return the cluster-wide limits as the log stores them."""
-        said = (key.split(".") for key in LIMIT_OF)
-        values = {f"{section}.{name}": getattr(getattr(self, section), name) for section, name in said}
+        stated = (key.split(".") for key in LIMIT_OF)
+        values = {f"{section}.{name}": getattr(getattr(self, section), name) for section, name in stated}
         return Limits(**{LIMIT_OF[key]: to_limit(key, value) for key, value in values.items()})
 
     def to_public(self) -> dict[str, dict[str, Any]]:

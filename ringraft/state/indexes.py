@@ -52,7 +52,7 @@ class ClassIndex:
 
 
 class Shape:
-    """Live items that can go to the same nodes; ``ready`` has the ids of the ready ones by ``place_of``."""
+    """Live items that can go to the same nodes; ``ready`` has the ids of the ready ones by ``span_context_of``."""
 
     __slots__ = ("key", "live", "of_class", "ready")
 
@@ -63,7 +63,7 @@ class Shape:
         self.ready: OrderedIndex[str] = OrderedIndex()
 
 
-def place_of(item: Item) -> int:
+def span_context_of(item: Item) -> int:
     """Where a ready item stands among those of its shape, and they among each other: by priority, then age."""
     return item.spec.seq - (item.priority << SEQ_BITS)
 
@@ -186,8 +186,8 @@ class Indexes:
             self._follow_members(spec, old, new)
         elif now == READY and old is not None and new is not None and old.set_priority != new.set_priority:
             ready = self.shapes[spec.shape].ready
-            ready.remove(place_of(old))
-            ready.put(place_of(new), spec.id)
+            ready.remove(span_context_of(old))
+            ready.put(span_context_of(new), spec.id)
         if new is None:
             self._leave(spec)
         # One that comes ready waits for no time, and has no timer yet.
@@ -348,10 +348,10 @@ class Indexes:
                 of_class.shapes[spec.shape] = shape
                 if spec.shape[5]:
                     self.gangs[spec.shape] = shape
-            shape.ready.put(place_of(new), spec.id)
+            shape.ready.put(span_context_of(new), spec.id)
             of_class.ready += 1
         elif old is not None:
-            shape.ready.remove(place_of(old))
+            shape.ready.remove(span_context_of(old))
             of_class.ready -= 1
             if not shape.ready:
                 del of_class.shapes[spec.shape]

@@ -29,7 +29,7 @@ from opentelemetry.trace import (
 )
 
 import ringraft
-from ringraft.telemetry.trace import Facts, Kind, Span, Tracer, place_of
+from ringraft.telemetry.trace import Facts, Kind, Span, Tracer, span_context_of
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ FLUSH_S: Final = 2.0
 """Time that an exiting process waits for the last spans to be exported."""
 
 
-class ToldSpan(Span):
+class ExportedSpan(Span):
     """A span that is exported when it ends."""
 
     __slots__ = ("_span",)
@@ -78,7 +78,7 @@ class Collector(Tracer):
     def begin(self, name: str, kind: Kind, facts: Facts, *, within: str, place: str) -> Span:
         if self._is_disabled:
             return super().begin(name, kind, facts, within=within, place=place)
-        return ToldSpan(self._tracer.start_span(name, _context(within), SpanKind[kind], facts))
+        return ExportedSpan(self._tracer.start_span(name, _context(within), SpanKind[kind], facts))
 
     def follow(self, name: str, future: asyncio.Future[Any], *, within: str) -> None:
         if within:
@@ -123,7 +123,7 @@ class Exporter(logging.Handler):
 
 def _context(within: str) -> Any:
     """Return the parent context for the SDK, or None if ``within`` is not a valid span context."""
-    place = place_of(f"00-{within}")
+    place = span_context_of(f"00-{within}")
     if not place:
         return None
     trace_id, span_id, flags = (int(part, 16) for part in place.split("-"))

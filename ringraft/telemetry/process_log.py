@@ -30,8 +30,8 @@ class OneLine(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         request_id = traced_request()
-        told = f"{record.message} trace={request_id}" if request_id else record.message
-        record.message = told.translate(ESCAPES)
+        text = f"{record.message} trace={request_id}" if request_id else record.message
+        record.message = text.translate(ESCAPES)
         return super().formatMessage(record)
 
     def formatException(self, ei: object) -> str:

@@ -61,14 +61,14 @@ class Tracer:
         """Flush the remaining spans, with a timeout. This blocks, so call it after the event loop has ended."""
 
 
-UNTOLD: Final = Span("")
+NO_SPAN: Final = Span("")
 """The span of work that belongs to no trace."""
 
 tracer = Tracer()
 """The process-wide tracer. The code that starts the process may replace it."""
 
 
-def place_of(traceparent: str | None) -> str:
+def span_context_of(traceparent: str | None) -> str:
     """Return the span context of a ``traceparent`` header, or an empty string if the header is invalid."""
     found = FORM.fullmatch(traceparent) if traceparent else None
     return found[1] if found else ""
@@ -76,7 +76,7 @@ def place_of(traceparent: str | None) -> str:
 
 def new_request_id(traceparent: str | None) -> str:
     """Return an id for an incoming request: a span context in the caller's trace, or else a random id."""
-    own, caller = secrets.token_hex(8), place_of(traceparent)
+    own, caller = secrets.token_hex(8), span_context_of(traceparent)
     return f"{caller[:32]}-{own}{caller[-3:]}" if caller else own
 
 

@@ -179,7 +179,7 @@ class Run:
 
     async def run(self, cluster: Cluster, reports: Reports, logs: Logs) -> None:
         """Start the item, run it and spool its report, within the item's trace. Cancellation kills the process."""
-        within = trace.place_of(self._item.get("traceparent"))
+        within = trace.span_context_of(self._item.get("traceparent"))
         facts: trace.Facts = {
             "ringraft.work_id": self.work_id,
             "ringraft.work_type": self.work_type,

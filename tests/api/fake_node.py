@@ -26,7 +26,7 @@ from ringraft.archive.results import Results, ResultTable
 from ringraft.archive.row import unseal
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
 from ringraft.consensus.base import (
@@ -43,7 +43,7 @@ from ringraft.data.download import Peer
 from ringraft.data.files import Files
 from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
-from ringraft.duties.file_replication import Keeper
+from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.membership.base import Member, MemberState
@@ -275,7 +275,7 @@ class FakeNode:
     detection: Any = field(default_factory=lambda: SimpleNamespace(swim=None, mode=None, unreached=list))
     archive: Any = None
     results: Results | None = None
-    keeper: Keeper | None = None
+    keeper: FileReplicator | None = None
     shelf: Archive | None = None
     """Where the results lie; the tests put items there."""
     worker: Any = None
@@ -309,7 +309,7 @@ class FakeNode:
         return self.app[SERVICE]
 
     @property
-    def clock(self) -> TurnableClock:
+    def clock(self) -> ManualClock:
         return self.cluster.clock
 
     def leader_url(self) -> str | None:
@@ -361,8 +361,8 @@ class FakeNode:
 class FakeCluster:
     """A log that applies at once at every node, and the nodes' servers."""
 
-    def __init__(self, clock: TurnableClock | None = None) -> None:
-        self.clock = clock or TurnableClock()
+    def __init__(self, clock: ManualClock | None = None) -> None:
+        self.clock = clock or ManualClock()
         self.nodes: dict[str, FakeNode] = {}
         self.guests: dict[str, FakeNode] = {}
         self.heard: list[FakeNode] = []
@@ -443,7 +443,7 @@ class FakeCluster:
         node.gossip = fake_gossip(node)
         node.archive = None if is_worker else FakeArchive()
         if not is_worker:
-            node.keeper = Keeper(
+            node.keeper = FileReplicator(
                 replica=replica,
                 consensus=consensus,
                 members=node.membership.members,

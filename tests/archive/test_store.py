@@ -132,8 +132,8 @@ async def test_a_file_of_a_later_version_is_refused(tmp_path):
         await Archive(tmp_path / "state.db", unseal=json.loads).open()
 
 
-def backlog_of(shelf, machine, **options):
-    return Backlog(shelf, state=lambda: machine, find=machine.record, seal=lambda one: sealed(one.fields), **options)
+def backlog_of(archive, machine, **options):
+    return Backlog(archive, state=lambda: machine, find=machine.record, seal=lambda one: sealed(one.fields), **options)
 
 
 def machine_of(index, **states):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ringraft.base import loops as runner
-from ringraft.base.clock import SystemClock, TurnableClock
+from ringraft.base.clock import ManualClock, SystemClock
 from ringraft.base.loops import Loops
 from tests.node.fakes import eventually
 
@@ -69,7 +69,7 @@ async def test_what_hangs_is_broken_off_at_its_deadline(quick):
 
 
 async def test_tries_come_later_each_time():
-    clock = TurnableClock()
+    clock = ManualClock()
     loops = Loops(clock, lambda reason: None)
     stats = runner.LoopStats("x", 5.0, 1.0, False)
     waits = []
@@ -83,7 +83,7 @@ async def test_tries_come_later_each_time():
 
 async def test_a_standing_loop_begins_again_and_time_says_that_it_does_well(quick):
     vital = []
-    clock = TurnableClock()
+    clock = ManualClock()
     loops = Loops(clock, vital.append)
     begun = []
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 
-from ringraft.base.clock import TurnableClock
-from ringraft.base.timeslice import in_slices, others_first
+from ringraft.base.clock import ManualClock
+from ringraft.base.timeslice import in_slices, yield_to_others
 
 
 async def test_a_task_whose_sleep_is_over_goes_before_the_next_piece_of_work() -> None:
@@ -23,12 +23,12 @@ async def test_a_task_whose_sleep_is_over_goes_before_the_next_piece_of_work() -
         until = asyncio.get_running_loop().time() + 1e-4
         while asyncio.get_running_loop().time() < until:
             pass
-        await others_first()
+        await yield_to_others()
     assert seen == [1], "one piece was under way, and no other began"
 
 
 async def test_steps_are_taken_for_a_slice_at_a_time() -> None:
-    clock, turns = TurnableClock(), []
+    clock, turns = ManualClock(), []
 
     def steps() -> Iterator[None]:
         for number in range(9):
@@ -39,7 +39,7 @@ async def test_steps_are_taken_for_a_slice_at_a_time() -> None:
     async def other() -> None:
         while len(turns) < 9:
             turns.append(-1)
-            await others_first()
+            await yield_to_others()
 
     task = asyncio.create_task(other())
     await in_slices(steps(), clock, 6)

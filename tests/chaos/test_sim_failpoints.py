@@ -10,9 +10,9 @@ import pytest
 from chaos.sim.batch import quiet
 from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import World
-from ringraft.base import failpoints
-from ringraft.base.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
+from ringraft.consensus.storage import failpoints
 from ringraft.consensus.storage.disk import LOCAL_DISK
+from ringraft.consensus.storage.failpoints import POINTS, STEPS, Failpoint, FailpointDisk
 from ringraft.consensus.storage.wal import WriteAheadLog
 from tests.breadth import sampled
 

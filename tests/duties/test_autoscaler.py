@@ -10,10 +10,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.config import load_settings
 from ringraft.duties import autoscaler
-from ringraft.duties.autoscaler import BY, COMING_S, ProgramFailed, ProgramHung, Scaler, run_program
+from ringraft.duties.autoscaler import BY, COMING_S, Autoscaler, ProgramFailed, ProgramHung, run_program
 from ringraft.duties.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
@@ -152,16 +152,16 @@ class Rented:
     def __init__(self, queue: Queue, **changes: Any) -> None:
         self.queue = queue
         self.log = Log(queue)
-        self.clock = TurnableClock(wall_ms=WALL_MS)
+        self.clock = ManualClock(wall_ms=WALL_MS)
         self.told: list[str] = []
         self.leads = True
         self.fault: Exception | None = None
         self.settings: ScalingSettings = replace(SETTINGS, **changes)
         self.scaler = self.successor()
 
-    def successor(self) -> Scaler:
+    def successor(self) -> Autoscaler:
         """The one of a voter that leads from now on."""
-        return Scaler(replica=self.log, consensus=self.log, settings=self.settings, usual_s=600, clock=self.clock,
+        return Autoscaler(replica=self.log, consensus=self.log, settings=self.settings, usual_s=600, clock=self.clock,
                       leads=lambda: self.leads, run=self.run)  # type: ignore[arg-type]  # fmt: skip
 
     async def run(self, words: Sequence[str]) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from ringraft.base.clock import SystemClock
 from ringraft.duties import leader as duties
-from ringraft.duties.leader import RETRY_S, Duties, differing_verdicts, due_in_s
+from ringraft.duties.leader import RETRY_S, Duties, due_in_s, status_changes
 from ringraft.membership.base import Member, MemberState
 from ringraft.replica.events import EventRing
 from ringraft.replica.replica import Replica
@@ -182,14 +182,14 @@ async def test_verdicts_enter_the_log_once():
 
 def test_suspicion_is_no_verdict():
     up = {"w1": NodeRecord("w1", 1, is_up=True)}
-    assert differing_verdicts({"W1": member("W1", MemberState.SUSPECT)}, up, unheard_are_down=True) == []
-    assert differing_verdicts({"w1": member("w1", MemberState.LEFT)}, up, unheard_are_down=True) == [
+    assert status_changes({"W1": member("W1", MemberState.SUSPECT)}, up, unheard_are_down=True) == []
+    assert status_changes({"w1": member("w1", MemberState.LEFT)}, up, unheard_are_down=True) == [
         NodeStatus("w1", 1, False)
     ]
 
 
 def test_a_node_that_was_never_heard_is_down_after_the_grace_only():
     up = {"w1": NodeRecord("w1", 4, is_up=True)}
-    assert differing_verdicts({}, up, unheard_are_down=False) == []
-    assert differing_verdicts({}, up, unheard_are_down=True) == [NodeStatus("w1", 4, False)]
-    assert differing_verdicts({"w2": member("w2", MemberState.DEAD)}, {}, unheard_are_down=True) == []
+    assert status_changes({}, up, unheard_are_down=False) == []
+    assert status_changes({}, up, unheard_are_down=True) == [NodeStatus("w1", 4, False)]
+    assert status_changes({"w2": member("w2", MemberState.DEAD)}, {}, unheard_are_down=True) == []

@@ -12,10 +12,10 @@ from typing import Any
 import msgpack
 import pytest
 
-from ringraft.base.cron import BadTimes, check, next_after
+from ringraft.base.cron import InvalidSchedule, check, next_after
 from ringraft.duties import weights
 from ringraft.duties.populator import Populator, elo_a_day, gpu_share
-from ringraft.duties.scheduler import Timetable
+from ringraft.duties.scheduler import Scheduler
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Limits, NewItem
@@ -297,7 +297,7 @@ def test_intervals_keep_their_beat_and_bad_times_are_named() -> None:
     bad = {"often": "/cron", "0 0 30 2 *": "/cron", "* * * * *": "/time_zone"}
     for cron, pointer in bad.items():
         wrong = ScheduleOrder(new_item(), cron, time_zone="UTC" if pointer == "/cron" else "../etc")
-        with pytest.raises(BadTimes) as caught:
+        with pytest.raises(InvalidSchedule) as caught:
             check(wrong)
         assert caught.value.pointer == pointer
 
@@ -308,9 +308,9 @@ async def test_the_timetable_fires_once_and_passes_over_what_is_too_late() -> No
     order = ScheduleOrder(new_item(), every_ms=60_000, overlap="allow", catch_up_ms=120_000)
     queue.done(ops.CreateSchedule(order, WALL_MS + 60_000, "s"))
 
-    def table(leads: bool = True) -> Timetable:
+    def table(leads: bool = True) -> Scheduler:
         clock = SimpleNamespace(wall_ms=lambda: WALL_MS + queue.log_ms)
-        return Timetable(replica=log, consensus=log, clock=clock, leads=lambda: leads)  # type: ignore[arg-type]
+        return Scheduler(replica=log, consensus=log, clock=clock, leads=lambda: leads)  # type: ignore[arg-type]
 
     await table().run()
     assert log.proposed == []

@@ -14,7 +14,7 @@ import pytest
 
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Credentials, Principal, Role
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.gossip.wire import parse
@@ -200,7 +200,7 @@ async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters
 
     roles = {"n2": "voter", "w2": "worker", "w3": "worker"}
     gossip = Gossiper(
-        Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=Book(lambda: 0.0), clock=TurnableClock(),
+        Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=Book(lambda: 0.0), clock=ManualClock(),
         members=lambda: {node_id: member(node_id, role) for node_id, role in roles.items()},
         voters=lambda: {"n2": "n2.example:1"}, say=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
     )  # fmt: skip
@@ -219,7 +219,7 @@ def test_where_a_voter_is_nobody_else_says() -> None:
 
     members = {"w1": member("w1", "worker"), "n2": member("n2", "voter"), "n3": member("n3", "voter")}
     members["w1"] = replace(members["w1"], addresses=("w1.example:1", "n3.example:1"))
-    clock, book = TurnableClock(), Book(lambda: 0.0)
+    clock, book = ManualClock(), Book(lambda: 0.0)
     gossip = Gossiper(
         Gossip("n1", 1, random.Random(1)), transport=Nowhere(), book=book, clock=clock, members=lambda: members,
         voters=lambda: {"n2": "n2.example:1"}, say=dict, cluster_id=lambda: "c-test", keep=keep,

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ringraft.base.clock import SystemClock, TurnableClock
+from ringraft.base.clock import ManualClock, SystemClock
 from ringraft.membership.base import MemberState
 from ringraft.membership.guest import GuestMembership
 from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered, Unreachable
@@ -292,7 +292,7 @@ async def test_heartbeats_follow_the_voters():
 
 
 def test_a_restarted_voter_gives_the_worker_with_leases_time_to_be_heard():
-    clock = TurnableClock()
+    clock = ManualClock()
     n1 = HeartbeatMembership(
         own=report("n1", "h:1"),
         cluster_id="c",

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from ringraft.api.server.rfc3339 import wall_ms
-from ringraft.archive.row import Sealed
-from ringraft.base.clock import TurnableClock
+from ringraft.archive.row import ArchiveRow
+from ringraft.base.clock import ManualClock
 from ringraft.consensus.base import Indeterminate, Leadership, NotLeader, ProposalError, Replicated, Role, Status
 from ringraft.state.commands import Add, Claim, Complete, Configure, NodeStatus, RegisterNode, Tick
 from ringraft.state.model import (
@@ -49,9 +49,9 @@ class FakeItem:
         self.is_final = fields["state"] in ("COMPLETED", "FAILED", "CANCELLED")
 
 
-def sealed(fields: dict[str, Any]) -> Sealed:
+def sealed(fields: dict[str, Any]) -> ArchiveRow:
     """The row of an item in the API's shape."""
-    return Sealed(
+    return ArchiveRow(
         fields["work_id"].lower(),
         fields["state"],
         fields["work_type"],
@@ -193,7 +193,7 @@ class FakeRestoring:
 class OneVoterLog:
     """Leads for ever and applies each command in an entry of its own, at once."""
 
-    def __init__(self, replicated: Replicated, clock: TurnableClock, node_id: str = "n1") -> None:
+    def __init__(self, replicated: Replicated, clock: ManualClock, node_id: str = "n1") -> None:
         self.replicated = replicated
         self.clock = clock
         self.node_id = node_id

@@ -10,11 +10,11 @@ import msgpack
 import pytest
 
 from ringraft.node import gc as memory
-from ringraft.node.gc import FULL_PERIOD_S, OLD_MAX, PORTIONS, YOUNG, Memory
+from ringraft.node.gc import FULL_PERIOD_S, OLD_MAX, PORTIONS, YOUNG, GcPolicy
 from ringraft.state import commands as ops
 from ringraft.state.machine import Restoring, StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Limits, NewItem
-from tests.node.fakes import TurnableClock
+from tests.node.fakes import ManualClock
 
 
 class Collector:
@@ -56,14 +56,14 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Collector:
     return stand_in
 
 
-async def look(policy: Memory, collector: Collector, portions: int = 0) -> list[str]:
+async def look(policy: GcPolicy, collector: Collector, portions: int = 0) -> list[str]:
     collector.did, collector.portions = [], portions
     await policy.look()
     return collector.did
 
 
 def test_nothing_is_collected_while_a_state_is_restored(collector: Collector) -> None:
-    policy = Memory(clock=TurnableClock(), items=lambda: 0)
+    policy = GcPolicy(clock=ManualClock(), items=lambda: 0)
     with policy.restoring():
         assert collector.did[-1] == "disable"
     assert collector.did[-2:] == ["enable", "freeze"]
@@ -73,7 +73,7 @@ def test_nothing_is_collected_while_a_state_is_restored(collector: Collector) ->
 
 
 async def test_little_that_is_old_is_collected_and_much_is_frozen(collector: Collector) -> None:
-    policy = Memory(clock=TurnableClock(), items=lambda: 1_000_000)
+    policy = GcPolicy(clock=ManualClock(), items=lambda: 1_000_000)
     many = OLD_MAX // (PORTIONS * YOUNG)
     assert await look(policy, collector) == []
     assert [await look(policy, collector, 1) for _ in range(many + 1)] == [["collect"]] * many + [["freeze"]]
@@ -82,9 +82,9 @@ async def test_little_that_is_old_is_collected_and_much_is_frozen(collector: Col
 
 
 async def test_everything_is_looked_at_only_where_that_is_quick(collector: Collector) -> None:
-    clock = TurnableClock()
+    clock = ManualClock()
     held = 1_000_000
-    policy = Memory(clock=clock, items=lambda: held)
+    policy = GcPolicy(clock=clock, items=lambda: held)
     clock.advance_ms(FULL_PERIOD_S * 1000)
     assert await look(policy, collector) == []
     held = 5_000

@@ -11,8 +11,7 @@ from aiohttp import web
 from ringraft.api.app import SERVICE
 from ringraft.config import load_settings
 from ringraft.node import server
-from ringraft.node.listener import bind
-from ringraft.node.server import Front
+from ringraft.node.server import HttpServer, bind
 from tests.api.fake_node import until
 
 CLOSE_S = 0.2
@@ -28,7 +27,9 @@ async def opened(handler):
     app[SERVICE] = None
     app.router.add_get("/", handler)
     bound = bind("127.0.0.1", 0)
-    return await Front.open(app, bound, load_settings({}, env={}).http), f"http://127.0.0.1:{bound.getsockname()[1]}/"
+    return await HttpServer.open(
+        app, bound, load_settings({}, env={}).http
+    ), f"http://127.0.0.1:{bound.getsockname()[1]}/"
 
 
 async def test_a_request_that_ends_as_patience_does_is_answered(closing_soon, caplog):

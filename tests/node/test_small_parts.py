@@ -7,16 +7,16 @@ import sys
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.base.datadir import StartRefused
 from ringraft.consensus.base import Role, Status
-from ringraft.node.listener import address_of, bind
 from ringraft.node.load import Load
 from ringraft.node.process import connections_allowed
-from ringraft.node.rates import WINDOW_S, Rates
+from ringraft.node.server import address_of, bind
 from ringraft.state.model import Applied, Done, Epoch, Event, Rejected
 from ringraft.telemetry.metrics import Metrics, Snapshot
 from ringraft.telemetry.process_log import FORMAT, OneLine
+from ringraft.telemetry.rates import WINDOW_S, Rates
 
 
 def applied(*types, outcomes=()):
@@ -24,7 +24,7 @@ def applied(*types, outcomes=()):
 
 
 def test_rates_cover_the_last_minute():
-    clock = TurnableClock()
+    clock = ManualClock()
     rates = Rates(clock)
     for _ in range(120):
         clock.advance_ms(1000)

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from ringraft.reach.addresses import by_preference, is_tailnet, why_unreachable
+from ringraft.base.address import by_preference, is_tailnet, unreachable_reason
 from ringraft.reach.backoff import CAP_S, LEAST_S, pause_s, retry_after_s
 from ringraft.reach.book import ADDRESSES_MAX, Book, bare
 from ringraft.reach.breaker import FAILURES_MAX, OPEN_MAX_S, OPEN_S, PROBE_S, Breaker, Circuit
@@ -262,12 +262,12 @@ def test_a_tailnet_is_told_by_its_range(address: str, found: bool) -> None:
     ],
 )
 def test_an_address_that_others_cannot_use_says_why(address: str, reason: str) -> None:
-    assert reason in (why_unreachable(address) or "")
+    assert reason in (unreachable_reason(address) or "")
 
 
 @pytest.mark.parametrize("address", ["192.0.2.1:8770", "[2001:db8::1]:8770", "node-1:8770", "100.64.0.1:8770"])
 def test_an_address_that_others_may_use_is_taken(address: str) -> None:
-    assert why_unreachable(address) is None
+    assert unreachable_reason(address) is None
 
 
 def test_the_book_is_bounded(book: Book, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,6 @@
 """The last elections, as people see them."""
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.replica.elections import KEPT, Elections
 from ringraft.state.model import Applied, Event
 
@@ -10,7 +10,7 @@ def elected(leader_id, term=1):
 
 
 def test_a_gap_is_measured_whichever_comes_first():
-    clock = TurnableClock()
+    clock = ManualClock()
     elections = Elections(clock)
     elections.leader_is(None)
     clock.advance_ms(400)
@@ -27,7 +27,7 @@ def test_a_gap_is_measured_whichever_comes_first():
 
 
 def test_a_hand_over_has_no_gap():
-    elections = Elections(TurnableClock())
+    elections = Elections(ManualClock())
     elections.leader_is("n1")
     elections.applied(elected("n1", 1))
     elections.leader_is("n2")
@@ -36,7 +36,7 @@ def test_a_hand_over_has_no_gap():
 
 
 def test_elections_of_a_replayed_log_are_bounded():
-    elections = Elections(TurnableClock())
+    elections = Elections(ManualClock())
     for term in range(1, 100):
         elections.applied(elected("n1", term))
     assert len(elections.views()) == KEPT

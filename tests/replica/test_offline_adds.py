@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.replica import offline_adds
 from ringraft.replica.offline_adds import KeyTaken, LocalAdd, LocalAdds, LocalFull, LocalState
 
@@ -20,8 +20,8 @@ def add(key: str, **fields: object) -> LocalAdd:
     return replace(one, **fields)  # type: ignore[arg-type]
 
 
-async def opened(path: Path, clock: TurnableClock | None = None) -> LocalAdds:
-    adds = LocalAdds(path, clock or TurnableClock())
+async def opened(path: Path, clock: ManualClock | None = None) -> LocalAdds:
+    adds = LocalAdds(path, clock or ManualClock())
     await adds.open()
     return adds
 
@@ -107,7 +107,7 @@ async def test_whoever_waits_may_go(tmp_path: Path) -> None:
 async def test_an_add_is_too_old_by_any_clock(
     tmp_path: Path, step_ms: int, wall_step_ms: int, is_too_old: bool
 ) -> None:
-    clock = TurnableClock(wall_ms=WALL_MS)
+    clock = ManualClock(wall_ms=WALL_MS)
     adds = await opened(tmp_path, clock)
     taken = await adds.take(add("a"))
     clock.advance_ms(step_ms)

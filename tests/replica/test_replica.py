@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.consensus.base import NotLeader
 from ringraft.replica.events import EventRing
 from ringraft.replica.replica import Replica, WaitersFull
@@ -32,7 +32,7 @@ class Notes:
 
 
 def replica_of(waiters_max=100):
-    clock = TurnableClock()
+    clock = ManualClock()
     notes = Notes()
     replica = Replica(
         machine=FakeMachine(), clock=clock, archive=notes, events=EventRing(1000), waiters_max=waiters_max
@@ -99,7 +99,7 @@ async def test_one_new_item_wakes_one_claim_in_order_of_arrival():
     await settle()
     assert waiting[1].done()
     assert sum(task.done() for task in waiting) == 2
-    replica.release_parked()
+    replica.release_waiting_claims()
     for task in waiting[2:]:
         task.cancel()
     await asyncio.gather(*waiting, return_exceptions=True)
@@ -148,7 +148,7 @@ async def test_parked_claims_learn_that_this_node_no_longer_leads():
     waiting = asyncio.create_task(replica.claim(claim(), deadline_s=1, wait_s=10))
     await settle()
     log.lead("n2", 2)
-    replica.release_parked()
+    replica.release_waiting_claims()
     with pytest.raises(NotLeader) as refused:
         await waiting
     assert refused.value.leader_id == "n2"
@@ -237,7 +237,7 @@ async def test_a_restored_image_replaces_the_state_and_wakes_everybody():
 
 
 def test_what_is_built_beside_the_state_counts_while_it_is_there():
-    built, clock = StateMachine(strict=True), TurnableClock()
+    built, clock = StateMachine(strict=True), ManualClock()
     built.apply(1, Entry(0, 0, Epoch(0, 1), tuple(Command(Add(NewItem("selfplay", b"\x80"))) for _ in range(300))))
     replica = Replica(machine=StateMachine(), clock=clock, archive=None, events=EventRing(10), waiters_max=1)
     building = replica.rebuild()

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 from ringraft.rescue.file import BackupDamaged, Head, Writer, archived_rows, check, state_chunks
 
 HEAD = Head(1, "0.1.0", "c-1", "n1", 45, 1200, 1_700_000_000_000, 1_700_000_000_500, 0, 3, "ab" * 32, 2, True)
 ROWS = [
-    Sealed("a", "COMPLETED", "selfplay", None, "w1", 1_700_000_000_000, b"body"),
-    Sealed("b", "FAILED", "x", "g", None, 1, b""),
+    ArchiveRow("a", "COMPLETED", "selfplay", None, "w1", 1_700_000_000_000, b"body"),
+    ArchiveRow("b", "FAILED", "x", "g", None, 1, b""),
 ]
 
 

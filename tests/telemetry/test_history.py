@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.state.machine import StateMachine
 from ringraft.telemetry.history import FIELDS, ROWS_MAX, WRITE_EVERY, History, view
 from ringraft.telemetry.metrics import Snapshot
@@ -18,7 +18,7 @@ def look() -> Snapshot:
 
 
 async def test_a_restart_goes_on_where_the_last_one_ended(tmp_path: Path) -> None:
-    clock, path = TurnableClock(), tmp_path / "metrics.json"
+    clock, path = ManualClock(), tmp_path / "metrics.json"
     first = History(path, look, lambda: {"completed_per_minute": 5.0}, clock)
     for _ in range(WRITE_EVERY):
         await first.sample()
@@ -36,7 +36,7 @@ async def test_a_restart_goes_on_where_the_last_one_ended(tmp_path: Path) -> Non
 @pytest.mark.parametrize("kept", [b"{", b"[]", b'{"fields":[],"rows":[[1]]}', b'{"rows":{"a":1},"fields":1}'])
 async def test_a_file_of_another_form_is_left_out(tmp_path: Path, kept: bytes) -> None:
     (tmp_path / "metrics.json").write_bytes(kept)
-    history = History(tmp_path / "metrics.json", look, dict, TurnableClock())
+    history = History(tmp_path / "metrics.json", look, dict, ManualClock())
     await history.sample()
     assert len(history.since(0)["rows"]) == 1
 
@@ -44,6 +44,6 @@ async def test_a_file_of_another_form_is_left_out(tmp_path: Path, kept: bytes) -
 async def test_no_more_is_kept_than_there_is_room_for(tmp_path: Path) -> None:
     rows = [[float(at), *[None] * (len(FIELDS) - 1)] for at in range(ROWS_MAX + 5)]
     (tmp_path / "metrics.json").write_text(json.dumps(view(rows)))
-    history = History(tmp_path / "metrics.json", look, dict, TurnableClock())
+    history = History(tmp_path / "metrics.json", look, dict, ManualClock())
     await history.sample()
     assert len(history.since(0)["rows"]) == ROWS_MAX

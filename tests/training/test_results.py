@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.archive.results import Results, ResultTable, digest_of
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import Archive
 from ringraft.training.boards import class_key
 from ringraft.training.ladder import Ladder
@@ -55,7 +55,7 @@ def items(draw: st.DrawFn) -> dict[str, Any]:
     return item | {"config": config, "result": dict(zip(("wins", "draws", "losses"), counts, strict=True))}
 
 
-async def told(path: Path, batches: list[list[Sealed]]) -> tuple[str, list[GameResult], dict[str, Any]]:
+async def told(path: Path, batches: list[list[ArchiveRow]]) -> tuple[str, list[GameResult], dict[str, Any]]:
     """What a log says after these batches, with a restart before each, and asked for ratings in between."""
     archive, results = None, None
     for batch in [*batches, []]:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.node.load import Load
 from ringraft.worker import container, resources
 from ringraft.worker.cgroups import CONTROLLERS, Groups
@@ -98,7 +98,7 @@ async def test_the_gate_and_health_see_the_containers_memory_without_its_file_ca
         machine(1, v1(-1, GIB) | {"memory/memory.usage_in_bytes": 1000 << 20, "memory/memory.stat": stat})
     else:
         machine(2, v2("max", GIB) | {"memory.current": 1000 << 20, "memory.stat": stat}, "/worker")
-    assert Health(Config(memory_percent_max=95), tmp_path, TurnableClock()).check() is is_healthy
+    assert Health(Config(memory_percent_max=95), tmp_path, ManualClock()).check() is is_healthy
     load = Load(tmp_path, {"gpus": []})
     await load.sample()
     load.close()

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.data.store import Store
 from ringraft.worker.executors import Executor
 from ringraft.worker.process import prepare
@@ -103,7 +103,7 @@ async def test_what_can_be_brought_nowhere_is_given_up_when_the_lease_is_over(
 async def test_a_finished_item_outlives_a_long_cut_and_a_lease_that_ran_out(
     make: Start, cluster: FakeCluster, transfer: FakeTransfer
 ) -> None:
-    clock = TurnableClock()
+    clock = ManualClock()
     worker = make(clock=clock, transfer=transfer)
     await worker.start()
     transfer.is_cut = True

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pynvml
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.worker.executors import Executor, Executors
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.runtime import Worker
@@ -140,7 +140,7 @@ async def test_a_lent_card_is_left_out_of_claims_until_the_training_ends(cluster
 
 
 async def test_a_declared_card_that_is_lost_is_withdrawn_and_offered_again_when_it_is_back(make, cluster, monkeypatch):
-    nvml, clock = Nvml(monkeypatch), TurnableClock()
+    nvml, clock = Nvml(monkeypatch), ManualClock()
     nvml.has(H100, H100)
     worker = make(Config(WORKLOADS, capabilities={"gpus": [{"name": "H100"}]}, all_gpus=True), clock=clock)
     await worker.start()

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.worker import health
 from ringraft.worker.container import Memory
 from ringraft.worker.gpu_detection import Detection
@@ -65,7 +65,7 @@ def test_each_fault_is_found_said_once_and_over_only_when_it_is_well_over(
     machine: Machine, tmp_path: Path, caplog: pytest.LogCaptureFixture,
 ) -> None:  # fmt: skip
     caplog.set_level(logging.INFO)
-    clock = TurnableClock()
+    clock = ManualClock()
     gate = Health(LIMITS, tmp_path, clock)
     assert gate.check() and gate.faults == []
     break_it(machine)
@@ -85,7 +85,7 @@ def test_each_fault_is_found_said_once_and_over_only_when_it_is_well_over(
 def test_what_has_no_limit_is_no_fault(machine: Machine, tmp_path: Path) -> None:
     machine.free_gb, machine.memory_percent = 0, 100
     machine.gpus = (replace(GPU, celsius=120, errors=9),)
-    assert Health(Config(), tmp_path, TurnableClock()).check()
+    assert Health(Config(), tmp_path, ManualClock()).check()
 
 
 async def test_a_worker_claims_nothing_until_its_machine_is_well_again(

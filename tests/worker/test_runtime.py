@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.base.clock import TurnableClock
+from ringraft.base.clock import ManualClock
 from ringraft.client import Unreachable
 from ringraft.telemetry import trace
 from tests.recorder import Recorder
@@ -252,7 +252,7 @@ async def test_what_is_cancelled_or_leased_no_more_is_stopped_with_all_its_child
 async def test_a_cluster_that_is_away_for_an_hour_gets_the_result_when_it_is_back(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
-    clock = TurnableClock()
+    clock = ManualClock()
     worker = make(clock=clock)
     await worker.start()
     cluster.add("w", "wait", {"until": str(tmp_path / "go")})
@@ -287,7 +287,7 @@ async def test_work_goes_on_while_the_output_is_tidied(
 async def test_what_runs_keeps_its_lease_and_its_gpu_when_the_worker_registers_again(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
-    clock = TurnableClock()
+    clock = ManualClock()
     config = Config(WORKLOADS, capabilities={"gpus": [{"name": "A100", "vram_gb": 80}] * 2})
     numbers = count(1)  # The node's may rise while it runs; a higher one would free what the lower one holds.
     worker = make(config, clock=clock, incarnation=lambda: next(numbers))
@@ -308,7 +308,7 @@ async def test_what_runs_keeps_its_lease_and_its_gpu_when_the_worker_registers_a
 async def test_a_run_is_given_up_after_orphan_s_and_released_when_the_cluster_is_back(
     make: Start, cluster: FakeCluster, tmp_path: Path
 ) -> None:
-    clock = TurnableClock()
+    clock = ManualClock()
     worker = make(Config(WORKLOADS, work_types=("wait",)), clock=clock)
     await worker.start()
     cluster.add("w", "wait", {"until": str(tmp_path / "never")})

@@ -18,7 +18,7 @@ from ringraft.api.server.peer_call import PeerError, ask_voter
 from ringraft.api.server.responses import ANY, COUNT, FLAG, listed, shape
 from ringraft.api.server.route import Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
-from ringraft.archive.row import Sealed
+from ringraft.archive.row import ArchiveRow
 from ringraft.archive.store import ArchiveBusy
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
@@ -89,7 +89,7 @@ async def page(call: Call) -> Reply:
     return Reply({"rows": items, "last": last, "is_whole": not archive.is_lacking})
 
 
-def rows_of(reported: dict[str, Any]) -> list[Sealed]:
+def rows_of(reported: dict[str, Any]) -> list[ArchiveRow]:
     """Decode the rows of a page. Raises PeerError."""
     found = []
     try:
@@ -98,7 +98,7 @@ def rows_of(reported: dict[str, Any]) -> list[Sealed]:
             if not all(isinstance(text, str) for text in texts) or type(finished_wall_ms) is not int:
                 raise PeerError("malformed archive row")
             packed = base64.b64decode(body, validate=True)
-            found.append(Sealed(key, state, work_type, group, node_id, finished_wall_ms, packed))
+            found.append(ArchiveRow(key, state, work_type, group, node_id, finished_wall_ms, packed))
     except (KeyError, TypeError, ValueError, binascii.Error) as fault:
         raise PeerError(f"malformed archive page: {fault!r}") from None
     return found

@@ -12,7 +12,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Array, Boolean, Field, Integer, Nullable, Number, Object, String
 from ringraft.data.announcer import FAULT_CHARS_MAX, FAULTS_ANNOUNCED_MAX, FILES_PER_ANNOUNCEMENT
 from ringraft.data.plan import Plan
-from ringraft.duties.file_replication import Keeper
+from ringraft.duties.file_replication import FileReplicator
 
 SHOWN_MAX = 1000
 """The number of copies and of removals that a plan lists. The totals count all of them."""
@@ -47,7 +47,7 @@ ANNOUNCEMENT = Object(
 )
 
 
-def leading(call: Call) -> Keeper:
+def leading(call: Call) -> FileReplicator:
     """The replication planner. Raises Problem if this node is not the leader."""
     keeper = call.node.keeper
     if keeper is None or not keeper.leads():

@@ -12,7 +12,7 @@ from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity
 from ringraft.data.files import Files
 from ringraft.data.transfer import Transfers
-from ringraft.duties.file_replication import Keeper
+from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
 from ringraft.reach.book import Book
@@ -101,7 +101,7 @@ class ServedNode(Protocol):
         ...
 
     @property
-    def keeper(self) -> Keeper | None:
+    def keeper(self) -> FileReplicator | None:
         """Plans file replication while this node leads; None on a node without a log."""
         ...
 

@@ -308,7 +308,7 @@ def authorise(call: Call, route: Route) -> None:
 def begin_span(call: Call, route: Route) -> None:
     """Start the request's span, in the caller's trace or in a new one."""
     header = call.request.headers.get(trace.TRACE_HEADER)
-    within = trace.traced_request() if call.is_forwarded else trace.place_of(header)
+    within = trace.traced_request() if call.is_forwarded else trace.span_context_of(header)
     if not within and route.is_routine:
         return
     facts = {"http.request.method": route.method, "http.route": route.path}

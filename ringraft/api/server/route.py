@@ -18,7 +18,7 @@ from ringraft.auth.principals import NOBODY, Principal, Role
 from ringraft.base.schema import Boolean, Choice, Field, Number, Object
 from ringraft.state.commands import Op
 from ringraft.state.model import Command
-from ringraft.telemetry.trace import UNTOLD, Span
+from ringraft.telemetry.trace import NO_SPAN, Span
 
 Handler = Callable[["Call"], Awaitable["Reply | web.StreamResponse"]]
 
@@ -158,7 +158,7 @@ class Call:
     service: Service
     request: web.Request
     request_id: str
-    span: Span = UNTOLD
+    span: Span = NO_SPAN
     """The tracing span. It starts after authentication, so that unauthenticated clients cannot fill the traces."""
     route: Route | None = None
     principal: Principal = NOBODY

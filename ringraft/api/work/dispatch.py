@@ -87,7 +87,7 @@ class StreamCall:
     """The long poll of a claim that found no item."""
     is_forgotten: bool = False
     """The client has disconnected."""
-    span: trace.Span = trace.UNTOLD
+    span: trace.Span = trace.NO_SPAN
     """The tracing span; empty unless the call belongs to a trace."""
     ticket: Ticket | None = None
     """The fair queue ticket of a submitter's call."""

@@ -14,7 +14,7 @@ from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Submission, Verb
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
-from ringraft.base.cron import BadTimes, check, next_after
+from ringraft.base.cron import InvalidSchedule, check, next_after
 from ringraft.base.schema import ID, NAME, Checker, Choice, Fault, Field, Nullable, Number, Object, String
 from ringraft.state.commands import (
     CreateSchedule,
@@ -127,7 +127,7 @@ def _next(call: Call, order: ScheduleOrder) -> int | None:
     try:
         check(order)
         return next_after(order, call.node.clock.wall_ms())
-    except BadTimes as fault:
+    except InvalidSchedule as fault:
         raise of_faults([Fault(fault.pointer, str(fault))]) from None
 
 

@@ -29,7 +29,7 @@ from ringraft.api.work.websocket_proxy import proxy_to_cluster
 from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import INTEGER_MAX, NAME, Fault, shown
-from ringraft.base.timeslice import others_first
+from ringraft.base.timeslice import yield_to_others
 from ringraft.state.model import Command
 from ringraft.telemetry import trace
 
@@ -151,7 +151,7 @@ class Connection:
         if type(calls) is not list or len(calls) > CALLS_PER_FRAME_MAX or not all(map(_is_call, calls)):
             return False
         if len(data) > LONG_BYTES:
-            await others_first()
+            await yield_to_others()
         await self._service.has_limits.wait()
         clock = self._call.node.clock
         until_s = clock.monotonic_s() + SLICE_S
@@ -165,7 +165,7 @@ class Connection:
                 else:
                     self._submit(account, some, call_bytes * len(some))
                 if clock.monotonic_s() >= until_s:
-                    await others_first()
+                    await yield_to_others()
                     until_s = clock.monotonic_s() + SLICE_S
         return True
 
@@ -260,7 +260,7 @@ class Connection:
                 raise Problem("invalid_field", "idempotency_key must be 1 to 128 printable characters",
                               faults=[Fault("/idempotency_key", "must be 1 to 128 printable characters")])  # fmt: skip
         body = self._ordered(verb, body)
-        span = trace.UNTOLD
+        span = trace.NO_SPAN
         if within:
             span = trace.tracer.begin(f"stream {name}", "SERVER", {}, within=within, place=within)
         with trace.serving(span.place) if span.place else nullcontext():
@@ -283,7 +283,7 @@ class Connection:
     def _within(self, body: Any) -> str:
         """The trace context of the call, else of its connection; empty if there is none."""
         reported = body.pop(trace.TRACE_HEADER, None) if type(body) is dict else None
-        return trace.place_of(reported if type(reported) is str else self._traceparent)
+        return trace.span_context_of(reported if type(reported) is str else self._traceparent)
 
     def _ordered(self, verb: Verb, body: Any) -> dict[str, Any]:
         """Validate the body and sort its keys. Raises Problem."""

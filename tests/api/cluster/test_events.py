@@ -16,8 +16,8 @@ from ringraft.api.cluster import events
 from ringraft.api.server import strictjson
 from ringraft.api.server.openapi import SLICE_MS, DocumentText, document, problem_codes
 from ringraft.auth.problems import KINDS
-from ringraft.base.clock import TurnableClock
-from ringraft.base.timeslice import others_first
+from ringraft.base.clock import ManualClock
+from ringraft.base.timeslice import yield_to_others
 from ringraft.cli.cluster.status import look
 from ringraft.client import Client
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
@@ -244,7 +244,7 @@ async def test_the_document_says_what_routes_have_in_common_once(asker: Asker) -
 
 
 async def test_the_document_is_made_once_and_in_slices(node: FakeNode) -> None:
-    class SlowClock(TurnableClock):
+    class SlowClock(ManualClock):
         """Every step seems to take a whole slice."""
 
         def monotonic_s(self) -> float:
@@ -256,7 +256,7 @@ async def test_the_document_is_made_once_and_in_slices(node: FakeNode) -> None:
     both = asyncio.gather(text.get(SlowClock()), text.get(SlowClock()))
     while not both.done():
         turns += 1
-        await others_first()
+        await yield_to_others()
     first, second = await both
     assert turns > len(routes), "other tasks ran after each route"
     assert first is second

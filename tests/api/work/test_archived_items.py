@@ -8,7 +8,7 @@ import pytest
 
 from ringraft.api.admin import archive_sync
 from ringraft.api.admin.archive_sync import ArchiveSync
-from ringraft.archive.row import Sealed, seal
+from ringraft.archive.row import ArchiveRow, seal
 from ringraft.archive.store import Archive
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.state.model import FINAL
@@ -35,7 +35,7 @@ def shelf(node: FakeNode) -> Archive:
     return node.shelf
 
 
-async def ended(cluster: FakeCluster, count: int) -> list[Sealed]:
+async def ended(cluster: FakeCluster, count: int) -> list[ArchiveRow]:
     """Items that were cancelled, as rows."""
     async with Asker(cluster.nodes["n1"]) as ask:
         for n in range(count):

@@ -358,7 +358,7 @@ async def test_too_many_waiters_are_429() -> None:
         waiting = asyncio.create_task(asker.post("/work/claim", {"node_id": "w1", "wait_s": 20}))
         await until(lambda: node.replica.waiting)
         assert await refused(asker, "/work/claim", {"node_id": "w2", "wait_s": 20}) == "rate_limited"
-        node.replica.release_parked()
+        node.replica.release_waiting_claims()
         waiting.cancel()
 
 

@@ -123,7 +123,7 @@ async def test_beyond_the_window_a_call_is_refused() -> None:
         await caller.send([9, "add", SELFPLAY])
         status, problem = (await caller.answers(1))[9]
         assert (status, problem["code"], problem["outcome"]) == (429, "window_full", "not_applied")
-        node.replica.release_parked()
+        node.replica.release_waiting_claims()
 
 
 async def test_a_claim_that_waits_does_not_hold_up_the_rest(node: FakeNode, dial: Dial) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ringraft.node.agreed import AgreedMode
+from ringraft.node.membership_mode import MembershipModeSelector
 
 
 class FakeVoter:
@@ -42,7 +42,7 @@ async def test_a_new_node_is_judged_by_the_newest_mode(modes: tuple[str, ...], i
     settings = SimpleNamespace(
         membership=SimpleNamespace(mode=SimpleNamespace(value="swim")), origin=lambda name: "cli"
     )
-    agreed = AgreedMode(settings, FakeDetection(), is_new=True, refuse=faults.append)  # type: ignore[arg-type]
+    agreed = MembershipModeSelector(settings, FakeDetection(), is_new=True, refuse=faults.append)  # type: ignore[arg-type]
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await agreed.follow_log(FakeVoter(*modes))  # type: ignore[arg-type]

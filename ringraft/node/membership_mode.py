@@ -15,15 +15,15 @@ from ringraft.settings.tree import Settings
 log = logging.getLogger(__name__)
 
 
-class AgreedMode:
+class MembershipModeSelector:
     """The configured mode applies until the log has one. A new node explicitly set to another mode exits."""
 
     def __init__(
         self, settings: Settings, detection: Detection, *, is_new: bool, refuse: Callable[[str], None]
     ) -> None:
         """``is_new`` is True on the node's first start."""
-        self._said = settings.membership.mode.value
-        self._insists = settings.origin("membership.mode") != "default"
+        self._configured = settings.membership.mode.value
+        self._is_explicit = settings.origin("membership.mode") != "default"
         self._detection = detection
         self._is_new = is_new
         self._refuse = refuse
@@ -35,7 +35,7 @@ class AgreedMode:
             self._is_new = False
             self._compare(logged)
         try:
-            await self._detection.follow(MembershipMode(logged or self._said))
+            await self._detection.follow(MembershipMode(logged or self._configured))
         except SwimRefused as fault:
             raise StartRefused(str(fault)) from fault
 
@@ -58,9 +58,9 @@ class AgreedMode:
 
     async def learn(self, mode: str) -> None:
         """Adopt the cluster's mode, or refuse to run if another mode was set explicitly."""
-        if mode != self._said and self._insists:
+        if mode != self._configured and self._is_explicit:
             self._refuse(
-                f"membership.mode is {self._said} here and {mode} in the cluster; set it to {mode}, or leave it out"
+                f"membership.mode is {self._configured} here and {mode} in the cluster; set it to {mode}, or leave it out"
             )
             return
         await self._follow(mode)
@@ -69,9 +69,11 @@ class AgreedMode:
         return self._detection.mode.value if self._detection.mode is not None else ""
 
     def _compare(self, logged: str) -> None:
-        if logged != self._said and self._insists:
+        if logged != self._configured and self._is_explicit:
             log.warning(
-                "membership.mode is %s here, but the cluster's mode %s applies action=mode_differs", self._said, logged
+                "membership.mode is %s here, but the cluster's mode %s applies action=mode_differs",
+                self._configured,
+                logged,
             )
 
     async def _follow(self, mode: str) -> None:
