@@ -108,8 +108,8 @@ campaign:
   pending_high: 500        # with this many runnable items of the cluster's own, campaigns feed only idle nodes
   pending_low: 200         # campaigns resume at this many; must be below pending_high
   mix_selfplay: 0.6        # self-play's share of the grants while campaigns run, among the types that have work
-  mix_training: 0.3        # training's share
-  mix_tournament: 0.1      # tournaments' share
+  mix_training: 0.3        # share of the grants for training
+  mix_tournament: 0.1      # share of the grants for tournaments
 
 scaling:                   # read by the leader, so set it on every voter
   command: null            # [program, argument…] that is called with "add COUNT GPU" or "remove NODE…"; null: only export the metric

@@ -20,6 +20,7 @@ from ringraft.archive.row import ArchiveRow
 
 T = TypeVar("T")
 
+ARCHIVE_FILE = "state.db"
 SCHEMA_VERSION = 1
 
 SCHEMA = """

@@ -35,11 +35,11 @@ def is_loopback(address: str) -> bool:
 
 
 TAILNETS: Final = (ipaddress.ip_network("100.64.0.0/10"), ipaddress.ip_network("fd7a:115c:a1e0::/48"))
-"""The ranges Tailscale gives out: within one network they go through walls that other addresses do not."""
+"""Tailscale's address ranges. Within one tailnet they are reachable through NAT and firewalls."""
 
 
 def ip_of(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """The IP in ``host:port``; None where the host is a name. ValueError as ``split_address``."""
+    """Return the IP address in ``host:port``, or None for a host name. Raises ValueError."""
     host = split_address(address)[0].strip("[]").partition("%")[0]
     try:
         found = ipaddress.ip_address(host)
@@ -49,18 +49,18 @@ def ip_of(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 def is_tailnet(address: str) -> bool:
-    """``address`` (host:port) is one of a Tailscale network."""
+    """Return True if ``address`` (host:port) is a Tailscale address."""
     found = ip_of(address)
     return found is not None and any(found in net for net in TAILNETS if net.version == found.version)
 
 
 def by_preference(addresses: Iterable[str], *, has_tailnet: bool) -> list[str]:
-    """A node's addresses in its own order; those of a tailnet first where we are in one too, else last."""
+    """Order a node's addresses: tailnet addresses first if this machine is in a tailnet, otherwise last."""
     return sorted(dict.fromkeys(addresses), key=lambda address: is_tailnet(address) != has_tailnet)
 
 
 def unreachable_reason(address: str) -> str | None:
-    """Why nobody on another machine can use ``address`` (host:port); None when somebody might."""
+    """Return the reason why other machines cannot connect to ``address``, or None if they might."""
     host, port = split_address(address)
     if port == 0:
         return "port 0 cannot be reached; name the port"

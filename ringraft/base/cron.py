@@ -27,14 +27,14 @@ class InvalidSchedule(ValueError):
 
 
 def check(order: ScheduleOrder) -> None:
-    """Raise BadTimes if the order's cron expression or time zone is invalid."""
+    """Raise InvalidSchedule if the order's cron expression or time zone is invalid."""
     zone = _zone(order.time_zone)
     if order.cron:
         _cron(order.cron, datetime.now(zone))
 
 
 def next_after(order: ScheduleOrder, wall_ms: int, *, from_wall_ms: int | None = None) -> int | None:
-    """Return the first due time after ``wall_ms``, or None if there is none. Raises BadTimes.
+    """Return the first due time after ``wall_ms``, or None if there is none. Raises InvalidSchedule.
 
     Intervals count from ``from_wall_ms``, an earlier due time, or else from ``wall_ms``.
     """

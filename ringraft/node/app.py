@@ -38,16 +38,17 @@ from ringraft.node.certificate import follow_files, open_channel
 from ringraft.node.detection import Detection
 from ringraft.node.file_transfer import build_announcer, open_client
 from ringraft.node.gc import LOOK_S, GcPolicy
-from ringraft.node.gossip import PeersFile, build_gossip, doors, open_book
+from ringraft.node.gossip import PeersFile, bootstrap_addresses, build_gossip, open_book, promoted_models
 from ringraft.node.joining import ask_cluster
 from ringraft.node.load import SAMPLE_S, Load
 from ringraft.node.membership import MembershipContext, build_detection, build_membership, count_suspicions
 from ringraft.node.membership_mode import MembershipModeSelector
 from ringraft.node.modes import lease_of
+from ringraft.node.network import Network
 from ringraft.node.process import EXIT_DONE, EXIT_FAILED
-from ringraft.node.relay import build_outgoing, cluster_addresses, listening_at, way_to
+from ringraft.node.relay import build_outgoing, listening_at
 from ringraft.node.server import HttpServer, address_of, bind, check_exposure
-from ringraft.node.status import machine_report, metrics_snapshot, status_fields
+from ringraft.node.status import NodeParts, machine_report, metrics_snapshot, status_fields
 from ringraft.node.voter import Voter
 from ringraft.reach.book import Book
 from ringraft.relay.outgoing import Outgoing
@@ -83,7 +84,7 @@ class Node:
         self.identity: Identity
         self.membership: HeartbeatMembership | GuestMembership
         self.detection: Detection
-        self._agreed: MembershipModeSelector
+        self._membership_mode: MembershipModeSelector
         self.metrics: Metrics
         self.worker: Worker | None = None
         self.is_stopping = False
@@ -97,6 +98,8 @@ class Node:
         self._files: Files | None = None
         self._client: aiohttp.ClientSession | None = None
         self._bound: socket.socket | None = None
+        self._network: Network
+        self._parts: NodeParts
         self.book: Book
         self.gossip: Gossiper
         self.announcer: Announcer
@@ -132,8 +135,8 @@ class Node:
         return self.voter.results if self.voter else None
 
     @property
-    def keeper(self) -> FileReplicator | None:
-        return self.voter.keeper if self.voter else None
+    def replicator(self) -> FileReplicator | None:
+        return self.voter.replicator if self.voter else None
 
     @property
     def local_adds(self) -> LocalAdds | None:
@@ -176,7 +179,7 @@ class Node:
     @property
     def cluster_addresses(self) -> Sequence[str]:
         """URLs of nodes that can answer for the cluster, best first."""
-        return cluster_addresses(self)
+        return self._network.cluster_addresses()
 
     def leader_url(self) -> str | None:
         """Return the leader's URL, or None if no leader is known."""
@@ -184,27 +187,15 @@ class Node:
 
     def leader(self) -> Leader:
         """Return the current leader. A worker knows it from a voter's last heartbeat response."""
-        if self.voter is None:
-            assert isinstance(self.membership, GuestMembership)
-            return self.membership.leader()
-        status = self.voter.consensus.status()
-        leader_id = status.acting_leader_id
-        return Leader(leader_id, None if leader_id is None else self.peer_url(leader_id), status.epoch.number)
+        return self._network.leader()
 
     def peer_url(self, node_id: str) -> str | None:
         """Return the URL of a node, or None if it is unknown."""
-        if node_id == self.identity.node_id:
-            return self.url
-        if found := self.book.addresses_of(node_id):
-            return self.channel.url(found[0])
-        if node_id in self.voter_addresses():
-            return self.channel.url(self.voter_addresses()[node_id])
-        member = self.membership.members().get(node_id)
-        return self.channel.url(member.addresses[0]) if member is not None and member.addresses else None
+        return self._network.peer_url(node_id)
 
     def way_to(self, node_id: str) -> Way | None:
         """Return the route to a node, which may lead through a relaying voter."""
-        return way_to(self, node_id)
+        return self._network.way_to(node_id)
 
     def resources(self) -> Mapping[str, Any]:
         """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
@@ -220,11 +211,11 @@ class Node:
 
     def status_fields(self) -> dict[str, Any]:
         """The parts of ``/status`` that only the node knows."""
-        return status_fields(self)
+        return status_fields(self._parts)
 
     def metrics_snapshot(self) -> Snapshot:
         """Return the values of the gauges in ``/metrics``."""
-        return metrics_snapshot(self)
+        return metrics_snapshot(self._parts)
 
     @property
     def has_run_swim(self) -> bool:
@@ -371,21 +362,40 @@ class Node:
         self._begin_membership(peers)
         self.metrics = Metrics(self, version=__version__, node_id=self.identity.node_id)
         self._app = build_app(self)
-        self._server = await HttpServer.open(self._app, bound, settings.http, self.channel.contexts())
-        self.outgoing = build_outgoing(
-            self, self._app[SERVICE].signer, listening_at(settings.node.bind, bound.getsockname()[1])
+        self._own_client = open_client(self._network)
+        self.announcer = build_announcer(self._network, self.files, self._own_client, self.gossip.holders)
+        if settings.node.is_worker:
+            # The worker validates its settings here, so that a refusal comes before any request is served or sent.
+            self.worker = self._build_worker(directory)
+        self._parts = NodeParts(
+            network=self._network,
+            started_s=self.started_s,
+            loops=self.loops,
+            load=self.load,
+            detection=self.detection,
+            gossip=self.gossip,
+            transfers=self.transfers,
+            voter=self.voter,
+            worker=self.worker,
+            connections=lambda: self.connections,
         )
+        await self._serve(bound)
+
+    async def _serve(self, bound: socket.socket) -> None:
+        """Start the HTTP server, the background loops and the worker."""
+        own_address = listening_at(self.settings.node.bind, bound.getsockname()[1])
+        self._server = await HttpServer.open(self._app, bound, self.settings.http, self.channel.contexts())
         self._bound = None  # The server owns the socket now.
+        self.outgoing = build_outgoing(self._network, self._app[SERVICE].signer, own_address)
         await self._begin_detection()
         self._run_once_admitted("gossip", self.gossip.run)
         follow_files(self.channel, self.loops)
         self._begin_loops()
-        self._own_client = open_client(self)
-        self.announcer = build_announcer(self, self._own_client)
         self._run_once_admitted("announce", self.announcer.run)
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
-        if settings.node.is_worker:
-            await self._begin_work(directory)
+        if self.worker is not None:
+            await self.worker.start()
+            self.loops.standing("worker", self.worker.wait, vital=True)
         self._gc.settle()
         self.loops.every("memory", LOOK_S, self._gc.look)
 
@@ -455,13 +465,13 @@ class Node:
             client=self.client,
             channel=self.channel,
             book=self.book,
-            join=doors(self.settings.cluster.join, peers.kept),
+            join=bootstrap_addresses(self.settings.cluster.join, peers.kept),
             clock=self.clock,
-            resources=lambda: machine_report(self),
+            resources=lambda: machine_report(self.load, self.worker),
             leader=self.leader,
             raise_incarnation=self._raise_incarnation,
             learn_cluster=self._learn_cluster,
-            learn_mode=lambda mode: self._agreed.learn(mode),
+            learn_mode=lambda mode: self._membership_mode.learn(mode),
             consensus=self.consensus,
             registered=self._registered,
             on_id_in_use=self._refuse,
@@ -469,8 +479,36 @@ class Node:
         self.membership = build_membership(at)
         self.detection = build_detection(at, self.membership, on_failure=self.fail)
         is_new = self.identity.incarnation == 1
-        self._agreed = MembershipModeSelector(self.settings, self.detection, is_new=is_new, refuse=self._refuse)
-        self.gossip = build_gossip(self, peers, self._advertised)
+        self._membership_mode = MembershipModeSelector(
+            self.settings, self.detection, is_new=is_new, refuse=self._refuse
+        )
+        self._network = Network(
+            settings=self.settings,
+            clock=self.clock,
+            identity=lambda: self.identity,
+            url=self.url,
+            channel=self.channel,
+            book=self.book,
+            client=self.client,
+            membership=self.membership,
+            consensus=self.consensus,
+            voter_addresses=self.voter_addresses,
+        )
+        self.gossip = build_gossip(self._network, peers, self._gossip_state)
+
+    def _gossip_state(self) -> dict[str, Any]:
+        """Return the soft state that this node publishes."""
+        load = dict(self.resources())
+        gpus = load.pop("gpus", [])
+        promoted = self.gossip.promoted() if self.replica is None else promoted_models(self.replica.machine.tables)
+        return {
+            "resources": load,
+            "gpus": list(gpus),
+            "addresses": list(self._advertised),
+            "files": self.files.newest(),
+            "models": {one.config: one.said() for one in promoted if self.announcer.has(one.sha256)},
+            "speeds": dict(self.worker.speeds()) if self.worker is not None else {},
+        }
 
     def _registered(self, node_id: str) -> Registered:
         assert self.voter is not None
@@ -493,8 +531,8 @@ class Node:
     async def _begin_detection(self) -> None:
         voter = self.voter
         if voter is not None:
-            await self._agreed.begin(voter)
-            self.loops.standing("membership_mode", lambda: self._agreed.follow_log(voter))
+            await self._membership_mode.begin(voter)
+            self.loops.standing("membership_mode", lambda: self._membership_mode.follow_log(voter))
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:
@@ -512,12 +550,12 @@ class Node:
         await asyncio.to_thread(self._directory.save, identity)
         self.identity = identity
 
-    async def _begin_work(self, directory: DataDirectory) -> None:
+    def _build_worker(self, directory: DataDirectory) -> Worker:
         settings = self.settings
         assert self._own_client is not None
         approved_dir = None if settings.knows_callers else settings.auth.approved_bundles_dir
         try:
-            self.worker = Worker(
+            return Worker(
                 node_id=self.identity.node_id,
                 incarnation=lambda: self.identity.incarnation,  # It rises if the voters knew this id with another disk.
                 data_dir=directory.path,
@@ -532,5 +570,3 @@ class Node:
             )
         except ExecutorError as fault:
             raise StartRefused(str(fault)) from fault
-        await self.worker.start()
-        self.loops.standing("worker", self.worker.wait, vital=True)

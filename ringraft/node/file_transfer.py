@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from urllib.parse import urlsplit
 
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
@@ -14,54 +13,61 @@ from ringraft.base.address import split_address
 from ringraft.client import Client
 from ringraft.data.announcer import Announcer
 from ringraft.data.download import Peer
+from ringraft.data.files import Files
 from ringraft.data.transfer import Transfers
 from ringraft.membership.base import MemberState
+from ringraft.node.network import Network
 from ringraft.node.relay import listening_at
 
-if TYPE_CHECKING:
-    from ringraft.node.app import Node
 
-
-def open_client(node: Node) -> Client:
+def open_client(network: Network) -> Client:
     """Return the API client that this node uses to call its own cluster."""
-    credential = node.settings.auth.credential()
-    own = [node.url] if node.voter is not None else []
-    bind, advertise = node.settings.node.bind, node.settings.node.advertise
+    credential = network.settings.auth.credential()
+    own = [network.url] if network.consensus is not None else []
+    bind, advertise = network.settings.node.bind, network.settings.node.advertise
     port = split_address(bind)[1]
     if own and advertise is not None and port not in (0, split_address(advertise)[1]):
         # Behind a port mapping, a machine often cannot reach its own public address.
-        own.insert(0, node.channel.url(listening_at(bind, port)))
+        own.insert(0, network.channel.url(listening_at(bind, port)))
     return Client(
-        [*own, *node.settings.cluster.join, *node.voter_addresses().values()],
+        [*own, *network.settings.cluster.join, *network.voter_addresses().values()],
         token=credential.reveal if credential is not None else None,
-        tls=node.channel.context,
-        cluster_id=lambda: node.identity.cluster_id,
-        founding_id=lambda: node.identity.founding_id,
+        tls=network.channel.context,
+        cluster_id=lambda: network.identity().cluster_id,
+        founding_id=lambda: network.identity().founding_id,
     )
 
 
-def build_announcer(node: Node, client: Client) -> Announcer:
-    """Build the file announcer, with the file transfer that the worker also uses. Does not start it."""
-    return Announcer(
-        node.identity.node_id,
-        node.files,
-        _build_transfers(node),
+def build_announcer(
+    network: Network, files: Files, client: Client, holders: Callable[[str], Iterable[str]]
+) -> Announcer:
+    """Build the file announcer, with the file transfer that the worker also uses. Does not start it.
+
+    ``holders`` returns the nodes that have a file, according to gossip.
+    """
+    announcer: Announcer = Announcer(
+        network.node_id,
+        files,
+        _build_transfers(network, files, holders, lambda: announcer.trainers),
         client,
-        locate=lambda name: next(iter(_places(node, [name])), None),
-        every_s=node.settings.data.sync_s,
+        locate=lambda name: next(iter(_places(network, [name])), None),
+        every_s=network.settings.data.sync_s,
     )
+    return announcer
 
 
-def _places(node: Node, names: Iterable[str]) -> list[Peer]:
+def _places(network: Network, names: Iterable[str]) -> list[Peer]:
     """Return the routes to these nodes, leaving out this node and unknown ones."""
-    found = [node.way_to(name) for name in names if name != node.identity.node_id]
+    found = [network.way_to(name) for name in names if name != network.node_id]
     return [Peer(way.base, way.node_id) for way in found if way is not None]
 
 
-def _build_transfers(node: Node) -> Transfers:
-    settings, own_id = node.settings, node.identity.node_id
+def _build_transfers(
+    network: Network, files: Files, holders: Callable[[str], Iterable[str]], trainers: Callable[[], Iterable[str]]
+) -> Transfers:
+    settings, own_id = network.settings, network.node_id
     secret = settings.auth.secret.reveal() if settings.auth.secret is not None else None
-    trusted = {node.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
+    trusted = {network.channel.url(address) for address in (*settings.cluster.join, *settings.cluster.voters.values())}
     signer = NodeSigner(*settings.auth.keys())
 
     def credential(place: Peer, method: str, target: str, body: bytes) -> Mapping[str, str]:
@@ -83,31 +89,31 @@ def _build_transfers(node: Node) -> Transfers:
         return {"Authorization": f"Bearer {shown}"} if shown is not None and origin(place.url) in trusted else {}
 
     def nodes() -> Sequence[Peer]:
-        leader_id = node.leader().node_id
-        voters = [name for name, member in node.membership.members().items() if "voter" in member.roles]
-        names = dict.fromkeys([*([leader_id] if leader_id else []), *node.voter_addresses(), *voters])
-        return [*_places(node, names), *(Peer(node.channel.url(address)) for address in settings.cluster.join)]
+        leader_id = network.leader().node_id
+        voters = [name for name, member in network.membership.members().items() if "voter" in member.roles]
+        names = dict.fromkeys([*([leader_id] if leader_id else []), *network.voter_addresses(), *voters])
+        return [*_places(network, names), *(Peer(network.channel.url(address)) for address in settings.cluster.join)]
 
     def targets(sha256: str) -> Sequence[Peer]:
-        members = node.membership.members().values()
+        members = network.membership.members().values()
         voters = [one.node_id for one in members if "voter" in one.roles and one.state is MemberState.ALIVE]
         # Rendezvous hashing spreads files over the voters, and sends the same file to the same ones.
         voters.sort(key=lambda name: hashlib.sha256(f"{sha256}{name}".encode()).digest())
-        return _places(node, voters) or ([] if node.voter is not None else nodes())
+        return _places(network, voters) or ([] if network.consensus is not None else nodes())
 
     def origin(url: str) -> str:
-        return node.channel.url(urlsplit(url).netloc)
+        return network.channel.url(urlsplit(url).netloc)
 
     return Transfers(
-        node.files,
-        node.client,
+        files,
+        network.client,
         nodes=nodes,
-        holders=lambda sha256: _places(node, node.gossip.holders(sha256)),
+        holders=lambda sha256: _places(network, holders(sha256)),
         targets=targets,
-        trainers=lambda: _places(node, node.announcer.trainers),
+        trainers=lambda: _places(network, trainers()),
         credential=credential,
-        channel=node.channel,
+        channel=network.channel,
         copies=settings.data.copies,
-        is_durable=node.voter is not None,
-        clock=node.clock,
+        is_durable=network.consensus is not None,
+        clock=network.clock,
     )

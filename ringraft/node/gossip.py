@@ -9,9 +9,9 @@ import logging
 import random
 import re
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import aiohttp
 import psutil
@@ -25,13 +25,12 @@ from ringraft.base.schema import ID_PATTERN
 from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.gossip.wire import NODES_MAX, Model
+from ringraft.node.network import Network
 from ringraft.reach.backoff import retry_after_s
 from ringraft.reach.book import Book
 from ringraft.settings.tree import Settings
+from ringraft.state.tables import Tables
 from ringraft.tls.channel import CLEAR, Channel
-
-if TYPE_CHECKING:
-    from ringraft.node.app import Node
 
 log = logging.getLogger(__name__)
 
@@ -149,7 +148,7 @@ class PeersFile:
             log.warning("cannot write the peers file action=peers_not_kept path=%s fault=%s", self._path, fault)
 
 
-def doors(join: Sequence[str], kept: Kept) -> Sequence[str]:
+def bootstrap_addresses(join: Sequence[str], kept: Kept) -> Sequence[str]:
     """Return the bootstrap addresses: those in ``join``, then the last known addresses of the voters."""
     met = [address for peer in kept.values() if peer["votes"] for address in peer["addresses"]]
     return list(dict.fromkeys((*join, *met))) if join else join
@@ -169,28 +168,22 @@ def _is_ip(text: str) -> bool:
     return "." in text or text.count(":") > 1
 
 
-def _models(node: Node) -> dict[str, str]:
-    """Return the promoted models whose files are on this node, most recently promoted first."""
-    if node.replica is None:
-        promoted = node.gossip.promoted()
-    else:
-        known = (
-            one for one in node.replica.machine.tables.configs.values() if one.model and NAMED.match(one.class_key)
-        )
-        newest = heapq.nlargest(MODELS_PUBLISHED_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
-        promoted = [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]
-    return {one.config: one.said() for one in promoted if node.announcer.has(one.sha256)}
+def promoted_models(tables: Tables) -> list[Model]:
+    """Return the promoted model of each config, most recently promoted first."""
+    known = (one for one in tables.configs.values() if one.model and NAMED.match(one.class_key))
+    newest = heapq.nlargest(MODELS_PUBLISHED_MAX, known, key=lambda one: one.promoted_wall_ms or 0)
+    return [Model(one.class_key, one.promotions, one.model.hex()) for one in newest]
 
 
-def build_gossip(node: Node, peers: PeersFile, advertised: tuple[str, ...]) -> Gossiper:
-    """Build this node's gossip service. Does not start it."""
-    whole, settings = node.settings, node.settings.gossip
+def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dict[str, Any]]) -> Gossiper:
+    """Build this node's gossip service. Does not start it. ``own_state`` returns the state to publish."""
+    whole, settings = network.settings, network.settings.gossip
     if settings.trace:
         for name in ("ringraft.gossip", __name__):
             logging.getLogger(name).setLevel(logging.DEBUG)
     core = Gossip(
-        node_id=node.identity.node_id,
-        incarnation=node.identity.incarnation,
+        node_id=network.node_id,
+        incarnation=network.identity().incarnation,
         # Used only to pick peers, so it need not be repeatable or secret.
         rng=random.Random(),
         interval_s=settings.interval_s,
@@ -198,29 +191,15 @@ def build_gossip(node: Node, peers: PeersFile, advertised: tuple[str, ...]) -> G
         message_bytes_max=min(settings.message_bytes_max, whole.http.body_bytes_max),
     )
 
-    def say() -> dict[str, Any]:
-        load = dict(node.resources())
-        gpus = load.pop("gpus", [])
-        speeds = node.worker.speeds() if node.worker is not None else {}
-        files = node.files.newest()
-        return {
-            "resources": load,
-            "gpus": list(gpus),
-            "addresses": list(advertised),
-            "files": files,
-            "models": _models(node),
-            "speeds": dict(speeds),
-        }
-
     return Gossiper(
         core,
-        transport=HttpGossip(whole, node.client, node.book, node.clock, node.channel),
-        book=node.book,
-        clock=node.clock,
-        members=node.membership.members,
-        voters=node.voter_addresses,
-        say=say,
-        cluster_id=lambda: node.identity.cluster_id,
+        transport=HttpGossip(whole, network.client, network.book, network.clock, network.channel),
+        book=network.book,
+        clock=network.clock,
+        members=network.membership.members,
+        voters=network.voter_addresses,
+        say=own_state,
+        cluster_id=lambda: network.identity().cluster_id,
         keep=peers.store,
         is_guest=whole.auth.secret is None and whole.auth.token is not None,
     )

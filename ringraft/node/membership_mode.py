@@ -60,7 +60,8 @@ class MembershipModeSelector:
         """Adopt the cluster's mode, or refuse to run if another mode was set explicitly."""
         if mode != self._configured and self._is_explicit:
             self._refuse(
-                f"membership.mode is {self._configured} here and {mode} in the cluster; set it to {mode}, or leave it out"
+                f"membership.mode is {self._configured} here and {mode} in the cluster; "
+                f"set it to {mode}, or leave it out"
             )
             return
         await self._follow(mode)

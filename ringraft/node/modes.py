@@ -1,4 +1,4 @@
-"""The table of consensus modes."""
+"""The table of consensus modes, and the adapter between the Bully leader lease and the REST API."""
 
 from __future__ import annotations
 

@@ -5,55 +5,31 @@ from __future__ import annotations
 import random
 import secrets
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import ANY_HOSTS, split_address
 from ringraft.membership.base import MemberState
 from ringraft.membership.guest import GuestMembership
+from ringraft.node.network import Network
 from ringraft.reach.book import bare
 from ringraft.relay.answering import Answering
 from ringraft.relay.outgoing import Door, Outgoing
-from ringraft.relay.way import Way
 from ringraft.relay.wire import Head
 from ringraft.settings.choices import RelayMode
 
-if TYPE_CHECKING:
-    from ringraft.node.app import Node
-
-PREFIX = "/relay/to/"
 LOCALHOST = "127.0.0.1"
 
 
-def way_to(node: Node, node_id: str) -> Way | None:
-    """How to ask ``node_id``; None when nobody knows."""
-    member = node.membership.members().get(node_id)
-    holder = member.relay if member is not None and node_id != node.identity.node_id else ""
-    asked = holder or node_id
-    url = node.peer_url(asked)
-    return Way(asked, url, f"{PREFIX}{node_id}" if holder else "") if url is not None else None
-
-
-def cluster_addresses(node: Node) -> Sequence[str]:
-    """URLs of nodes that may be asked for the cluster, the likeliest first."""
-    known = [node.leader_url()]
-    known += [node.channel.url(address) for address in (*node.settings.cluster.join, *node.voter_addresses().values())]
-    for member in node.membership.members().values():
-        if "voter" in member.roles and member.addresses:
-            known.append(node.channel.url(member.addresses[0]))
-    return [url for url in dict.fromkeys(known) if url is not None and url != node.url]
-
-
-def build_outgoing(node: Node, signer: NodeSigner, listens_at: str) -> Outgoing | None:
+def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Outgoing | None:
     """Build the relay connection. Return None on a voter, or if relaying is off.
 
     ``signer`` is the signer of this node's HTTP server, and ``listens_at`` is that server's ``host:port``.
     """
-    settings, membership = node.settings, node.membership
+    settings, membership = network.settings, network.membership
     if settings.relay.mode is RelayMode.NEVER or not isinstance(membership, GuestMembership):
         return None
-    own_id, config = node.identity.node_id, settings.relay
+    own_id, config = network.node_id, settings.relay
     secret, token = settings.auth.secret, settings.auth.token
 
     def sign(principal: Principal, to: str, method: str, target: str, body: bytes) -> Mapping[str, str]:
@@ -77,9 +53,9 @@ def build_outgoing(node: Node, signer: NodeSigner, listens_at: str) -> Outgoing 
         return sign(Principal(name, Role(role), node_id), own_id, head["method"], head["target"], body)
 
     def doors() -> Sequence[Door]:
-        leader_id = node.leader().node_id
+        leader_id = network.leader().node_id
         found = [
-            (name, node.peer_url(name))
+            (name, network.peer_url(name))
             for name, member in membership.members().items()
             if "voter" in member.roles and member.state in (MemberState.ALIVE, MemberState.SUSPECT)
         ]
@@ -90,22 +66,22 @@ def build_outgoing(node: Node, signer: NodeSigner, listens_at: str) -> Outgoing 
         return {"node_id": own_id, "incarnation": str(membership.own().incarnation), **always}
 
     return Outgoing(
-        node.client,
+        network.client,
         doors=doors,
         query=query,
         credential=credential,
         serve=Answering(
-            node.client,
-            own_url=node.channel.url(listens_at),
-            options=lambda: node.channel.towards(own_id),
+            network.client,
+            own_url=network.channel.url(listens_at),
+            options=lambda: network.channel.towards(own_id),
             vouch=vouch,
             body_bytes_max=settings.http.batch_body_bytes_max,
             idle_s=config.idle_s,
             request_s=config.request_s,
         ).serve,
         told=membership.announce_relay,
-        book=node.book,
-        channel=node.channel,
+        book=network.book,
+        channel=network.channel,
         # Used only for reconnect jitter, so it need not be secret.
         rng=random.Random(),
         streams_max=config.streams_max,

@@ -1,4 +1,8 @@
-"""The node's HTTP server: its connection limits and its shutdown."""
+"""The node's HTTP server: binding the port, connection limits and shutdown.
+
+REST and Raft share one TCP port, so a node needs one address and one firewall rule. The port is bound before anything
+else, so that a port conflict changes nothing on disk.
+"""
 
 from __future__ import annotations
 

@@ -4,38 +4,60 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
 
+from ringraft.base.loops import Loops
+from ringraft.data.transfer import Transfers
+from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import UNWELL, MemberState, unwell
 from ringraft.membership.guest import GuestMembership
+from ringraft.node.detection import Detection
+from ringraft.node.load import Load
+from ringraft.node.network import Network
+from ringraft.node.voter import Voter
 from ringraft.state.records import ACTIVE
 from ringraft.state.scheduling.explain import pending_by_reason
 from ringraft.state.tables import Tables
 from ringraft.state.view import unpacked
 from ringraft.telemetry.metrics import Snapshot
-
-if TYPE_CHECKING:
-    from ringraft.node.app import Node
+from ringraft.worker.runtime import Worker
 
 FAULT_CHARS_MAX = 200
 """Maximum length of the health faults in a heartbeat. The node's own ``/status`` has the full text."""
 
 
-def machine_report(node: Node) -> dict[str, Any]:
+@dataclass(frozen=True, slots=True)
+class NodeParts:
+    """The parts of a running node that its status is read from."""
+
+    network: Network
+    started_s: float
+    loops: Loops
+    load: Load
+    detection: Detection
+    gossip: Gossiper
+    transfers: Transfers
+    voter: Voter | None
+    worker: Worker | None
+    connections: Callable[[], int]
+
+
+def machine_report(load: Load, worker: Worker | None) -> dict[str, Any]:
     """Return the machine's load for a heartbeat, with the health faults that stop the worker from claiming."""
-    faults = [] if node.worker is None else node.worker.faults
-    return {**node.load.resources(), **({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})}
+    faults = [] if worker is None else worker.faults
+    return {**load.resources(), **({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})}
 
 
-def status_fields(node: Node) -> dict[str, Any]:
+def status_fields(node: NodeParts) -> dict[str, Any]:
     """The parts of ``/status`` that only the node knows."""
-    settings = node.settings
+    settings = node.network.settings
     fields: dict[str, Any] = {
-        "cluster_id": node.identity.cluster_id,
-        "data_id": node.identity.data_id,
-        "incarnation": node.identity.incarnation,
-        "url": node.url,
+        "cluster_id": node.network.identity().cluster_id,
+        "data_id": node.network.identity().data_id,
+        "incarnation": node.network.identity().incarnation,
+        "url": node.network.url,
         "background_loops": node.loops.stats(),
         "membership": {
             "mode": (node.detection.mode or settings.membership.mode).value,
@@ -43,7 +65,7 @@ def status_fields(node: Node) -> dict[str, Any]:
             "peer_timeout_s": settings.membership.peer_timeout_s,
             "members": _members_by_state(node),
         },
-        "uptime_s": round(node.clock.monotonic_s() - node.started_s, 3),
+        "uptime_s": round(node.network.clock.monotonic_s() - node.started_s, 3),
         "loop_lag_s": round(node.load.lag_s, 4),
     }
     if node.voter is not None:
@@ -53,24 +75,24 @@ def status_fields(node: Node) -> dict[str, Any]:
             "scanning": node.voter.backlog.is_scanning,
         }
         fields["waiting_requests"] = node.voter.replica.waiting
-    if isinstance(node.membership, GuestMembership):
-        leader = node.membership.leader()
+    if isinstance(node.network.membership, GuestMembership):
+        leader = node.network.membership.leader()
         fields |= {"leader_id": leader.node_id, "has_quorum": leader.node_id is not None, "term": leader.term}
     if node.worker is not None:
         fields["worker"] = node.worker.status()
     return fields
 
 
-def metrics_snapshot(node: Node) -> Snapshot:
+def metrics_snapshot(node: NodeParts) -> Snapshot:
     """Return the values of the gauges in ``/metrics``."""
     gauges = {
-        "uptime_seconds": node.clock.monotonic_s() - node.started_s,
+        "uptime_seconds": node.network.clock.monotonic_s() - node.started_s,
         # Compared with the scrape time, this reveals a wrong clock.
-        "time_seconds": node.clock.wall_ms() / 1000,
+        "time_seconds": node.network.clock.wall_ms() / 1000,
         "loop_lag_seconds": node.load.lag_s,
         "background_loops_failed": float(len(node.loops.faults())),
         **{f"gossip_{name}": float(value) for name, value in node.gossip.figures().items()},
-        "http_connections": float(node.connections),
+        "http_connections": float(node.connections()),
         "tasks": float(len(asyncio.all_tasks())),
     }
     if node.worker is not None:
@@ -81,7 +103,7 @@ def metrics_snapshot(node: Node) -> Snapshot:
             "worker_spooled_reports": float(worker["spooled"]),
             "worker_held_reports": float(len(worker["held_reports"])),
         }
-    synced = node.announcer.transfers.synced_bytes
+    synced = node.transfers.synced_bytes
     if node.detection.swim is not None:
         gauges["local_health_score"] = float(node.detection.swim.status()["counters"].get("local_health", 0))
     none = {state.value: 0 for state in MemberState}
@@ -93,11 +115,11 @@ def metrics_snapshot(node: Node) -> Snapshot:
     gauges["waiting_requests"] = float(replica.waiting)
     gauges["raft_pending_commands"] = float(replica.pending)
     status, work = node.voter.consensus.status(), replica.machine.work_status()
-    waiting = pending_by_reason(replica.machine.tables, unwell(node.membership.members()))
+    waiting = pending_by_reason(replica.machine.tables, unwell(node.network.membership.members()))
     gauges["training_unpromoted_seconds"] = unpromoted_s(replica.machine.tables)
     gauges["locks"] = float(len(replica.machine.tables.locks))
-    if node.voter.keeper.leads():
-        gauges["data_files_lacking"] = float(node.voter.keeper.last.lacking)
+    if node.voter.replicator.leads():
+        gauges["data_files_lacking"] = float(node.voter.replicator.last.lacking)
     gauges["local_adds"] = float(len(node.voter.local_adds))
     wanted = {gpu: one.workers for gpu, one in node.voter.scaler.last.items()}
     return Snapshot(status, work, members, workers, replica.failures, _gpus(node), waiting, wanted, synced, gauges)
@@ -118,15 +140,15 @@ def unpromoted_s(tables: Tables) -> float:
     return max(found)
 
 
-def _members_by_state(node: Node, role: str | None = None) -> dict[str, int]:
-    members = node.membership.members().values()
+def _members_by_state(node: NodeParts, role: str | None = None) -> dict[str, int]:
+    members = node.network.membership.members().values()
     return dict(Counter(member.state.value for member in members if role is None or role in member.roles))
 
 
-def _gpus(node: Node) -> dict[tuple[str, str], int]:
+def _gpus(node: NodeParts) -> dict[tuple[str, str], int]:
     """Count the GPUs by (model, state of their node)."""
     found: Counter[tuple[str, str]] = Counter()
-    for member in node.membership.members().values():
+    for member in node.network.membership.members().values():
         names = [str(gpu.get("name")) if isinstance(gpu, Mapping) else str(gpu) for gpu in member.gpus]
         found.update((name, member.state.value) for name in names)
     return found

@@ -11,7 +11,7 @@ from pathlib import Path
 from ringraft.archive.backlog import Backlog
 from ringraft.archive.results import Results, ResultTable
 from ringraft.archive.row import seal, unseal
-from ringraft.archive.store import Archive, ArchiveDamaged
+from ringraft.archive.store import ARCHIVE_FILE, Archive, ArchiveDamaged
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import StartRefused
 from ringraft.base.loops import Loops
@@ -53,7 +53,6 @@ from ringraft.tls.channel import Channel
 
 log = logging.getLogger(__name__)
 
-ARCHIVE_FILE = "state.db"
 LOCAL_ADDS_DIRECTORY = "spool/local"
 
 SWEEP_S = 1.0
@@ -142,7 +141,7 @@ class Voter:
         self.replica.listen(self.elections.applied)
         self.replica.listen(self._follow_voters)
         self.replica.listen(self._note_mode)
-        self.keeper = self._make_replicator(settings.data)
+        self.replicator = self._make_replicator(settings.data)
         self.scaler = self._make_scaler(settings.scaling)
         self.replica.listen(self.scaler.applied)
         self._drain_transfer = DrainTransfer(settings.node.node_id, self.replica.is_drained, self.consensus)
@@ -326,7 +325,7 @@ class Voter:
         )
         scheduler = Scheduler(replica=self.replica, consensus=self.consensus, clock=self._clock, leads=self._leads)
         self._loops.every("queue_populator", self._campaign.populate_s, populator.run)
-        self._loops.every("data_keeper", self.keeper.every_s, self.keeper.run, deadline_s=DEADLINE_S)
+        self._loops.every("data_keeper", self.replicator.every_s, self.replicator.run, deadline_s=DEADLINE_S)
         self._loops.every("auto_scaling", self.scaler.every_s, self.scaler.run, deadline_s=SCALING_S)
         self._loops.every("schedules", LOOK_S, scheduler.run)
 

@@ -9,10 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringraft.archive.store import fill
+from ringraft.archive.store import ARCHIVE_FILE, fill
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.node.voter import ARCHIVE_FILE
 from ringraft.rescue.file import Whole, archived_rows, check, state_chunks
 from ringraft.rescue.founding import RescueRefused, lay, refound
 from ringraft.state.commands import refounded

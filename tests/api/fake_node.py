@@ -275,7 +275,7 @@ class FakeNode:
     detection: Any = field(default_factory=lambda: SimpleNamespace(swim=None, mode=None, unreached=list))
     archive: Any = None
     results: Results | None = None
-    keeper: FileReplicator | None = None
+    replicator: FileReplicator | None = None
     shelf: Archive | None = None
     """Where the results lie; the tests put items there."""
     worker: Any = None
@@ -443,7 +443,7 @@ class FakeCluster:
         node.gossip = fake_gossip(node)
         node.archive = None if is_worker else FakeArchive()
         if not is_worker:
-            node.keeper = FileReplicator(
+            node.replicator = FileReplicator(
                 replica=replica,
                 consensus=consensus,
                 members=node.membership.members,
@@ -451,7 +451,7 @@ class FakeCluster:
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
             )
-            node.shelf = Archive(Path(self.folder.name) / f"{node_id}.db", unseal=unseal, beside=(ResultTable(unseal),))
+            node.shelf = Archive(Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=(ResultTable(unseal),))
             await node.shelf.open()
             node.results = Results(node.shelf)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))

@@ -61,10 +61,10 @@ async def test_what_is_asked_after_the_close_is_refused(tmp_path):
     closing = asyncio.create_task(archive.close())
     await asyncio.sleep(0)
     for asked in (archive.item("game-1"), archive.write(lambda connection: None)):
-        with pytest.raises(ArchiveBusy, match="ask another node"):
+        with pytest.raises(ArchiveBusy, match="try another node"):
             await asked
     await closing
-    with pytest.raises(ArchiveBusy, match="ask another node"):
+    with pytest.raises(ArchiveBusy, match="try another node"):
         await archive.count()
 
 

@@ -28,8 +28,8 @@ async def an_hour(node: FakeNode, ask: Asker) -> None:
         cluster.append(Command(RegisterNode(name, 1, ("worker",), None, b"\x80", (), "1")))
         members[name] = Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=(gpu,))
     node.membership = SimpleNamespace(members=lambda: members)
-    assert node.keeper is not None
-    node.keeper._members = node.membership.members
+    assert node.replicator is not None
+    node.replicator._members = node.membership.members
     cluster.lead("n1")
     for number, model in enumerate(MODELS):
         cluster.clock.advance_ms(5 * MINUTE_MS)

@@ -291,10 +291,10 @@ async def test_a_dry_run_changes_nothing(caplog: pytest.LogCaptureFixture) -> No
 
 async def test_a_program_that_fails_or_hangs_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
     await run_program(["true", "add"])
-    with pytest.raises(ProgramFailed, match="false add ended with code 1"):
+    with pytest.raises(ProgramFailed, match="false add exited with code 1"):
         await run_program(["false", "add"])
     with pytest.raises(FileNotFoundError):
         await run_program(["/nowhere/rent", "add"])
     monkeypatch.setattr(autoscaler, "PROGRAM_S", 0.05)
-    with pytest.raises(ProgramHung, match=r"sleep 1000 took longer than 0\.05 s and was ended"):
+    with pytest.raises(ProgramHung, match=r"sleep 1000 took longer than 0\.05 s and was killed"):
         await run_program(["sleep", "1000"])

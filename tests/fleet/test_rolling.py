@@ -26,7 +26,7 @@ WHY_NOT = missing()
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
 BROKEN = {"ringraft/node/run.py": "\nraise RuntimeError('this release is broken')\n"}
 SICK = {
-    "ringraft/node/process.py": "\n\ndef say_ready(*_: object) -> None:\n    import os\n\n    os._exit(3)\n",
+    "ringraft/node/process.py": "\n\ndef print_ready(*_: object) -> None:\n    import os\n\n    os._exit(3)\n",
 }
 """Starts well enough to join the others, and dies when it should say that it is ready."""
 

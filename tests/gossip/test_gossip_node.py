@@ -19,7 +19,7 @@ from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, Kept, Unanswered
 from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
-from ringraft.node.gossip import PEERS_FILE, PeersFile, doors
+from ringraft.node.gossip import PEERS_FILE, PeersFile, bootstrap_addresses
 from ringraft.reach.book import Book
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 
@@ -240,7 +240,7 @@ async def test_kept_peers_are_found_after_a_restart(tmp_path: Path) -> None:
     kept = {"n1": {"addresses": ["10.0.0.1:8770"], "votes": True}, "w1": {"addresses": ["10.0.0.9:1"], "votes": False}}
     await peers.store(kept)
     assert PeersFile(tmp_path).kept == kept
-    assert doors(["10.0.0.7:1"], kept) == ["10.0.0.7:1", "10.0.0.1:8770"]
+    assert bootstrap_addresses(["10.0.0.7:1"], kept) == ["10.0.0.7:1", "10.0.0.1:8770"]
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"n1":{}}', b'{"n1":{"addresses":["x"],"votes":true}}', b"\xff"])

@@ -102,7 +102,7 @@ def test_as_many_connections_as_the_limit_of_open_files_allows(monkeypatch, capl
     monkeypatch.setattr(resource, "setrlimit", lambda _, to: raised.append(to))
     assert connections_allowed(wanted) == allowed
     assert [soft for soft, _ in raised if soft != limits[0]] == ([raised_to] if raised_to else [])
-    assert ("raise the limit of open files" in caplog.text) == (allowed < wanted)
+    assert ("the open-file limit is too low" in caplog.text) == (allowed < wanted)
 
 
 class Source:

@@ -60,7 +60,7 @@ async def test_what_waits_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyP
     with pytest.raises(LocalFull, match="250 bytes"):
         await adds.take(add("c"))
     await adds.take(add("c", size_bytes=50))
-    with pytest.raises(LocalFull, match="most are 3"):
+    with pytest.raises(LocalFull, match="limit is 3"):
         await adds.take(add("d", size_bytes=0))
     await adds.remove(first)
     await adds.take(add("d"))

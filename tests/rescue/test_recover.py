@@ -64,7 +64,7 @@ def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_a
         stopped.recover(address="10.0.0.1:1", learners={}, gap=1000)
     stopped.close()
     directory = DataDirectory.open(data_dir)
-    with pytest.raises(StartRefused, match="nobody can tell whose it is"):
+    with pytest.raises(StartRefused, match="its owner is unknown"):
         directory.identify(node_id="n1", cluster_id=None)
     directory.close()
     with pytest.raises(RescueRefused, match="cut short"):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from ringraft.state.model import Limits
 
 CONFIG = Path(__file__).resolve().parents[2] / "config"
 
-SEED_YAML = """
+LEGACY_YAML = """
 voters:
   - nebius-backbone-1
   - runpod-h100
@@ -143,7 +144,7 @@ def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path
         ({"lease.lock_min_s": "2", "lease.lock_max_s": "1"}, "lease.lock_min_s (2) must not exceed"),
         ({"lease.default_s": "4000"}, "lease.default_s (4000) must lie between"),
         ({"http.request_timeout_s": "31"}, "must not exceed http.request_timeout_max_s (30)"),
-        ({"http.batch_body_bytes_max": "9000000"}, "a batch travels in one log entry"),
+        ({"http.batch_body_bytes_max": "9000000"}, "a batch must fit in one log entry"),
         ({"consensus.mode": "bully", "consensus.renew_s": "4"}, "must not exceed a third of consensus.lease_s (10)"),
         ({"consensus.mode": "bully", "consensus.election_timeout_s": "0.5"}, "twice raft.election_max_ms (500)"),
         ({"consensus.mode": "hybrid", "consensus.lease_s": "2", "consensus.renew_s": "0.5"}, "outlive its election"),
@@ -154,7 +155,7 @@ def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path
         ({"node.bind": "0.0.0.0:8770"}, "there is no cluster secret"),
         ({"node.bind": "8770"}, "node.bind must be host:port"),
         ({"node.bind": "http://a:1"}, "host:port"),
-        ({"node.bind": "a..b:8770"}, "no name can be"),
+        ({"node.bind": "a..b:8770"}, "invalid host name"),
         ({"node.bind": "127.0.0.1:70000"}, "up to 65535"),
         ({"node.node_id": "a/b"}, "node.node_id must be letters, digits"),
         ({"node.node_id": "x" * 49}, "at most 48 characters"),
@@ -162,9 +163,9 @@ def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path
         ({"cluster.voters": "n1=a:1,N1=a:2"}, "differ only by case"),
         ({"cluster.voters": "n1=a:1,n1=a:2"}, "names n1 twice"),
         ({"node.roles": "worker"}, "name a voter with --join"),
-        ({"worker.executors": "{play: {command: 'rm -rf x'}}"}, "no shell reads it"),
+        ({"worker.executors": "{play: {command: 'rm -rf x'}}"}, "no shell is used"),
         ({"worker.executors": "{play: {}}"}, "either command or entry_point"),
-        ({"scaling.target_rates": "{hex8_2p: 5}"}, "'hex8_2p' is no TYPE/CONFIG"),
+        ({"scaling.target_rates": "{hex8_2p: 5}"}, "'hex8_2p' is not TYPE/CONFIG"),
         ({"scaling.target_rates": "{selfplay/hex8_2p: -5}"}, "entry selfplay/hex8_2p must be between 0 and"),
         ({"scaling.workers_min": "51"}, "scaling.workers_min (51) must not exceed scaling.workers_max (50)"),
         ({"auth.secret": "a", "auth.secret_file": "/nowhere"}, "both set"),
@@ -193,7 +194,7 @@ def test_a_list_is_written_with_commas_or_as_in_a_file(text: str, command: tuple
 
 def test_a_repeated_key_is_refused_with_its_lines(tmp_path: Path) -> None:
     file = written(tmp_path / "a.yaml", "raft:\n  heartbeat_ms: 50\n  heartbeat_ms: 60\n")
-    assert "'heartbeat_ms' stands in line 2 and again in line 3" in faults({}, {}, file)
+    assert "'heartbeat_ms' appears in line 2 and again in line 3" in faults({}, {}, file)
 
 
 def test_yaml_cannot_build_objects(tmp_path: Path) -> None:
@@ -205,7 +206,7 @@ def test_missing_file_is_one_sentence(tmp_path: Path) -> None:
     assert "cannot be read: No such file or directory" in faults({}, {}, tmp_path / "none.yaml")
 
 
-def test_seeds_variables_mean_what_they_meant() -> None:
+def test_legacy_variables_keep_their_meaning() -> None:
     env = {
         "P2P_NODE_ID": "runpod-h100",
         "P2P_PORT": "9001",
@@ -250,6 +251,7 @@ def test_all_times_of_the_membership_follow_one_base() -> None:
     member = load({"membership.heartbeat_s": "3"}).membership
     assert (member.peer_timeout_s, member.startup_grace_s) == (15, 30)
     member = load({"membership.profile": "seed"}).membership
+    assert replace(load({"membership.profile": "legacy"}).membership, profile=member.profile) == member
     assert (member.heartbeat_s, member.peer_timeout_s, member.startup_grace_s) == (15, 60, 120)
     member = load({"membership.profile": "wan", "membership.heartbeat_s": "2"}).membership
     assert (member.peer_timeout_s, member.startup_grace_s) == (10, 20)
@@ -336,8 +338,8 @@ def test_joining_node_is_a_worker() -> None:
     assert settings.cluster.voters == {}
 
 
-def test_seeds_file_loads(tmp_path: Path) -> None:
-    file = written(tmp_path / "hosts.yaml", SEED_YAML)
+def test_legacy_host_list_loads(tmp_path: Path) -> None:
+    file = written(tmp_path / "hosts.yaml", LEGACY_YAML)
     settings = load({"node.node_id": "runpod-h100"}, {}, file)
     assert settings.cluster.voters["runpod-h100"] == "102.210.171.65:8770"
     assert settings.cluster.voters["nebius-backbone-1"] == "nebius-backbone-1:8770"

@@ -115,7 +115,7 @@ def test_anchors_merge_and_a_repeated_key_is_refused(saved):
     text = "x-all: &all {user: me, port: 022}\n" + hosts("<<: *all, user: you")
     entry = read_cluster(saved(text)).hosts[0].entry
     assert (entry.user, entry.port) == ("you", 22)
-    with pytest.raises(ConfigError, match="'port' stands in line 3 and again in line 3"):
+    with pytest.raises(ConfigError, match="'port' appears in line 3 and again in line 3"):
         read_cluster(saved(hosts("port: 1, port: 2")))
 
 

@@ -49,10 +49,10 @@ ANNOUNCEMENT = Object(
 
 def leading(call: Call) -> FileReplicator:
     """The replication planner. Raises Problem if this node is not the leader."""
-    keeper = call.node.keeper
-    if keeper is None or not keeper.leads():
+    replicator = call.node.replicator
+    if replicator is None or not replicator.leads():
         raise Problem("conflict", "only the leader knows the locations of files; retry without consistency=stale")
-    return keeper
+    return replicator
 
 
 async def announce(call: Call) -> Reply:
@@ -79,7 +79,7 @@ async def preview(call: Call) -> Reply:
 
 async def carry_out(call: Call) -> Reply:
     """Compute a plan and execute it."""
-    return Reply(_view(await leading(call).carry_out(looks=True)))
+    return Reply(_view(await leading(call).carry_out(collect_garbage=True)))
 
 
 async def status(call: Call) -> Reply:

@@ -101,7 +101,7 @@ class ServedNode(Protocol):
         ...
 
     @property
-    def keeper(self) -> FileReplicator | None:
+    def replicator(self) -> FileReplicator | None:
         """Plans file replication while this node leads; None on a node without a log."""
         ...
 

@@ -63,9 +63,9 @@ class Cluster(FakeCluster):
             while await announcer.announce():
                 pass
         assert self.leader is not None
-        keeper = self.nodes[self.leader].keeper
-        assert keeper is not None
-        await keeper.carry_out(looks=True)
+        replicator = self.nodes[self.leader].replicator
+        assert replicator is not None
+        await replicator.carry_out(collect_garbage=True)
         for _ in range(2):
             for announcer in self.announcers.values():
                 await announcer.announce()
@@ -125,8 +125,8 @@ async def test_a_new_leader_is_told_everything_and_goes_on(cluster: Cluster, tmp
     second = await kept(cluster.nodes["n1"].files, tmp_path, b"more")
     await cluster.round()
     assert cluster.holders(first) == cluster.holders(second) == ["n1", "n2", "n3"]
-    keeper = cluster.nodes["n3"].keeper
-    assert keeper is not None and len(keeper.catalog) == 2
+    replicator = cluster.nodes["n3"].replicator
+    assert replicator is not None and len(replicator.catalog) == 2
 
 
 async def test_old_files_go_unless_an_item_or_a_pin_names_them(cluster: Cluster, tmp_path: Path) -> None:
@@ -188,9 +188,9 @@ async def test_what_is_pinned_or_named_after_the_plan_stays(cluster: Cluster, tm
         age(cluster, name)
     await cluster.announcers["n1"].announce()
     cluster.append(Command(Add(NewItem("training", msgpack.packb({})))))
-    keeper = cluster.nodes["n2"].keeper
-    assert keeper is not None
-    assert {one.sha256 for one in (await keeper.carry_out(looks=True)).removals} == set(names)
+    replicator = cluster.nodes["n2"].replicator
+    assert replicator is not None
+    assert {one.sha256 for one in (await replicator.carry_out(collect_garbage=True)).removals} == set(names)
     cluster.append(Command(PinFile(bytes.fromhex(names[1]))))
     cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [names[2]]})))))
     await cluster.announcers["n1"].announce()
@@ -205,18 +205,18 @@ async def test_a_full_node_forgets_what_an_item_names_only_while_enough_others_k
         cluster.lead("n2")
         cluster.form()
         cluster.append(Command(Add(NewItem("training", msgpack.packb({"files": [name]})))))
-        keeper = cluster.nodes["n2"].keeper
-        assert keeper is not None
+        replicator = cluster.nodes["n2"].replicator
+        assert replicator is not None
         lying = [{"sha256": name, "size_bytes": 5, "age_s": 7200}]
         for node_id, room in (("n1", 0), ("n2", 1000), ("n3", 1000)):
             first = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": lying}
-            assert (await keeper.take(first))["remove"] == []
-        found = await keeper.carry_out(looks=True)
+            assert (await replicator.take(first))["remove"] == []
+        found = await replicator.carry_out(collect_garbage=True)
         assert [(one.at, one.why) for one in found.removals] == [("n1", "surplus")]
-        later = {"catalog": keeper.catalog.catalog_id, "is_all": True, "room_bytes": 0}
-        assert (await keeper.take({**later, "node_id": "n1"}))["remove"] == [name]
-        await keeper.take({**later, "node_id": "n3", "gone": [name]})
-        assert (await keeper.take({**later, "node_id": "n1"}))["remove"] == [], "another copy was lost meanwhile"
+        later = {"catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 0}
+        assert (await replicator.take({**later, "node_id": "n1"}))["remove"] == [name]
+        await replicator.take({**later, "node_id": "n3", "gone": [name]})
+        assert (await replicator.take({**later, "node_id": "n1"}))["remove"] == [], "another copy was lost meanwhile"
     finally:
         await cluster.close()
 
@@ -227,18 +227,18 @@ async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
     name = await kept(cluster.nodes["n1"].files, tmp_path)
     age(cluster, name)
     await cluster.announcers["n1"].announce()
-    keeper = cluster.nodes["n2"].keeper
-    assert keeper is not None
-    said = {"node_id": "n1", "catalog": keeper.catalog.catalog_id, "is_all": True, "room_bytes": 9}
-    await keeper.carry_out(looks=True)
-    assert (await keeper.take(said))["remove"] == [name]
+    replicator = cluster.nodes["n2"].replicator
+    assert replicator is not None
+    said = {"node_id": "n1", "catalog": replicator.catalog.catalog_id, "is_all": True, "room_bytes": 9}
+    await replicator.carry_out(collect_garbage=True)
+    assert (await replicator.take(said))["remove"] == [name]
 
     async def plan(*, looks: bool) -> Plan:
-        assert (await keeper.take(said))["remove"] == []
+        assert (await replicator.take(said))["remove"] == []
         return Plan()
 
-    monkeypatch.setattr(keeper, "_plan", plan)
-    await keeper.carry_out(looks=True)
+    monkeypatch.setattr(replicator, "_plan", plan)
+    await replicator.carry_out(collect_garbage=True)
 
 
 def test_what_an_earlier_release_has_left_is_as_old_as_the_first_inventory(tmp_path: Path) -> None:
@@ -290,9 +290,9 @@ async def test_an_item_of_sync_waits_until_no_copy_lacks(cluster: Cluster, tmp_p
     while not running.done():
         for announcer in cluster.announcers.values():
             await announcer.announce()
-        keeper = cluster.nodes["n2"].keeper
-        assert keeper is not None
-        await keeper.carry_out(looks=False)
+        replicator = cluster.nodes["n2"].replicator
+        assert replicator is not None
+        await replicator.carry_out(collect_garbage=False)
         await asyncio.sleep(0.01)
     assert await running == {"files": 1, "lacking": 0, "copies": 2, "removals": 0}
     assert cluster.holders(name) == ["n1", "n2", "n3"]

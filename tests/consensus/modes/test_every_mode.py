@@ -13,7 +13,7 @@ import pytest
 from ringraft.consensus.base import NotLeader, ProposalError, Role, Unavailable
 from ringraft.consensus.core.messages import PolicyMessage
 from ringraft.consensus.modes.candidate import Times
-from ringraft.duties.drain import Rest
+from ringraft.duties.drain import DrainTransfer
 from ringraft.state.commands import DrainNode, Op, RegisterNode, SetMode
 from ringraft.state.model import Command, Done
 from tests.consensus.raft_kit import Cluster, cluster, note, run
@@ -279,7 +279,7 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
         await c.write("a")
         await asyncio.sleep(3)
         leader = await c.leader()
-        rests = {name: Rest(name, c.states[name].is_drained, c.consensus[name]) for name in c.names}
+        rests = {name: DrainTransfer(name, c.states[name].is_drained, c.consensus[name]) for name in c.names}
         others = [name for name in c.names if name != leader]
 
         async def drain(*names: str) -> None:
@@ -295,13 +295,13 @@ async def test_a_drained_leader_hands_on_and_leads_only_where_no_other_can(kind:
                     del to_do[0]
 
         await drain(leader)
-        await rests[leader].hand_on()
+        await rests[leader].transfer_leadership()
         await c.until(lambda: c.leader_now() in others)
         await asyncio.sleep(5)
         assert c.leader_now() in others, "it does not take leadership back, whatever its priority"
         await drain(*others)
         now = await c.leader()
-        await rests[now].hand_on()
+        await rests[now].transfer_leadership()
         assert c.leader_now() == now, "all are drained: one of them leads"
         c.kill(now)
         await c.write("b")

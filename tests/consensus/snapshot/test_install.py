@@ -379,17 +379,17 @@ def test_a_log_that_comes_as_far_by_itself_needs_no_snapshot() -> None:
     async def scenario() -> None:
         async with cluster(3, config=CONFIG) as c:
             await c.write("a")
-            away, keeper = [name for name in c.names if name != c.leader_now()]
-            c.kill(keeper)
+            away, replicator = [name for name in c.names if name != c.leader_now()]
+            c.kill(replicator)
             c.config = RaftConfig(snapshot_entries=10_000, segment_bytes=4096)
-            await c.start(keeper)
+            await c.start(replicator)
             c.config = CONFIG
             await c.converged()
             c.kill(away)
             for number in range(200):
                 await c.write(f"w{number}")
             await building(c, away)
-            await c.nodes[await c.leader()].transfer(keeper, deadline_s=2)
+            await c.nodes[await c.leader()].transfer(replicator, deadline_s=2)
             assert await c.converged(60) == EXPECTED
             node = c.nodes[away]
             await c.until(lambda: not node._snapshots._receiver.is_busy)

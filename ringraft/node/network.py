@@ -1,0 +1,79 @@
+"""A node's view of its cluster: who leads, and how to reach each node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import aiohttp
+
+from ringraft.base.clock import Clock
+from ringraft.base.datadir import Identity
+from ringraft.consensus.base import Consensus
+from ringraft.membership.guest import GuestMembership
+from ringraft.membership.heartbeat import HeartbeatMembership, Leader
+from ringraft.reach.book import Book
+from ringraft.relay.way import Way
+from ringraft.settings.tree import Settings
+from ringraft.tls.channel import Channel
+
+RELAY_PREFIX: Final = "/relay/to/"
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """The values that gossip, relaying and file transfer need to talk to other nodes."""
+
+    settings: Settings
+    clock: Clock
+    identity: Callable[[], Identity]
+    """A worker's identity changes when it learns its cluster, so this is read anew each time."""
+    url: str
+    channel: Channel
+    book: Book
+    client: aiohttp.ClientSession
+    membership: HeartbeatMembership | GuestMembership
+    consensus: Consensus | None
+    """None unless this node is a voter."""
+    voter_addresses: Callable[[], Mapping[str, str]]
+
+    @property
+    def node_id(self) -> str:
+        return self.identity().node_id
+
+    def leader(self) -> Leader:
+        """Return the current leader. A worker knows it from a voter's last heartbeat response."""
+        if self.consensus is None:
+            assert isinstance(self.membership, GuestMembership)
+            return self.membership.leader()
+        status = self.consensus.status()
+        leader_id = status.acting_leader_id
+        return Leader(leader_id, None if leader_id is None else self.peer_url(leader_id), status.epoch.number)
+
+    def peer_url(self, node_id: str) -> str | None:
+        """Return the URL of a node, or None if it is unknown."""
+        if node_id == self.node_id:
+            return self.url
+        if found := self.book.addresses_of(node_id):
+            return self.channel.url(found[0])
+        if node_id in self.voter_addresses():
+            return self.channel.url(self.voter_addresses()[node_id])
+        member = self.membership.members().get(node_id)
+        return self.channel.url(member.addresses[0]) if member is not None and member.addresses else None
+
+    def way_to(self, node_id: str) -> Way | None:
+        """Return the route to a node, which may lead through a relaying voter. None if it is unknown."""
+        member = self.membership.members().get(node_id)
+        relay = member.relay if member is not None and node_id != self.node_id else ""
+        first_hop = relay or node_id
+        url = self.peer_url(first_hop)
+        return Way(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "") if url is not None else None
+
+    def cluster_addresses(self) -> Sequence[str]:
+        """Return the URLs of other nodes that can answer for the cluster, best first."""
+        addresses = [*self.settings.cluster.join, *self.voter_addresses().values()]
+        members = self.membership.members().values()
+        addresses += [member.addresses[0] for member in members if "voter" in member.roles and member.addresses]
+        known = [self.leader().url, *map(self.channel.url, addresses)]
+        return [url for url in dict.fromkeys(known) if url is not None and url != self.url]
