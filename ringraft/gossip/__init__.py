@@ -1,4 +1,6 @@
-"""Soft state that nodes whisper to each other: load, addresses, where data lies, models, speeds.
+"""Gossip of soft state between nodes: load, addresses, file locations, models and speeds.
 
-Nobody leads, votes, is fenced or loses a lease because of anything in here.
+No leadership, vote, fencing or lease decision depends on gossip. Its messages have no fields for those, because they
+would be a second authority without a quorum. Any holder of the cluster secret can publish in another node's name until
+that node publishes again; a worker's own token cannot.
 """

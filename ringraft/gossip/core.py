@@ -1,17 +1,16 @@
-"""Push-pull gossip of soft state. Pure: messages and ticks in, messages out; the time is an argument.
+"""Push-pull gossip of soft state, as a pure state machine: messages and ticks in, messages out.
 
-Theory of operation. Each node owns one entry, versioned (incarnation, sequence). News travels as
-rumours: a node tells a few peers at random the *versions* of what it learned lately, they ask for what
-they lack, and a rumour ends when it has been told often enough. What rumours
-miss is repaired by syncs: at each interval a summary of all versions is compared with a few peers, and
-only when it differs all versions are, and then what differs is exchanged, both ways.
+Each node owns one entry, versioned by (incarnation, sequence). Changes spread by rumour mongering: a node sends the
+versions that it learned recently to a few random peers, which request the entries that they lack. A rumour is sent a
+fixed number of times; stopping early when peers already knew it left out one of 200 simulated nodes. Anti-entropy
+repairs what rumours miss: at each interval a hash of all versions is compared with a few peers, and if it differs the
+differing entries are exchanged in both directions.
 
-A change in what a node says goes out within a fraction of a second, together with whatever else
-changed; its load, which changes all the time, at each interval, and slowly enough that rounds are few
-and quickly enough that everybody has it before the next.
+A change is published within a fraction of a second, batched with other changes. Load changes constantly, so it is
+published once per interval.
 
-What counts is bounded by whom the membership knows: entries of nobody else, of another incarnation
-than the one it heard, or over the limits change nothing.
+An entry is ignored if its node is not a member, if its incarnation differs from the membership's, or if it is too
+large.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from ringraft.gossip.wire import (
 )
 
 QUICK_S: Final = 0.2
-"""How long news waits for other news before it is passed on."""
+"""Time for which a change waits to be batched with others."""
 
 MEDIUM_NODES: Final = 10
 MEDIUM_FACTOR: Final = 2
@@ -47,12 +46,12 @@ JITTER: Final = 0.2
 """Intervals vary by this share, so that nodes started together do not stay in step."""
 
 FRAME_BYTES: Final = 1024
-"""Kept free in a message beside what was measured."""
+"""Safety margin in the size of a message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Ask ``to`` with ``message``; its answer is given to ``answered``."""
+    """A request to send ``message`` to the node ``to``. Pass the response to ``answered``."""
 
     to: str
     message: Message
@@ -60,18 +59,18 @@ class Send:
 
 @dataclass(slots=True)
 class Held:
-    """An entry as it is kept."""
+    """A stored entry."""
 
     entry: Entry
     made_s: float
-    """When its owner said it, by this node's clock."""
+    """Time at which the owner published the entry, on this node's clock."""
     heard_s: float
     bytes: int
 
 
 @dataclass(slots=True)
 class _Rumour:
-    """News that is still told."""
+    """A change that is still being spread."""
 
     left: int
     is_quick: bool
@@ -79,23 +78,23 @@ class _Rumour:
 
 @dataclass(slots=True)
 class Figures:
-    """How gossip does."""
+    """Gossip counters."""
 
     sent: int = 0
     received: int = 0
     learned: int = 0
     """Entries that were new here."""
     repairs: int = 0
-    """Those among them that no rumour had brought until a sync missed them."""
+    """Entries that rumours missed and anti-entropy repaired."""
     refused: int = 0
-    """Entries that did not count: of unknown nodes, of another incarnation, or too large."""
+    """Ignored entries: from unknown nodes, of another incarnation, or too large."""
     disputed: int = 0
-    """Times that somebody held a newer version of this node's entry than this node had made."""
+    """Times that a peer held a newer version of this node's entry than this node had published."""
 
 
 @dataclass(slots=True)
 class Gossip:
-    """The soft state of one cluster as one node has it."""
+    """One node's copy of the cluster's soft state."""
 
     node_id: str
     incarnation: int
@@ -110,27 +109,27 @@ class Gossip:
     _members: dict[str, int] = field(default_factory=dict)
     _rumours: dict[str, _Rumour] = field(default_factory=dict)
     _told_s: float = -math.inf
-    """When rumours were told last; what waits is told ``QUICK_S`` or a share of the interval later."""
+    """Time at which rumours were last sent."""
     _sync_s: float = -math.inf
     _refresh_s: float = -math.inf
     _awaited: dict[str, frozenset[str]] = field(default_factory=dict)
     _repairing: set[str] = field(default_factory=set)
-    """Whose entries a sync showed to be missing here."""
+    """Nodes whose entries anti-entropy found missing here."""
     _summary: str | None = None
 
-    # What is known.
+    # Queries.
 
     def entries(self) -> Mapping[str, Held]:
-        """By node, this one included."""
+        """Return the entries by node id, including this node's."""
         return self._held
 
     def content(self, node_id: str) -> Mapping[str, Any]:
-        """What a node says of itself; empty when it was not heard."""
+        """Return a node's published state. Empty if none has arrived."""
         held = self._held.get(node_id)
         return held.entry.content if held is not None else {}
 
     def holders(self, sha256: str) -> list[str]:
-        """Nodes that say they have a file, sorted."""
+        """Return the sorted ids of the nodes that advertise a file."""
 
         def has(content: Mapping[str, Any]) -> bool:
             return sha256 in content.get("files", ()) or any(
@@ -161,10 +160,10 @@ class Gossip:
         """The interval for a cluster of this size."""
         return self.interval_s * (MEDIUM_FACTOR if len(self._members) >= MEDIUM_NODES else 1)
 
-    # What happens.
+    # Inputs.
 
     def meet(self, members: Mapping[str, int], now_s: float) -> None:
-        """These are the members and their incarnations (0: never heard), as the membership has them."""
+        """Set the members and their incarnations. An incarnation of 0 is unknown."""
         if members == self._members:
             return
         changed = {n for n, incarnation in members.items() if self._members.get(n) != incarnation}
@@ -175,11 +174,11 @@ class Gossip:
             self._repairing.discard(node_id)
             self._summary = None
         if changed - {self.node_id}:
-            # What was refused before may count now.
+            # Entries that were ignored before may be valid now.
             self._sync_s = min(self._sync_s, now_s + QUICK_S)
 
     def raise_incarnation(self, incarnation: int, now_s: float) -> None:
-        """This node goes by a higher incarnation from now on."""
+        """Raise this node's incarnation."""
         assert incarnation > self.incarnation
         self.incarnation, self._sequence = incarnation, 0
         held = self._held.get(self.node_id)
@@ -187,9 +186,9 @@ class Gossip:
             self._publish(held.entry.content, now_s, is_quick=True)
 
     def say(self, content: Mapping[str, Any], now_s: float) -> None:
-        """This is what this node says of itself. News goes out at once, load with the next refresh.
+        """Publish this node's state. A change goes out at once, and load with the next refresh.
 
-        Members that do not fit ``ENTRY_BYTES_MAX`` together are left out, ``files`` first.
+        If the state exceeds ``ENTRY_BYTES_MAX``, fields are dropped, ``files`` first.
         """
         content = _cut(content)
         held = self._held.get(self.node_id)
@@ -199,7 +198,7 @@ class Gossip:
             self._publish(content, now_s, is_quick=is_news)
 
     def tick(self, now_s: float, askable: Sequence[str]) -> list[Send]:
-        """Whom to ask now; ``askable`` are peers that may be reached. Call it a few times a second."""
+        """Return the messages that are due. ``askable`` are the reachable peers. Call this a few times a second."""
         sends = []
         if self._rumours and now_s >= self._told_s + self._patience_s():
             sends += self._tell(now_s, askable)
@@ -211,7 +210,7 @@ class Gossip:
         return sends
 
     def receive(self, message: Message, now_s: float, *, relays: bool = True) -> Message:
-        """Take a message and answer it. ``relays``: the sender may speak for others too."""
+        """Process a message and return the response. ``relays``: the sender may pass on other nodes' entries."""
         self.figures.received += 1
         self._take(message.entries, now_s, only=None if relays else message.sender)
         if message.summary is not None:
@@ -224,13 +223,13 @@ class Gossip:
         return self._difference(message, now_s, told, relays=relays)
 
     def answered(self, peer: str, answer: Message, now_s: float, *, relays: bool = True) -> list[Send]:
-        """Take the answer of ``peer``; what to ask it next. ``relays``: it may speak for others too."""
+        """Process a peer's response and return the follow-up messages. ``relays`` is as in ``receive``."""
         self.figures.received += 1
         answer = replace(answer, sender=peer)
         taken = self._take(answer.entries, now_s, only=None if relays else peer)
         awaited = self._awaited.pop(peer, frozenset())
         if taken and awaited - {entry.node_id for entry in answer.entries}:
-            # More is there than one message holds.
+            # The peer has more entries than fit in one message.
             self._sync_s = min(self._sync_s, now_s + QUICK_S)
         if not answer.versions and not answer.want:
             return []
@@ -247,13 +246,13 @@ class Gossip:
         self._awaited.pop(peer, None)
 
     def summary(self) -> str:
-        """Equal at two nodes that hold the same versions."""
+        """Return a hash of all versions."""
         if self._summary is None:
             lines = (f"{n}/{v.incarnation}/{v.sequence}" for n, v in sorted(self._versions().items()))
             self._summary = hashlib.sha256("\n".join(lines).encode()).hexdigest()[:32]
         return self._summary
 
-    # Inside.
+    # Internals.
 
     def _versions(self) -> dict[str, Version]:
         return {node_id: held.entry.version for node_id, held in self._held.items()}
@@ -265,15 +264,17 @@ class Gossip:
         return seconds * (1 + JITTER * (self.rng.random() - 0.5))
 
     def _patience_s(self) -> float:
-        """How long rumours wait: little when one is news, else so that all hops fit into one interval."""
+        """Return the delay between rumour rounds: short for a change, otherwise such that all rounds fit in one
+        interval.
+        """
         if any(rumour.is_quick for rumour in self._rumours.values()):
             return QUICK_S
         return self.period_s / (2 * math.ceil(math.log2(len(self._members) + 2)))
 
     def _hops(self) -> int:
-        """Rounds in which a node passes a rumour on: about those it takes to reach everyone.
+        """Return the number of rounds for which a rumour is sent: about as many as it needs to reach all nodes.
 
-        Told ``fanout`` times in each, a rumour misses a node with a chance of e to the minus both.
+        A rumour misses a node with a probability of about exp(-rounds * fanout).
         """
         return max(2, math.ceil(math.log(len(self._members) + 1, self.fanout + 1)))
 
@@ -281,7 +282,7 @@ class Gossip:
         return self.rng.sample(list(askable), min(self.fanout, len(askable)))
 
     def _fits(self, entry: Entry) -> bool:
-        """Of a member, and of the incarnation the membership heard; any, of one it never heard."""
+        """Return True if the entry is another member's, and its incarnation matches or the member's is unknown."""
         known = self._members.get(entry.node_id)
         return known is not None and known in (0, entry.version.incarnation) and entry.node_id != self.node_id
 
@@ -294,11 +295,11 @@ class Gossip:
         self._held[entry.node_id] = Held(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
         self._summary = None
         if not self._rumours:
-            self._told_s = now_s  # the wait for other news begins now
+            self._told_s = now_s  # The batching delay starts now.
         self._rumours[entry.node_id] = _Rumour(self._hops(), is_quick)
 
     def _take(self, entries: Iterable[Entry], now_s: float, *, only: str | None) -> int:
-        """Keep what is newer than what is held; how many that were. ``only``: of no other node."""
+        """Store the entries that are newer, and return their number. With ``only``, accept just that node's entry."""
         taken = 0
         for entry in entries:
             if only not in (None, entry.node_id):
@@ -321,7 +322,7 @@ class Gossip:
         return taken
 
     def _dispute(self, version: Version, now_s: float) -> None:
-        """Somebody holds a version of this node's entry that this node never made: go above it."""
+        """Refute a version of this node's entry that it never published, by publishing a higher one."""
         held = self._held.get(self.node_id)
         if held is None or version.incarnation != self.incarnation or version.sequence <= self._sequence:
             return
@@ -330,7 +331,7 @@ class Gossip:
         self._publish(held.entry.content, now_s, is_quick=True)
 
     def _difference(self, message: Message, now_s: float, told: Mapping[str, Version], *, relays: bool) -> Message:
-        """What the sender of ``message`` lacks, and what it is asked for."""
+        """Build the response: the entries that the sender lacks, and those to request from it."""
         want, give = [], list(dict.fromkeys(n for n in message.want if n in self._held))
         for node_id, version in message.versions.items():
             held = self._held.get(node_id)
@@ -352,7 +353,7 @@ class Gossip:
         return replace(answer, entries=self._packed(give, answer, now_s))
 
     def _packed(self, wanted: Collection[str], beside: Message, now_s: float) -> tuple[Entry, ...]:
-        """Entries that still fit into a message."""
+        """Return as many of the wanted entries as fit in the message."""
         room = self.message_bytes_max - len(dump(beside)) - FRAME_BYTES
         packed = []
         for node_id in dict.fromkeys(wanted):
@@ -380,7 +381,7 @@ def _news(content: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _cut(content: Mapping[str, Any]) -> dict[str, Any]:
-    """What fits into an entry: without files, then without models, and so on, if need be."""
+    """Drop fields until the state fits in an entry: files first, then models, and so on."""
     found = {name: value for name, value in content.items() if value}
     for name in ("files", "models", "speeds", "gpus", "resources", "addresses"):
         if content_bytes(found) <= ENTRY_BYTES_MAX:

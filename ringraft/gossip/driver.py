@@ -1,4 +1,4 @@
-"""Gossip beside a running node: turns the core's clock, carries its messages, keeps what must survive."""
+"""Runs the gossip core on a node: drives its clock, sends its messages and saves the known peers."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.1
 LOOK_S: Final = 1.0
-"""How often the membership and this node's own state are looked at."""
+"""Interval at which the membership and this node's own state are read."""
 KEEP_FIRST_S: Final = 5.0
 KEEP_S: Final = 60.0
-"""When after the start, and how often, the known peers are kept for the next start."""
+"""Delay of the first save of the known peers, and the interval of later saves."""
 ASKS_MAX: Final = 64
-"""Questions under way at once; beyond it a round is left out, the next one says the same."""
+"""Maximum requests in flight. Further ones are skipped, and the next round repeats them."""
 REACHABLE: Final = (MemberState.ALIVE, MemberState.SUSPECT)
 
 Kept = Mapping[str, Mapping[str, Any]]
-"""By node: its ``addresses``, the one that works first, and whether it ``votes``."""
+"""By node id: its ``addresses``, working one first, and whether it ``votes``."""
 
 
 class Unanswered(Exception):
-    """A peer gave no usable answer. ``retry_after_s``: how long it asked to be left alone."""
+    """A peer gave no usable response. ``retry_after_s`` is the delay that it asked for."""
 
     def __init__(self, detail: str, retry_after_s: float = 0.0) -> None:
         super().__init__(detail)
@@ -40,15 +40,15 @@ class Unanswered(Exception):
 
 
 class Transport(Protocol):
-    """How a message reaches another node."""
+    """Delivers a message to another node."""
 
     async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-        """Deliver to ``node_id`` at ``host:port``; the answer's body. Raises Unanswered."""
+        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises Unanswered."""
         ...
 
 
 class Gossiper:
-    """The soft state of the cluster at this node. Reading it costs nothing, whoever asks."""
+    """The gossip service of one node. Reads are served from memory."""
 
     def __init__(
         self,
@@ -64,9 +64,9 @@ class Gossiper:
         keep: Callable[[Kept], Awaitable[None]],
         is_guest: bool = False,
     ) -> None:
-        """``voters``: who keeps the log, and where. ``say``: what this node says of itself now.
+        """``voters`` returns the voters' addresses, and ``say`` returns this node's state.
 
-        ``is_guest``: only voters hear this node.
+        ``is_guest`` is True if this node may gossip only with voters.
         """
         self._core = core
         self._transport = transport
@@ -90,7 +90,7 @@ class Gossiper:
         self._bytes_received = 0
 
     async def run(self) -> None:
-        """Whisper until cancelled."""
+        """Gossip until cancelled."""
         try:
             while True:
                 await self.step()
@@ -101,7 +101,7 @@ class Gossiper:
             await asyncio.gather(*self._asks, return_exceptions=True)
 
     async def step(self) -> None:
-        """One tick: look around if it is time, begin what is due. Does not wait for answers."""
+        """Run one tick and start the requests that are due, without waiting for them."""
         now_s = self._clock.monotonic_s()
         if now_s >= self._look_s:
             self._look_s = now_s + LOOK_S
@@ -113,7 +113,7 @@ class Gossiper:
             await self.keep()
 
     def look(self, now_s: float) -> None:
-        """Take up who is there, where they are reached, and what this node says of itself."""
+        """Read the members, their addresses and this node's own state."""
         members, voters, core = self._members(), self._voters(), self._core
         core.cluster_id = self._cluster_id()
         own = members.get(core.node_id)
@@ -122,11 +122,12 @@ class Gossiper:
         core.meet({node_id: member.incarnation for node_id, member in members.items()}, now_s)
         core.say(self._say(), now_s)
         self._votes = votes = {*voters, *(node_id for node_id, member in members.items() if "voter" in member.roles)}
-        # The voters first: an address is of the node that named it first.
+        # Voters first, because an address belongs to the first node that claims it.
         for node_id in sorted(dict.fromkeys((*voters, *members)), key=lambda node_id: node_id not in votes):
             said = members[node_id].addresses if node_id in members else ()
             where = (voters[node_id],) if node_id in voters else ()
-            # Voters are shown credentials: where they are is for the log and themselves to say, and no hearsay.
+            # Voters receive credentials, so their addresses come only from the log and from themselves, never from
+            # gossip.
             heard = () if node_id in votes else core.content(node_id).get("addresses", ())
             self._book.learn(node_id, [address for address in (*where, *said, *heard) if _is_address(address)])
         for node_id in [node_id for node_id in self._book.nodes() if node_id not in members and node_id not in voters]:
@@ -141,12 +142,12 @@ class Gossiper:
         }
 
     def receive(self, message: Message, *, relays: bool) -> dict[str, Any]:
-        """Take another node's message; the answer as JSON. ``relays``: it may speak for others too."""
+        """Process a peer's message and return the JSON response. ``relays``: the peer may pass on others' entries."""
         self._bytes_received += len(dump(message))
         answer = self._core.receive(message, self._clock.monotonic_s(), relays=relays)
         self._bytes_sent += len(dump(answer))
         log.debug(
-            "gossip heard action=gossip_heard sender=%s versions=%d want=%d entries=%d answered=%d",
+            "gossip received action=gossip_heard sender=%s versions=%d want=%d entries=%d answered=%d",
             message.sender, len(message.versions), len(message.want), len(message.entries), len(answer.entries),
         )  # fmt: skip
         return answer.fields()
@@ -156,15 +157,18 @@ class Gossiper:
         return self._core.peers(self._clock.monotonic_s())
 
     def content(self, node_id: str) -> Mapping[str, Any]:
-        """What a node says of itself; empty when it was not heard."""
+        """Return a node's published state. Empty if none has arrived."""
         return self._core.content(node_id)
 
     def holders(self, sha256: str) -> list[str]:
-        """Nodes that say they have a file. Advice: ask them, check the hash."""
+        """Return the nodes that advertise a file. This is a hint: verify the hash after downloading."""
         return self._core.holders(sha256)
 
     def promoted(self) -> list[Model]:
-        """The newest model of each config that a voter says it has: what a node without the log knows of them."""
+        """Return the newest model of each config that a voter advertises.
+
+        Workers learn the promoted models this way.
+        """
         newest: dict[str, Model] = {}
         for model in (model for node_id in self._votes for model in models_in(self._core.content(node_id))):
             known = newest.get(model.config)
@@ -202,7 +206,7 @@ class Gossiper:
         }
 
     async def keep(self) -> None:
-        """Keep where the peers are, for the next start; nothing is written when nothing changed."""
+        """Save the peers' addresses for the next start, if they changed."""
         voters = {node_id for node_id, member in self._members().items() if "voter" in member.roles} | {*self._voters()}
         others = [node_id for node_id in self._book.nodes() if node_id != self._core.node_id]
         kept = {n: {"addresses": list(self._book.addresses_of(n)), "votes": n in voters} for n in others}
@@ -210,7 +214,7 @@ class Gossiper:
             await self._keep(kept)
             self._kept = kept
 
-    # Inside.
+    # Internals.
 
     def _to_ask(self, now_s: float) -> list[str]:
         """Peers whose circuits are closed, or that are due for a probe."""
@@ -249,7 +253,7 @@ class Gossiper:
             "gossip answered action=gossip_answered to=%s bytes=%d entries=%d took_s=%.3f",
             send.to, len(content), len(answer.entries), now_s - begun_s,
         )  # fmt: skip
-        # Whether another node has the secret cannot be seen; a voter has it.
+        # Only voters are known to have the cluster secret, so only they may pass on others' entries.
         for following in self._core.answered(send.to, answer, now_s, relays=send.to in self._votes):
             self._begin(following)
 

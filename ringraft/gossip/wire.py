@@ -1,8 +1,8 @@
-"""What nodes whisper, as JSON, and how much of it.
+"""The JSON format of gossip messages, and its limits.
 
-A message: ``{cluster_id, sender, incarnation, summary, versions, complete, want, entries}``. ``summary``
-stands for all versions held; ``versions`` maps a node to ``[incarnation, sequence]``, all there are when
-``complete``; ``want`` names nodes whose entries the sender lacks. An answer has the same form.
+A message is ``{cluster_id, sender, incarnation, summary, versions, complete, want, entries}``. ``summary`` is a hash of
+all versions that the sender holds. ``versions`` maps a node id to ``[incarnation, sequence]``, and lists all of them if
+``complete`` is set. ``want`` lists the nodes whose entries the sender lacks. A response has the same format.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from ringraft.base.schema import (
 )
 
 NODES_MAX: Final = 4096
-"""Nodes of one cluster that gossip carries, as many as the membership knows."""
+"""Maximum number of nodes in gossip. It equals the membership's limit."""
 ENTRY_BYTES_MAX: Final = 16 * 1024
-"""What one node may say of itself; every other node keeps it."""
+"""Maximum size of one node's entry, which every other node stores."""
 SEQUENCE_MAX: Final = 2**52
-"""Leaves an owner room to go above what somebody else made up in its name."""
+"""Low enough that an owner can always publish above a forged version."""
 ADDRESSES_MAX: Final = 8
 FILES_MAX: Final = 128
 MODELS_MAX: Final = 64
@@ -46,31 +46,31 @@ TEXT_MAX: Final = 256
 AGE_S_MAX: Final = 10 * 366 * 86_400
 
 SHA256: Final = re.compile("^[0-9a-f]{64}$")
-FIGURE = Either((Nullable(Number(-INTEGER_MAX)), String(TEXT_MAX), Boolean()), "a number, a text, a boolean or null")
+FIGURE = Either((Nullable(Number(-INTEGER_MAX)), String(TEXT_MAX), Boolean()), "a number, a string, a boolean or null")
 CONTENT: Mapping[str, Field] = {
-    "resources": Field(Map(FIGURE, RESOURCES_MAX), "How busy the machine is."),
+    "resources": Field(Map(FIGURE, RESOURCES_MAX), "The machine's load."),
     "gpus": Field(Array(Map(FIGURE, RESOURCES_MAX), GPUS_MAX), "Its GPUs and their load."),
-    "addresses": Field(Array(String(TEXT_MAX, 3), ADDRESSES_MAX), "host:port under which it says it is reached."),
+    "addresses": Field(Array(String(TEXT_MAX, 3), ADDRESSES_MAX), "Its advertised host:port addresses."),
     "files": Field(
         Map(Integer(), FILES_MAX, String(64, 64, SHA256.pattern, "a SHA-256 in hexadecimal")),
-        "Files that lie there, by SHA-256, with their bytes.",
+        "Sizes of the files that it holds, by SHA-256.",
     ),
     "models": Field(
         Map(String(TEXT_MAX), MODELS_MAX, ID),
-        "By config, the promoted model that lies there: the how manieth it is, and its SHA-256.",
+        "The promoted model that it holds for each config: the promotion's number and the SHA-256.",
     ),
-    "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Items an hour of one slot, measured, by work type."),
+    "speeds": Field(Map(Number(), SPEEDS_MAX, ID), "Measured items per hour and slot, by work type."),
 }
-"""All that is whispered. A word for who leads or votes is not among them."""
+"""All fields of an entry's content. There is no field for leadership or votes."""
 LOAD: Final = frozenset({"resources", "gpus"})
-"""Changes all the time: it is told at each interval. A change in anything else is news."""
+"""Fields that change constantly and are published once per interval. Other changes are published at once."""
 
 ENTRY = Object(
     {
         "node_id": Field(NODE_ID, required=True),
         "incarnation": Field(Integer(1), required=True),
         "sequence": Field(Integer(1, SEQUENCE_MAX), required=True),
-        "age_s": Field(Number(0, AGE_S_MAX), "Since its owner said it.", required=True),
+        "age_s": Field(Number(0, AGE_S_MAX), "Seconds since its owner published it.", required=True),
         **CONTENT,
     }
 )
@@ -80,10 +80,10 @@ MESSAGE = Object(
         "cluster_id": Field(Nullable(String(TEXT_MAX))),
         "sender": Field(NODE_ID, required=True),
         "incarnation": Field(Integer(1), required=True),
-        "summary": Field(Nullable(String(32)), "Stands for all versions that the sender holds."),
+        "summary": Field(Nullable(String(32)), "A hash of all versions that the sender holds."),
         "versions": Field(Map(VERSION, NODES_MAX, NODE_ID), "[incarnation, sequence] by node."),
         "complete": Field(Boolean(), "These are all versions that the sender holds."),
-        "want": Field(Array(NODE_ID, NODES_MAX), "Whose entries the sender lacks."),
+        "want": Field(Array(NODE_ID, NODES_MAX), "The nodes whose entries the sender lacks."),
         "entries": Field(Array(ENTRY, NODES_MAX)),
     }
 )
@@ -91,31 +91,31 @@ CHECKER = Checker(MESSAGE)
 
 
 class BadGossip(ValueError):
-    """A message that has not the form above; the text names the field."""
+    """A malformed message. The text names the field."""
 
 
 class Version(NamedTuple):
-    """Orders what a node said of itself. Never a clock."""
+    """Orders a node's entries without using clocks."""
 
     incarnation: int
     sequence: int
 
 
 class Model(NamedTuple):
-    """A promoted model that lies somewhere."""
+    """A promoted model that some node holds."""
 
     config: str
     version: int
-    """The how manieth of its config."""
+    """The number of the promotion within its config."""
     sha256: str
 
     def said(self) -> str:
-        """As it travels, under its config."""
+        """Return the wire format."""
         return f"{self.version} {self.sha256}"
 
 
 def models_in(content: Mapping[str, Any]) -> Iterator[Model]:
-    """The models that a node says it has; what does not have this form says nothing."""
+    """Yield the models that a node advertises, skipping malformed ones."""
     for config, text in content.get("models", {}).items():
         version, _, sha256 = text.partition(" ")
         if version.isascii() and version.isdecimal() and SHA256.match(sha256):
@@ -124,14 +124,14 @@ def models_in(content: Mapping[str, Any]) -> Iterator[Model]:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What one node says of itself, as it travels."""
+    """One node's published state."""
 
     node_id: str
     version: Version
     content: Mapping[str, Any]
     """Members of ``CONTENT``."""
     age_s: float = 0.0
-    """Since its owner said it, without the time on the way; a duration, so no clocks are compared."""
+    """Time since the owner published the entry, excluding transit. A duration needs no synchronised clocks."""
 
     def fields(self) -> dict[str, Any]:
         """As JSON."""
@@ -159,7 +159,7 @@ class Message:
     entries: tuple[Entry, ...] = ()
 
     def fields(self) -> dict[str, Any]:
-        """As JSON; what is empty is left out."""
+        """Return the JSON object, without empty fields."""
         found: dict[str, Any] = {"cluster_id": self.cluster_id, "sender": self.sender, "incarnation": self.incarnation}
         if self.summary is not None:
             found["summary"] = self.summary
@@ -175,17 +175,17 @@ class Message:
 
 
 def dump(message: Message) -> bytes:
-    """The bytes that travel."""
+    """Encode a message."""
     return json.dumps(message.fields(), separators=(",", ":"), allow_nan=False).encode()
 
 
 def content_bytes(content: Mapping[str, Any]) -> int:
-    """How much a node says of itself."""
+    """Return the encoded size of an entry's content."""
     return len(json.dumps(content, separators=(",", ":")))
 
 
 def parse(body: Any) -> Message:
-    """Read a message that came from elsewhere. Raises BadGossip."""
+    """Validate and decode a peer's message. Raises BadGossip."""
     faults = CHECKER.faults(body)
     if faults:
         raise BadGossip("; ".join(f"{fault.pointer}: {fault.message}" for fault in faults[:3]))
@@ -204,5 +204,5 @@ def parse(body: Any) -> Message:
 def _entry(body: Mapping[str, Any]) -> Entry:
     content = {name: body[name] for name in CONTENT if name in body}
     if content_bytes(content) > ENTRY_BYTES_MAX:
-        raise BadGossip(f"entries: what {body['node_id']} says of itself exceeds {ENTRY_BYTES_MAX} bytes")
+        raise BadGossip(f"entries: the entry of {body['node_id']} exceeds {ENTRY_BYTES_MAX} bytes")
     return Entry(body["node_id"], Version(body["incarnation"], body["sequence"]), content, float(body["age_s"]))

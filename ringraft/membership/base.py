@@ -1,4 +1,4 @@
-"""The interface every membership mode has."""
+"""The interface that all membership modes share."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 
 class MemberState(StrEnum):
-    """The one verdict on a node. ``left`` said goodbye itself; only a new start brings it back."""
+    """A node's status. ``left`` means that it announced its departure; only a restart brings it back."""
 
     ALIVE = "alive"
     SUSPECT = "suspect"
@@ -18,34 +18,34 @@ class MemberState(StrEnum):
 
 
 UNWELL = "unhealthy"
-"""Under this name a worker's ``resources`` say what is wrong with its machine, while it claims nothing for that."""
+"""The key in a worker's ``resources`` that describes a health fault which stops it from claiming."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node as this one knows it. Identity is ``node_id`` and ``incarnation``, never an address."""
+    """Another node, as this node knows it. Its identity is ``node_id`` and ``incarnation``, never an address."""
 
     node_id: str
     state: MemberState
     incarnation: int
-    """0: a configured voter that was never heard."""
+    """0 for a configured voter that has never reported."""
     addresses: tuple[str, ...]
     roles: tuple[str, ...]
     last_seen_s: float | None
-    """Seconds since it was last heard; None if never."""
+    """Seconds since its last report, or None."""
     resources: Mapping[str, Any] = field(default_factory=dict)
     gpus: tuple[Any, ...] = ()
     version: str = ""
     relay: str = ""
-    """The voter through which requests get there, for a node that takes no connections; empty for one that does."""
+    """The voter that relays requests to this node. Empty if the node accepts connections."""
     priority: int | None = None
-    """``node.priority`` of that node; None when it did not say."""
+    """Its ``node.priority``, or None if it did not report one."""
     applied_index: int | None = None
-    """How far its log was applied when it was last heard; None when it did not say."""
+    """Its applied log index at its last report, or None."""
 
     @property
     def reachable_via(self) -> str:
-        """How requests get there; through whom it was heard is something else."""
+        """Return how requests reach the node: ``relay`` or ``direct``."""
         return "relay" if self.relay else "direct"
 
     def view(self) -> dict[str, Any]:
@@ -65,7 +65,7 @@ class Member:
 
 
 def unwell(members: Mapping[str, Member]) -> dict[str, str]:
-    """Node (lower-case id) -> what is wrong with its machine, for those that say so and are there."""
+    """Return the health fault of each live node that reports one, by lower-case node id."""
     return {
         member.node_id.lower(): str(member.resources[UNWELL])
         for member in members.values()
@@ -75,25 +75,25 @@ def unwell(members: Mapping[str, Member]) -> dict[str, str]:
 
 @dataclass(frozen=True, slots=True)
 class MemberChange:
-    """A verdict or an incarnation that changed; ``before`` is None for a node that is new here."""
+    """A change of status or incarnation. ``before`` is None for a new node."""
 
     member: Member
     before: MemberState | None
 
 
 class Membership(Protocol):
-    """Who is there, as advice: it moves traffic and informs people, it ends no lease and elects nobody."""
+    """The set of known nodes and their status. It steers traffic and informs users."""
 
     async def start(self) -> None: ...
 
     async def stop(self) -> None:
-        """Say goodbye (``left``) and end; bounded by one heartbeat's time-out."""
+        """Announce that this node leaves, and stop. Takes at most one heartbeat timeout."""
         ...
 
     def members(self) -> Mapping[str, Member]:
-        """Every known node, this one included; computed now, never waits."""
+        """Return all known nodes, including this one. Does not block."""
         ...
 
     def watch(self) -> AsyncIterator[MemberChange]:
-        """Changes from now on. A reader that lags loses the oldest: ``members`` is the truth."""
+        """Yield changes from now on. A slow reader loses the oldest ones; ``members`` is always current."""
         ...

@@ -1,7 +1,7 @@
-"""Who decides whether a node is up: one judge for a node at a time, whatever was heard of it.
+"""The failure detectors of the three membership modes.
 
-Heartbeats and datagrams both carry what nodes say of themselves into one table. Which of the two
-detectors gives the verdict is the judge's question, so that two of them never speak of one node.
+Heartbeats and SWIM both feed one table of node reports. The detector decides which of the two determines a node's
+status, so they never disagree about one node.
 """
 
 from __future__ import annotations
@@ -16,32 +16,32 @@ if TYPE_CHECKING:
 
 
 class Seen(NamedTuple):
-    """What the heartbeats tell of one incarnation of a node."""
+    """The heartbeat history of one incarnation of a node."""
 
     node_id: str
     incarnation: int
     first_s: float
-    """When this incarnation was first heard of, on the clock of the one who judges."""
+    """Time of this incarnation's first report, on the local clock."""
     heard_s: float | None
-    """When it was last heard; None if never."""
+    """Time of its last report, or None."""
     by_silence: MemberState
-    """The verdict of the heartbeats."""
+    """The status according to heartbeats alone."""
 
 
 class Judge(Protocol):
-    """The verdict on a node that did not say goodbye."""
+    """Decides the status of a node that has not announced its departure."""
 
     def verdict(self, seen: Seen, now_s: float) -> MemberState:
-        """Computed from what is known now; never waits."""
+        """Return the node's status. Does not block."""
         ...
 
     def reports(self) -> Iterable[Report]:
-        """What nodes told this judge's own detector of themselves, who left included."""
+        """Return the node reports that this detector received itself, including departures."""
         ...
 
 
 class BySilence:
-    """Mode ``http``: a node is up as long as its heartbeats come."""
+    """Mode ``http``: a node is alive while its heartbeats arrive."""
 
     def verdict(self, seen: Seen, now_s: float) -> MemberState:
         return seen.by_silence

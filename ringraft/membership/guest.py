@@ -1,4 +1,4 @@
-"""Membership of a node that is no voter: it heartbeats one voter and keeps that voter's view."""
+"""Membership on a worker: it sends heartbeats to one voter and copies that voter's member list."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ log = logging.getLogger(__name__)
 
 REFRESH_BEATS = 5
 REFRESH_MEMBERS = 8
-"""An unchanged view is asked for again every 5 beats, for its ages and loads; in a large cluster every
-(members / 8) beats, so that a beat carries 8 members on average, however many there are."""
+"""An unchanged member list is fetched again every 5 heartbeats, to refresh ages and loads.
+
+In a large cluster it is fetched every (members / 8) heartbeats, so a response carries 8 members on average.
+"""
 
 QUICK_BEATS = 8
 QUICK_SHARE = 0.05
-"""Until a voter has accepted it, a node sends its first 8 heartbeats at this share of the usual interval."""
+"""Until a voter accepts it, a node sends its first 8 heartbeats at this fraction of the usual interval."""
 
 
 class GuestMembership:
-    """The membership of a worker. The verdicts are the heard voter's, save on whom an own detector met."""
+    """A worker's membership. It takes each node's status from its voter, unless its own SWIM knows that node."""
 
     def __init__(
         self,
@@ -50,7 +52,7 @@ class GuestMembership:
         on_id_in_use: Callable[[str], None] = lambda reason: None,
     ) -> None:
         """``on_id_in_use`` is called with the reason once another running node is known to have this node's id."""
-        assert join, "a node that is no voter needs somebody to ask"
+        assert join, "a worker needs the address of a voter"
         self._own = own
         self._cluster_id = cluster_id
         self._founding_id = founding_id
@@ -75,7 +77,7 @@ class GuestMembership:
         self._answer: Answer | None = None
         self._answered_s: float | None = None
         self._refusal: Answer | None = None
-        """What the voter that was asked last refused with."""
+        """The last voter's refusal, if it refused."""
         self._members: dict[str, Member] = {}
         self._members_at_s = clock.monotonic_s()
         self._watchers = Watchers()
@@ -83,11 +85,11 @@ class GuestMembership:
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Begin to heartbeat."""
+        """Start sending heartbeats."""
         self._task = asyncio.create_task(self._beat(), name="heartbeat")
 
     async def stop(self) -> None:
-        """Tell the voter that hears this node that it leaves, and end."""
+        """Tell the voter that this node leaves, and stop."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -100,7 +102,7 @@ class GuestMembership:
                 return
 
     def members(self) -> Mapping[str, Member]:
-        """The heard voter's view, its ages as of now, and this node."""
+        """Return the voter's member list with current ages, plus this node."""
         self._own = self._own.with_load(self._resources())
         now_s = self._clock.monotonic_s()
         age_s = now_s - self._members_at_s
@@ -119,29 +121,29 @@ class GuestMembership:
         return {**seen, self._own.node_id: self._own_member()}
 
     def own(self) -> Report:
-        """What this node says of itself."""
+        """Return this node's own report."""
         return self._own
 
     def judge_by(self, judge: Judge, *, mode: str) -> None:
-        """Let ``judge`` speak of whom its detector met."""
+        """Set the failure detector."""
         del mode
         self._judge = judge
         self.look()
 
     def announce_swim(self, address: str) -> None:
-        """This node's SWIM listens at ``address``; empty: none runs."""
+        """Advertise this node's SWIM address. Empty if SWIM does not run."""
         self._own = replace(self._own, swim=address)
 
     def announce_relay(self, holder: str) -> None:
-        """Others reach this node through voter ``holder``; empty: straight, or not at all."""
+        """Advertise the voter that relays requests to this node. Empty if there is none."""
         self._own = replace(self._own, relay=holder)
 
     def swim_seeds(self) -> Mapping[str, str]:
-        """The heard voter's SWIM; it knows the others."""
+        """Return the voter's SWIM address, through which the other nodes are discovered."""
         return {self._answer.node_id: self._answer.swim} if self._answer is not None and self._answer.swim else {}
 
     def look(self) -> None:
-        """The judge's own detector, or the heard voter, has news."""
+        """Notify the watchers of status changes."""
         changes = []
         members = self.members()
         for node_id, member in members.items():
@@ -155,7 +157,7 @@ class GuestMembership:
         return self._watchers.watch()
 
     def heartbeat(self, body: Mapping[str, Any]) -> dict[str, Any]:
-        """Refuse another node's heartbeat, and say who would take it."""
+        """Refuse another node's heartbeat, and point it to the leader."""
         del body
         leader = self.leader()
         return {
@@ -174,14 +176,14 @@ class GuestMembership:
         }
 
     def leader(self) -> Leader:
-        """Whom the heard voter named last; nobody once it is silent for the peer time-out."""
+        """Return the leader from the voter's last response. There is none after the peer timeout."""
         silent_s = self.silent_s()
         if self._answer is None or silent_s is None or silent_s > self._timers.dead_s:
             return Leader(None, None, self._answer.term if self._answer is not None else 0)
         return Leader(self._answer.leader_id, self._answer.leader_url, self._answer.term)
 
     def trouble(self) -> str:
-        """Why this node knows no leader, and what to do where something can be done here."""
+        """Explain why this node knows no leader, with the next step if there is one."""
         refusal = self._refusal
         if refusal is not None and refusal.reason == "foreign_cluster":
             theirs, ours = refusal.cluster_id, self._cluster_id
@@ -189,7 +191,7 @@ class GuestMembership:
                 theirs, ours = f"{theirs} founded as {refusal.founding_id}", f"the one founded as {self._founding_id}"
             return (
                 f"foreign_cluster: {refusal.node_id} belongs to {theirs}, this data directory to {ours}; "
-                "name a new one with --data-dir, or a voter of its own cluster with --join"
+                "use a new --data-dir, or --join a voter of this directory's cluster"
             )
         if refusal is not None and refusal.holder is not None:
             return (
@@ -198,7 +200,7 @@ class GuestMembership:
                 "or stop that node first"
             )
         if refusal is not None:
-            return f"{refusal.reason}: {refusal.node_id} does not take this node in"
+            return f"{refusal.reason}: {refusal.node_id} refuses this node"
         silent_s = self.silent_s()
         is_heard = silent_s is not None and silent_s <= self._timers.dead_s
         return "the voters have no leader" if is_heard else "no voter answers"
@@ -207,13 +209,13 @@ class GuestMembership:
         """Seconds since a voter answered; None before the first answer."""
         return None if self._answered_s is None else self._clock.monotonic_s() - self._answered_s
 
-    # Inside.
+    # Internals.
 
     def _verdict(self, member: Member, silent_s: float | None, now_s: float) -> MemberState:
         if member.state is MemberState.LEFT:
             return member.state
         heard_s = None if silent_s is None else now_s - silent_s
-        # Whom the own detector has not met the heard voter judges for good, so it counts as new.
+        # Count the node as new, so that the voter's status applies until the local detector has seen it.
         return self._judge.verdict(Seen(member.node_id, member.incarnation, now_s, heard_s, member.state), now_s)
 
     def _own_member(self) -> Member:
@@ -245,7 +247,7 @@ class GuestMembership:
             await asyncio.sleep(next_s - loop.time())
 
     def _next_target(self) -> str:
-        """Everybody who might be a voter, in turn."""
+        """Return the next possible voter, round robin."""
         voters = [
             member.addresses[0] for member in self._members.values() if "voter" in member.roles and member.addresses
         ]
@@ -270,7 +272,7 @@ class GuestMembership:
 
     async def _heard(self, target: str, answer: Answer) -> None:
         if answer.accepted and self._founding_id not in (None, answer.founding_id or self._founding_id):
-            # The voters cannot tell: to them this node names the cluster by its id only, as it always did.
+            # Heartbeats carry only the cluster id, so the voters cannot detect this case.
             answer = replace(answer, accepted=False, reason="foreign_cluster")
         if not answer.accepted:
             await self._refused(target, answer)
@@ -281,7 +283,8 @@ class GuestMembership:
         self._answered_s = self._clock.monotonic_s()
         self._target = _address(answer.leader_url) or target
         await self._learn(answer)
-        # The leader hears every worker first. A follower's word counts the second time: the leader was not reached.
+        # The leader is the first to know every worker. A follower's acceptance counts only the second time, which means
+        # that the leader was unreachable.
         self._acceptances += 1
         if answer.leader_id in (None, answer.node_id) or self._acceptances > 1:
             self.admitted.set()
@@ -291,7 +294,7 @@ class GuestMembership:
             self._install(answer.members)
 
     async def _learn(self, answer: Answer) -> None:
-        """Belong to the cluster that answered, from now on."""
+        """Store the identity of the cluster that answered."""
         cluster_id, founding_id = self._cluster_id or answer.cluster_id, self._founding_id or answer.founding_id
         if cluster_id is not None and (cluster_id, founding_id) != (self._cluster_id, self._founding_id):
             self._cluster_id, self._founding_id = cluster_id, founding_id
@@ -312,7 +315,7 @@ class GuestMembership:
             self._own = replace(self._own, incarnation=incarnation)
 
     def _check_holder(self, holder: Holder) -> None:
-        """Give up if the holder was heard after the first refusal. A silent one may be a replaced machine."""
+        """Give up if the id's holder reported after the first refusal. A silent holder may be a replaced machine."""
         now_s = self._clock.monotonic_s()
         if self._in_use_since_s is None:
             self._in_use_since_s = now_s
@@ -326,7 +329,7 @@ class GuestMembership:
 
 
 def _met(report: Report) -> Member:
-    """A node that only the own detector knows of; alive, since its detector says the rest."""
+    """Build the member for a node that only the local detector knows. The detector then sets its status."""
     return Member(
         node_id=report.node_id,
         state=MemberState.ALIVE,

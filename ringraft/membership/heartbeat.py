@@ -1,10 +1,10 @@
-"""Membership over the REST port ("http").
+"""Membership on a voter, by heartbeats on the REST port.
 
-Voters heartbeat each other; every other node (``guest.GuestMembership``) heartbeats one voter, the
-leader where it knows it. A voter passes on whom it heard, so each voter has a verdict on each node.
+Voters send heartbeats to each other. Each worker sends them to one voter, preferably the leader. Voters pass on the
+reports that they received, with their ages, so every voter has a status for every node.
 
-Between voters an answer is as good a sign of life as a heartbeat: both say what their node says of itself.
-So a node is up while anything of it reaches any voter, whichever ways are closed.
+Between voters a response counts as a heartbeat. So a node is alive as long as any of its messages reaches any voter,
+even through a one-way firewall.
 """
 
 from __future__ import annotations
@@ -36,23 +36,23 @@ from ringraft.membership.wire import (
 log = logging.getLogger(__name__)
 
 JUDGE_SHARE = 0.5
-"""Verdicts are computed this many heartbeats apart."""
+"""Statuses are recomputed at this fraction of the heartbeat interval."""
 
 
 class Unreachable(Exception):
-    """The other node gave no usable answer in time; the message says why."""
+    """The peer gave no usable response in time. The message gives the reason."""
 
 
 class Transport(Protocol):
-    """How a heartbeat reaches another node."""
+    """Delivers a heartbeat to another node."""
 
     async def send(self, address: str, body: Mapping[str, Any], *, timeout_s: float) -> Mapping[str, Any]:
-        """Deliver to ``host:port`` and return the answer. Raises Unreachable."""
+        """Send a heartbeat to ``host:port`` and return the response. Raises Unreachable."""
         ...
 
 
 class Leader(NamedTuple):
-    """Who leads, as the consensus says at this moment."""
+    """The current leader according to the consensus."""
 
     node_id: str | None
     url: str | None
@@ -60,7 +60,7 @@ class Leader(NamedTuple):
 
 
 class Registered(NamedTuple):
-    """What the log knows of a node id."""
+    """A node id's registration in the log."""
 
     incarnation: int = 0
     has_leases: bool = False
@@ -103,12 +103,12 @@ class HeartbeatMembership:
         self._mode = "http"
 
     async def start(self) -> None:
-        """Begin to heartbeat and to judge."""
+        """Start the heartbeats and the failure detection."""
         self._judging = asyncio.create_task(self._judge(), name="membership-judge")
         self._beat_others()
 
     def follow(self, voters: Mapping[str, str]) -> None:
-        """These are the voters from now on, id to ``host:port``: they are sent heartbeats."""
+        """Set the voters that receive heartbeats, as ``host:port`` by id."""
         own = self._table.own.node_id
         others = {node_id: address for node_id, address in voters.items() if node_id != own}
         for node_id in [known for known in self._others if others.get(known) != self._others[known]]:
@@ -125,7 +125,7 @@ class HeartbeatMembership:
                 self._beats[node_id] = asyncio.create_task(self._beat(node_id, address), name=f"heartbeat-{node_id}")
 
     async def stop(self) -> None:
-        """Tell the other voters that this node leaves, and end."""
+        """Tell the other voters that this node leaves, and stop."""
         tasks = [*self._beats.values(), *([self._judging] if self._judging is not None else [])]
         self._beats, self._judging = {}, None
         for task in tasks:
@@ -136,7 +136,7 @@ class HeartbeatMembership:
         await asyncio.gather(*farewells)
 
     def members(self) -> Mapping[str, Member]:
-        """Every known node; this one with its load as of now."""
+        """Return all known nodes, including this one with its current load."""
         self._present(left=self._table.own.left)
         return self._table.members(self._clock.monotonic_s())
 
@@ -144,34 +144,34 @@ class HeartbeatMembership:
         return self._watchers.watch()
 
     def own(self) -> Report:
-        """What this node says of itself."""
+        """Return this node's own report."""
         return self._table.own
 
     def judge_by(self, judge: Judge, *, mode: str) -> None:
-        """Let ``judge`` give the verdicts from here on; ``mode`` is what guests are told."""
+        """Set the failure detector. ``mode`` is passed on to workers."""
         self._table.judge = judge
         self._mode = mode
         self.look()
 
     def announce_swim(self, address: str) -> None:
-        """This node's SWIM listens at ``address``; empty: none runs."""
+        """Advertise this node's SWIM address. Empty if SWIM does not run."""
         self._table.present(replace(self._table.own, swim=address))
 
     def swim_seeds(self) -> Mapping[str, str]:
-        """Where the SWIM of the others listens, as they said themselves."""
+        """Return the SWIM addresses that the other nodes have advertised."""
         return self._table.swim_addresses()
 
     def look(self) -> None:
-        """The judge's own detector has news."""
+        """Take in the detector's new reports and notify the watchers."""
         now_s = self._clock.monotonic_s()
         self._tell([*self._table.take_reports(now_s), *self._table.review(now_s)])
 
     def has_listened(self) -> bool:
-        """Whether this node has been up for long enough to call a node that it never heard down."""
+        """Return True if this node has been up long enough to declare a silent node down."""
         return self._clock.monotonic_s() - self._started_s >= self._timers.grace_s
 
     def heartbeat(self, body: Mapping[str, Any]) -> dict[str, Any]:
-        """Take another node's heartbeat and answer it. Raises BadHeartbeat."""
+        """Process another node's heartbeat and return the response. Raises BadHeartbeat."""
         beat = parse_heartbeat(body)
         if beat.cluster_id is not None and beat.cluster_id != self._cluster_id:
             return self._answer(beat, Refusal("foreign_cluster", 0))
@@ -185,26 +185,26 @@ class HeartbeatMembership:
             return self._answer(beat, heard)
         self._refusals.forget(beat.report.node_id)
         log.debug(
-            "heartbeat heard action=heartbeat node=%s incarnation=%d", beat.report.node_id, beat.report.incarnation
+            "heartbeat received action=heartbeat node=%s incarnation=%d", beat.report.node_id, beat.report.incarnation
         )
         self._tell(heard)
-        # Only a voter passes on whom it heard; whatever another node says of others is hearsay.
+        # Reports about other nodes are accepted only from voters.
         for report, age_s in beat.heard if beat.report.node_id in self._others else ():
             passed_on = self._table.hear(report, now_s=now_s, age_s=age_s, relayed=True)
             if not isinstance(passed_on, Refusal):
                 self._tell(passed_on)
         return self._answer(beat, None)
 
-    # Inside.
+    # Internals.
 
     def _refusal_by_log(self, report: Report, now_s: float) -> Refusal | None:
-        """The table is empty after a restart and forgets dead nodes, so a worker new to it is checked by the log."""
+        """Check a worker that is new to the table against the log, since the table is lost on restart."""
         if "voter" in report.roles or self._table.has_heard(report.node_id) or self._table.in_use(report, now_s):
             return None
         logged = self._registered(report.node_id)
         is_starting = now_s - self._started_s < self._timers.suspect_s
         if logged.has_leases and report.incarnation != logged.incarnation and is_starting:
-            return Refusal("starting", logged.incarnation)  # The worker that holds the leases may still be heard.
+            return Refusal("starting", logged.incarnation)  # The worker that holds the leases may still report.
         return Refusal("stale_incarnation", logged.incarnation) if report.incarnation < logged.incarnation else None
 
     def _present(self, *, left: bool) -> Report:
@@ -234,12 +234,12 @@ class HeartbeatMembership:
             "membership_mode": self._mode,
             "swim": own.swim,
             "holder": asdict(refusal.holder) if refusal and refusal.holder else None,
-            # A guest has it among the members.
+            # A worker finds this report in the member list.
             "report": report_fields(self._present(left=own.left)) if refusal is None and beat.view is None else None,
         }
 
     async def _beat(self, node_id: str, address: str) -> None:
-        """Heartbeat one voter for ever, at a fixed rate: one that is slow delays no other."""
+        """Send heartbeats to one voter at a fixed rate. Each voter has its own task, so a slow one delays no other."""
         loop = asyncio.get_running_loop()
         next_s = loop.time()
         while True:

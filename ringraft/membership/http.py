@@ -1,4 +1,4 @@
-"""Heartbeats as POST /nodes/heartbeat."""
+"""Sends heartbeats as ``POST /nodes/heartbeat``."""
 
 from __future__ import annotations
 
@@ -19,10 +19,9 @@ ANSWER_BYTES_MAX = 16 * 1024 * 1024
 
 
 class HttpTransport:
-    """Sends heartbeats over the node's client session, with its credential.
+    """Sends heartbeats with the node's client session and credential.
 
-    A heartbeat is its peer's probe: it goes out whatever the circuit says, to whichever address of
-    the node works.
+    Heartbeats are the probes of the circuit breakers, so they are sent even if a circuit is open.
     """
 
     def __init__(
@@ -34,7 +33,7 @@ class HttpTransport:
         self._credential = credential
 
     async def send(self, address: str, body: Mapping[str, Any], *, timeout_s: float) -> Mapping[str, Any]:
-        """Deliver to the node at ``host:port`` and return the answer. Raises Unreachable."""
+        """Send a heartbeat to ``host:port`` and return the response. Raises Unreachable."""
         address, begun_s = self._book.best(address), time.monotonic()
         credential = self._credential()
         headers = {"Authorization": f"Bearer {credential}"} if credential is not None else {}
@@ -62,5 +61,5 @@ class HttpTransport:
             self._book.failed(address)
             raise Unreachable(f"{address}: {fault!r}") from fault
         if not isinstance(fields, dict):
-            raise Unreachable(f"{address} answered with something else than an object")
+            raise Unreachable(f"{address} answered with something other than a JSON object")
         return fields

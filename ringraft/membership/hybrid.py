@@ -11,12 +11,10 @@ from ringraft.membership.table import Report
 
 
 class ByBoth:
-    """Mode ``hybrid``. A node has one detector at a time, and which one follows from what reaches it.
+    """Mode ``hybrid``: SWIM decides for the nodes that it reaches over UDP, and heartbeats decide for the rest.
 
-    Until SWIM has met an incarnation, heartbeats judge it. From then on SWIM does, its suspicions
-    included. When SWIM gives a node up although heartbeats came after it began to suspect it, what is
-    broken is the way of the datagrams: heartbeats judge again until SWIM meets the node anew. A dead
-    node sends none, so its death is SWIM's to tell.
+    Heartbeats decide until SWIM has seen an incarnation. If SWIM declares a node dead although heartbeats arrived after
+    its suspicion began, then only the UDP path is broken. Heartbeats decide again until SWIM reaches the node.
     """
 
     def __init__(self, swim: Sightings) -> None:

@@ -1,4 +1,4 @@
-"""Saying something that repeats with every heartbeat once, not every second."""
+"""Deduplicates warnings that would repeat with every heartbeat."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ SUBJECTS_MAX = 4096
 
 
 class Once:
-    """Warns when what there is to say about a subject changed; repeats go to DEBUG."""
+    """Logs a warning when a subject's message changes, and logs repeats at DEBUG."""
 
     def __init__(self) -> None:
         self._said: dict[str, tuple[Any, ...]] = {}
@@ -22,5 +22,5 @@ class Once:
         logger.log(logging.WARNING if is_new else logging.DEBUG, text, *arguments)
 
     def forget(self, subject: str) -> None:
-        """All is well again: the next time is news."""
+        """Forget a subject, so that its next message is a warning again."""
         self._said.pop(subject, None)

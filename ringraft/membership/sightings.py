@@ -1,7 +1,7 @@
-"""What SWIM says of nodes, in this project's words: node id and incarnation instead of member names.
+"""SWIM's view of the nodes, by node id and incarnation.
 
-A member is named ``<node_id>~<incarnation>``, new for each run of a node: the library keeps a name that
-died or left at its address for a while, so a restart elsewhere under the old name would be refused.
+A SWIM member is named ``<node_id>~<incarnation>``, so each start has a new name. The library keeps a dead member's name
+bound to its address for a while, and would refuse a restart at another address.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from ringraft.membership.detector import Seen
 from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Report
 
 SEPARATOR = "~"
-"""In no node id, so that a name is read back in one way only."""
+"""Node ids cannot contain this character, so names are unambiguous."""
 INCARNATION_DIGITS_MAX = 15
 ADDRESSES_TOLD = 2
-"""How many of a node's addresses fit into the metadata, which is 512 bytes; heartbeats carry all."""
+"""Number of a node's addresses that fit in SWIM's 512 bytes of metadata. Heartbeats carry all of them."""
 
 
 class NotOurs(ValueError):
-    """A member of the cluster's SWIM that is no node of ours; the message says why."""
+    """A SWIM member that is not a ringraft node. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sighting:
-    """One run of a node, as SWIM sees it."""
+    """One incarnation of a node, as SWIM sees it."""
 
     report: Report
     state: MemberState
     since_s: float
-    """When it came into this state."""
+    """Time at which it entered this state."""
     doubted_s: float
-    """When the newest suspicion began; as ``since_s`` where there was none."""
+    """Start of the last suspicion. Equal to ``since_s`` if there was none."""
 
 
 def member_name(node_id: str, incarnation: int) -> str:
@@ -42,7 +42,7 @@ def member_name(node_id: str, incarnation: int) -> str:
 
 
 def metadata(report: Report) -> dict[str, str]:
-    """What every node reads of ``report``. Loads and the applied index change too often for it."""
+    """Return the report's SWIM metadata. Load and the applied index change too often to be included."""
     return {
         "data_id": report.data_id,
         "incarnation": str(report.incarnation),
@@ -54,14 +54,14 @@ def metadata(report: Report) -> dict[str, str]:
 
 
 def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
-    """The report behind a member. Raises NotOurs."""
+    """Convert a SWIM member to a report. Raises NotOurs."""
     node_id, separator, digits = name.rpartition(SEPARATOR)
     if not separator or not node_id:
         raise NotOurs(f"the name {name!r} is not node{SEPARATOR}incarnation")
     priority = meta.get("priority", "")
     for field, text in (("incarnation", digits), ("priority", priority or "0")):
         if not (text.isascii() and text.isdecimal() and len(text) <= INCARNATION_DIGITS_MAX):
-            raise NotOurs(f"{field} {text!r} is no whole number")
+            raise NotOurs(f"{field} {text!r} is not a whole number")
     if meta.get("incarnation") != digits or not meta.get("data_id"):
         raise NotOurs(f"its metadata does not belong to {name!r}")
     return Report(
@@ -77,14 +77,14 @@ def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
 
 
 class Sightings:
-    """The newest run of each node that SWIM met, bounded."""
+    """The newest incarnation of each node that SWIM has seen."""
 
     def __init__(self, own_id: str) -> None:
         self._own_id = own_id
         self._by_id: dict[str, Sighting] = {}
 
     def see(self, report: Report, state: MemberState, now_s: float) -> bool:
-        """Note what SWIM says now; whether that is news."""
+        """Record SWIM's status of a node. Return True if anything changed."""
         if report.node_id == self._own_id:
             return False
         known = self._by_id.get(report.node_id)
@@ -98,23 +98,23 @@ class Sightings:
         if state is known.state:
             self._by_id[report.node_id] = replace(known, report=report)
             return report != known.report
-        # A death follows a suspicion, and what counts is when that began.
+        # When a suspect node dies, keep the time at which the suspicion began.
         begins = state is MemberState.SUSPECT or known.state is not MemberState.SUSPECT
         self._by_id[report.node_id] = Sighting(report, state, now_s, now_s if begins else known.doubted_s)
         return True
 
     def sighting(self, node_id: str, incarnation: int) -> Sighting | None:
-        """What SWIM knows of this run; None when it met another one only, or none."""
+        """Return SWIM's view of this incarnation, or None if it has not seen it."""
         found = self._by_id.get(node_id)
         return found if found is not None and found.report.incarnation == incarnation else None
 
     def is_met(self, node_id: str) -> bool:
-        """SWIM reaches a run of this node, or did until a moment ago."""
+        """Return True if SWIM considers the node alive or suspect."""
         found = self._by_id.get(node_id)
         return found is not None and found.state in (MemberState.ALIVE, MemberState.SUSPECT)
 
     def reports(self) -> Iterator[Report]:
-        """What those who are there say of themselves, and who said goodbye."""
+        """Yield the reports of the nodes that are not dead, including those that left."""
         for sighting in self._by_id.values():
             if sighting.state is not MemberState.DEAD:
                 yield replace(sighting.report, left=sighting.state is MemberState.LEFT)
@@ -124,7 +124,7 @@ class Sightings:
         return self._by_id
 
     def forget_old(self, now_s: float) -> None:
-        """Drop who has been gone for long."""
+        """Drop the nodes that have been gone for ``FORGET_S``."""
         gone = (MemberState.DEAD, MemberState.LEFT)
         old = [key for key, one in self._by_id.items() if one.state in gone and now_s - one.since_s > FORGET_S]
         for node_id in old:
@@ -135,10 +135,10 @@ class Sightings:
 
 
 class BySwim:
-    """Mode ``swim``: SWIM alone judges. What it has not met yet is believed for one grace period.
+    """Mode ``swim``: only SWIM decides. A node that SWIM has not seen yet gets one grace period.
 
-    A node whose heartbeats arrive and whose datagrams do not is so called dead once the grace is over,
-    and the log says why: this mode promises that everybody is reached over UDP.
+    This mode requires UDP between all nodes. A node whose datagrams do not arrive is declared dead after the grace
+    period, even if its heartbeats do.
     """
 
     def __init__(self, swim: Sightings, *, begun_s: float, grace_s: float) -> None:

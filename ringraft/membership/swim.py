@@ -1,12 +1,11 @@
-"""SWIM with Lifeguard, by the kinship library: who answers probes over UDP.
+"""SWIM with Lifeguard, using the kinship library.
 
-Theory of operation. The protocol runs on a thread of its own, in Rust, so that a busy interpreter is
-not declared dead. This file gives it a name new for each run, a key, metadata and somebody to join, and
-turns its events into sightings. Its seeds are the nodes that heartbeats know: they say where each
-node's SWIM listens, so one node that is reached over the REST port is enough to find the others.
+The protocol runs on its own thread in Rust, so a node with a busy interpreter is not declared dead. This module gives
+the library a name, keys, metadata and seed nodes, and converts its events. Heartbeats advertise each node's SWIM
+address, so one reachable REST port is enough to find all nodes.
 
-The thread can abort the interpreter while that ends. Whoever started a Swim therefore stops it, which
-waits a moment, and leaves the process by ``os._exit`` (``node.process.leave``).
+The library's thread can abort the interpreter during shutdown. A process that started SWIM must call ``stop`` and then
+exit through ``node.process.leave``.
 """
 
 from __future__ import annotations
@@ -36,14 +35,16 @@ log = logging.getLogger(__name__)
 KEY_INFO = b"ringraft swim v1"
 KEY_BYTES = 32
 LEAVE_S = 2.0
-"""How long a goodbye may take to spread."""
+"""Time allowed for the leave message to spread."""
 SETTLE_S = 0.5
-"""After the library said that it is closed its thread still ends; a process that exits meanwhile may abort."""
+"""The library's thread outlives ``close`` briefly. A process that exits during that time may abort."""
 SEEDS_PER_JOIN = 3
 SUSPICION_MULT = 3
 SUSPICION_MAX_MULT = 2
-"""A suspicion that nobody confirms lasts this many times the shortest, so that at 20 nodes and a heartbeat of
-1 s a death is told within 5 s whatever is lost: a probe round, its time-outs and 3.9 s."""
+"""An unconfirmed suspicion lasts this many times the minimum.
+
+With 20 nodes and a 1 s heartbeat, a death is then detected within 5 s: one probe round, its timeouts, and 3.9 s.
+"""
 LABEL = "ringraft"
 
 STATES = {
@@ -59,21 +60,21 @@ class SwimRefused(Exception):
 
 
 class SwimTimers(NamedTuple):
-    """All derived from one base; each is longer than the one before it."""
+    """SWIM's timers, derived from the heartbeat interval, in ascending order."""
 
     gossip_s: float
     probe_timeout_s: float
     probe_s: float
     tend_s: float
-    """How often nodes that heartbeats know and SWIM has not met are tried."""
+    """Interval of attempts to join nodes that send heartbeats but are not in SWIM."""
     push_pull_s: float
 
     @classmethod
     def derive(cls, *, heartbeat_s: float, dead_s: float) -> SwimTimers:
-        """The timers of ``membership.heartbeat_s``. ValueError names the settings whose order is wrong.
+        """Derive the timers. Raises ValueError, naming the settings, if they are inconsistent.
 
-        A suspicion lasts 1.5 heartbeats at least (more as the cluster grows), and has to end before
-        silence would: else the slower detector would be the first to speak.
+        A suspicion lasts at least 1.5 heartbeats, and longer in a large cluster. It must end before the heartbeat
+        timeout, or SWIM would be the slower detector.
         """
         suspicion_s = SUSPICION_MULT * heartbeat_s / 2
         if suspicion_s >= dead_s:
@@ -88,16 +89,19 @@ class SwimTimers(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SwimPlace:
-    """Where SWIM listens, and what proves that its peers are of this cluster."""
+    """SWIM's addresses and encryption keys."""
 
     bind: str
     advertise: str | None
     keys: tuple[bytes, ...]
-    """The first encrypts, each is taken; none: nothing is encrypted, which only loopback may do."""
+    """The first key encrypts, and all are accepted.
+
+    Without keys nothing is encrypted, which is allowed only on loopback.
+    """
 
 
 def swim_key(secret: str) -> bytes:
-    """The key that every holder of the cluster secret derives: HKDF with SHA-256 (RFC 5869), no salt."""
+    """Derive SWIM's key from the cluster secret: HKDF with SHA-256 (RFC 5869), without salt."""
     extracted = hmac.digest(bytes(hashlib.sha256().digest_size), secret.encode(), hashlib.sha256)
     return hmac.digest(extracted, KEY_INFO + b"\x01", hashlib.sha256)[:KEY_BYTES]
 
@@ -116,7 +120,7 @@ class Swim:
         on_change: Callable[[], None],
         on_failure: Callable[[str], None],
     ) -> None:
-        """``seeds`` are SWIM addresses by node id; ``on_change`` is called after each news."""
+        """``seeds`` returns SWIM addresses by node id. ``on_change`` is called after each change."""
         self._place = place
         self._timers = timers
         self._clock = clock
@@ -131,7 +135,7 @@ class Swim:
         self._oddities = Once()
 
     async def start(self) -> str:
-        """Bind and begin; ``host:port`` where others reach it. Raises SwimRefused."""
+        """Bind and start. Return the advertised ``host:port``. Raises SwimRefused."""
         kinship.log_to_python(logging.WARNING)
         cluster = await self._open()
         self._tasks = [
@@ -141,7 +145,7 @@ class Swim:
         return cluster.local.addr
 
     async def stop(self, *, graceful: bool = True) -> None:
-        """End, saying goodbye if ``graceful``; takes three seconds at most."""
+        """Stop within three seconds. If ``graceful``, send a leave message first."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -167,7 +171,7 @@ class Swim:
             "counters": asdict(self._cluster.stats()),
         }
 
-    # Inside.
+    # Internals.
 
     async def _open(self) -> kinship.Cluster:
         own, timers, place = self._own(), self._timers, self._place
@@ -199,7 +203,7 @@ class Swim:
         except OSError as fault:
             raise SwimRefused(
                 f"membership.swim_bind {place.bind} cannot be bound ({fault}); stop what listens there on UDP or TCP, "
-                "or name another"
+                "or choose another port"
             ) from fault
         self._cluster = cluster
         return cluster
@@ -210,7 +214,7 @@ class Swim:
                 if self._take(cluster, event):
                     self._on_change()
         except kinship.KinshipClosed as fault:
-            self._on_failure(f"SWIM stopped by itself: {fault}")
+            self._on_failure(f"SWIM stopped unexpectedly: {fault}")
 
     def _take(self, cluster: kinship.Cluster, event: kinship.Event) -> bool:
         match event:
@@ -228,7 +232,7 @@ class Swim:
                 return self._see(event.member)
 
     def _resync(self, cluster: kinship.Cluster) -> bool:
-        """Events were lost: compare with what there is."""
+        """Resynchronise with the member list after events were lost."""
         present = cluster.members()
         news = [self._see(member) for member in present]
         names = {member.name for member in present}
@@ -244,7 +248,9 @@ class Swim:
         try:
             report = read_member(member.name, member.addr, member.meta)
         except NotOurs as fault:
-            self._oddities.log(log, member.addr, "odd member action=swim_odd_member at=%s %s", member.addr, fault)
+            self._oddities.log(
+                log, member.addr, "ignoring an invalid SWIM member action=swim_odd_member at=%s %s", member.addr, fault
+            )
             return False
         news = self.sightings.see(report, STATES[member.state], self._clock.monotonic_s())
         if news:
@@ -252,7 +258,7 @@ class Swim:
         return news
 
     async def _tend(self) -> None:
-        """Join whoever is known and not met yet; go on under a new name when this node's incarnation rose."""
+        """Join known nodes that SWIM has not seen, and rejoin under a new name when the incarnation rises."""
         while True:
             own = self._own()
             if self._cluster is not None and self._name != member_name(own.node_id, own.incarnation):
@@ -266,7 +272,7 @@ class Swim:
                 try:
                     await self._cluster.join(random.sample(missing, min(SEEDS_PER_JOIN, len(missing))))
                 except kinship.JoinError as fault:
-                    log.debug("nobody to join answered action=swim_join_failed fault=%s", fault)
+                    log.debug("no SWIM seed node answered action=swim_join_failed fault=%s", fault)
             self.sightings.forget_old(self._clock.monotonic_s())
             await asyncio.sleep(self._timers.tend_s)
 
@@ -284,12 +290,12 @@ class Swim:
         except SwimRefused as fault:
             self._on_failure(str(fault))
             return
-        log.info("goes on under another name action=swim_renamed name=%s", self._name)
+        log.info("rejoined SWIM under a new name action=swim_renamed name=%s", self._name)
         self._tasks[0] = asyncio.create_task(self._follow(cluster, cluster.events()), name="swim-events")
 
 
 async def numeric(address: str) -> str:
-    """``host:port`` with the host as a number, as the library wants it. Raises OSError."""
+    """Resolve the host of ``host:port`` to an IP address, which the library requires. Raises OSError."""
     host, port = split_address(address)
     try:
         ipaddress.ip_address(host.strip("[]"))

@@ -1,8 +1,7 @@
-"""What was heard of whom, and the verdicts that follow from it. Pure: the time is an argument.
+"""The table of node reports and the statuses that follow from them. Pure: the time is an argument.
 
-A node is heard directly, when it answers, or through another voter that heard it; the newest counts, so
-there is one verdict for a node and no union of views. A judge gives it; by itself silence makes a node suspect and
-then dead.
+A report arrives directly, in a response, or through another voter. The newest report wins, so each node has one status.
+The failure detector decides that status. By default, silence makes a node suspect and then dead.
 """
 
 from __future__ import annotations
@@ -18,22 +17,22 @@ MEMBERS_MAX = 4096
 """Nodes known at once; further ones are refused until silent ones are forgotten."""
 
 FORGET_S = 3600.0
-"""A dead or left node that is no configured voter is forgotten after this long a silence."""
+"""A dead or departed node that is not a voter is forgotten after this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timers:
-    """All derived from two settings; the order heartbeat < suspect < dead <= grace is checked."""
+    """The failure detector's timeouts, in the order heartbeat < suspect < dead <= grace."""
 
     heartbeat_s: float
     suspect_s: float
     dead_s: float
     grace_s: float
-    """After its own start a node calls nobody dead for this long: it has not listened yet."""
+    """A node declares no other node dead for this long after its own start."""
 
     @classmethod
     def derive(cls, *, heartbeat_s: float, peer_timeout_s: float, startup_grace_s: float) -> Timers:
-        """The timers of one base. ValueError names the settings whose order is wrong."""
+        """Derive the timeouts. Raises ValueError, naming the settings, if they are inconsistent."""
         suspect_s = peer_timeout_s / 2
         if not heartbeat_s < suspect_s:
             raise ValueError(
@@ -46,7 +45,7 @@ class Timers:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a node says of itself."""
+    """A node's report about itself."""
 
     node_id: str
     data_id: str
@@ -60,21 +59,21 @@ class Report:
     priority: int | None = None
     """``node.priority``, so that every node orders the candidates alike."""
     applied_index: int | None = None
-    """How far its log is applied; None where no log is kept."""
+    """Its applied log index. None on a worker."""
     swim: str = ""
-    """``host:port`` of its SWIM, to join there; empty where none runs."""
+    """The ``host:port`` of its SWIM. Empty if SWIM does not run."""
     relay: str = ""
-    """Which voter holds its connection, for a node that takes none; empty for one that does."""
+    """The voter that relays requests to it. Empty if it accepts connections."""
 
     def with_load(self, load: Mapping[str, Any]) -> Report:
-        """The same report with the machine's load as of now; ``load`` holds ``gpus`` beside the figures."""
+        """Return a copy with the current load. ``load`` has the resource figures and ``gpus``."""
         figures = {name: value for name, value in load.items() if name != "gpus"}
         return replace(self, resources=figures, gpus=tuple(load.get("gpus", ())))
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """The running node that has a node id which another node asked for."""
+    """The running node that holds a node id which another node tried to use."""
 
     address: str
     silent_s: float
@@ -82,7 +81,7 @@ class Holder:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why a report does not count. ``known_incarnation`` is the one to exceed."""
+    """The reason why a report was refused. ``known_incarnation`` is the incarnation to exceed."""
 
     reason: str
     known_incarnation: int
@@ -95,13 +94,13 @@ class _Heard:
     at_s: float
     state: MemberState
     first_s: float
-    """When this incarnation was first heard of."""
+    """Time of this incarnation's first report."""
     direct_s: float | None
-    """When this node itself heard it last; None if only others did."""
+    """Time of the last report that arrived directly, or None."""
 
 
 class MemberTable:
-    """Reports and verdicts, bounded. ``judge`` gives the verdicts and may be replaced."""
+    """The newest report and the status of each node. ``judge`` is the failure detector and can be replaced."""
 
     def __init__(self, *, own: Report, voters: Mapping[str, str], timers: Timers, now_s: float) -> None:
         self._own = own
@@ -111,13 +110,13 @@ class MemberTable:
         self.judge: Judge = BySilence()
         self._heard: dict[str, _Heard] = {}
         self._spellings: dict[str, str] = {}
-        """The newest spelling of each node id heard, by its lower-case form: the log ignores letter case."""
+        """The newest spelling of each node id, by its lower-case form. The log ignores letter case."""
         self._silent_voters = {node_id: MemberState.SUSPECT for node_id in self._voters if node_id != own.node_id}
         self.changes = 0
-        """Counts what a reader of the view would notice; ages and loads do not count."""
+        """Counts the changes of the member list, except for ages and loads."""
 
     def follow(self, voters: Mapping[str, str]) -> None:
-        """These are the voters from now on. Who is one no longer is forgotten once it is silent for long."""
+        """Set the voters. A former voter is forgotten like any other node."""
         for node_id in voters.keys() - self._voters.keys() - self._heard.keys() - {self._own.node_id}:
             self._silent_voters[node_id] = MemberState.SUSPECT
         for node_id in self._voters.keys() - voters.keys():
@@ -130,13 +129,13 @@ class MemberTable:
         return self._own
 
     def present(self, own: Report) -> None:
-        """This node's own report from now on."""
+        """Replace this node's own report."""
         self._own = own
 
     def hear(
         self, report: Report, *, now_s: float, age_s: float = 0.0, relayed: bool = False
     ) -> list[MemberChange] | Refusal:
-        """Take a report that was made ``age_s`` seconds ago; what changed by it, or why it does not count."""
+        """Process a report that is ``age_s`` seconds old. Return the changes, or the reason for refusing it."""
         if report.node_id == self._own.node_id and relayed:
             return []
         if refusal := self.in_use(report, now_s):
@@ -179,11 +178,11 @@ class MemberTable:
         return Refusal("node_id_in_use", known.report.incarnation, holder)
 
     def has_heard(self, node_id: str) -> bool:
-        """Whether a report under this node id is known."""
+        """Return True if the table has a report of this node id."""
         return node_id in self._heard
 
     def take_reports(self, now_s: float) -> list[MemberChange]:
-        """Take what the judge's own detector was told; heartbeats say more of a run that both know."""
+        """Take in the detector's own reports. For an incarnation that is already known, heartbeats have more detail."""
         changes = []
         for report in self.judge.reports():
             known = self._heard.get(report.node_id)
@@ -192,13 +191,13 @@ class MemberTable:
                     continue
                 report = replace(known.report, left=True)
             elif report.left:
-                continue  # Who left before it was ever heard here is no news.
+                continue  # Ignore a node that left before it was ever seen here.
             heard = self.hear(report, now_s=now_s, relayed=True)
             changes += heard if not isinstance(heard, Refusal) else []
         return changes
 
     def review(self, now_s: float) -> list[MemberChange]:
-        """The verdicts that changed since the last call; forgets who was silent for long."""
+        """Return the status changes since the last call, and forget long-silent nodes."""
         changes = []
         for node_id, known in list(self._heard.items()):
             state = self._verdict(known, now_s)
@@ -219,7 +218,7 @@ class MemberTable:
         return changes
 
     def members(self, now_s: float) -> dict[str, Member]:
-        """Everyone, this node included; the verdicts as of ``now_s``."""
+        """Return all nodes, including this one, with their status at ``now_s``."""
         own = _Heard(self._own, now_s, MemberState.LEFT if self._own.left else MemberState.ALIVE, now_s, now_s)
         members = {self._own.node_id: self._member(own, now_s)}
         for node_id in self._silent_voters:
@@ -229,15 +228,15 @@ class MemberTable:
         return members
 
     def swim_addresses(self) -> dict[str, str]:
-        """Of all that did not say goodbye."""
+        """Return the SWIM addresses of the nodes that have not left."""
         reports = (known.report for known in self._heard.values())
         return {report.node_id: report.swim for report in reports if report.swim and not report.left}
 
     def relays(self, now_s: float, limit: int) -> list[tuple[Report, float]]:
-        """What to tell other voters: whom this one knows to be there, with the age of the report, the newest first.
+        """Return the recent reports to pass on to other voters, with their ages, newest first.
 
-        A node that is no voter talks to one voter only. A voter talks to all, and one that cannot be heard here
-        may be heard there; it is passed on by who heard it itself, so that no old word goes round and round.
+        A worker reports to only one voter. A voter's report is passed on only if it arrived directly, so that old
+        reports do not circulate.
         """
         heard = (
             (known.report, known.direct_s if node_id in self._voters else known.at_s)
@@ -317,5 +316,5 @@ class MemberTable:
 
 
 def _reached(report: Report) -> tuple[tuple[str, ...], str]:
-    """Where others send what is for a node."""
+    """Return the addresses and the relay through which a node is reached."""
     return report.addresses, report.relay

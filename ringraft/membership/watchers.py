@@ -1,4 +1,4 @@
-"""Handing changes to whoever watches, without waiting for a slow one."""
+"""Delivers membership changes to watchers without blocking on a slow one."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterable
 from ringraft.membership.base import MemberChange
 
 BEHIND_MAX = 4096
-"""Changes kept for one watcher; beyond it the oldest go."""
+"""Changes buffered per watcher. Beyond this the oldest are dropped."""
 
 
 class Watchers:

@@ -1,10 +1,11 @@
-"""Heartbeats as JSON: what a node sends, and what it is answered.
+"""The JSON format of heartbeats and their responses.
 
-A heartbeat: ``{cluster_id, node_id, data_id, incarnation, roles, addresses, version, resources, gpus,
-left, priority, applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``. The answer: ``{accepted, reason,
-known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term, view, members, membership_mode, swim,
-report, holder}``;
-``members`` is null when the sender's ``view`` is the newest already, ``report`` to all but voters.
+A heartbeat is ``{cluster_id, node_id, data_id, incarnation, roles, addresses, version, resources, gpus, left, priority,
+applied_index, swim, relay, view, heard: [{…a report…, age_s}]}``.
+
+A response is ``{accepted, reason, known_incarnation, cluster_id, founding_id, node_id, leader_id, leader_url, term,
+view, members, membership_mode, swim, report, holder}``. ``members`` is null if the sender's ``view`` is current.
+``report`` is sent only to voters.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ STATES = frozenset(state.value for state in MemberState)
 
 
 class BadHeartbeat(ValueError):
-    """A heartbeat or its answer that does not have the form above; the message names the field."""
+    """A malformed heartbeat or response. The message names the field."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a voter said to a heartbeat."""
+    """A voter's response to a heartbeat."""
 
     accepted: bool
     reason: str | None
@@ -55,13 +56,13 @@ class Answer:
     view: str
     members: tuple[Member, ...] | None
     membership_mode: str | None
-    """Which mode the cluster's membership has; None where the answering node does not know."""
+    """The cluster's membership mode, or None if the responder does not know it."""
     swim: str
-    """Where the answering node's SWIM listens."""
+    """The responder's SWIM address."""
     report: Report | None
-    """What the answering voter says of itself; None to a guest, from a guest, and from older voters."""
+    """The responding voter's own report. None unless both nodes are voters of a recent release."""
     founding_id: str | None
-    """Which of the clusters of this id; None before its log is formed, and from older voters."""
+    """Distinguishes clusters with the same id. None before bootstrap, and from older voters."""
     holder: Holder | None = None
     """With ``node_id_in_use``: the node that has the id. None from older voters."""
 
@@ -159,7 +160,7 @@ def _report(body: Mapping[str, Any]) -> Report:
 
 
 def member_fields(member: Member) -> dict[str, Any]:
-    """A member as JSON, for a node that has no view of its own."""
+    """Return a member as JSON, for a worker's member list."""
     return {**member.view(), "relay": member.relay}
 
 
@@ -168,7 +169,7 @@ def _member(body: Any) -> Member:
         raise BadHeartbeat("members: each entry is an object")
     state = _text(body, "state")
     if state not in STATES:
-        raise BadHeartbeat(f"state: {state!r} is none of {', '.join(sorted(STATES))}")
+        raise BadHeartbeat(f"state: {state!r} is not one of {', '.join(sorted(STATES))}")
     return Member(
         node_id=_text(body, "node_id"),
         state=MemberState(state),
@@ -208,7 +209,7 @@ def _integer_or_none(body: Mapping[str, Any], name: str) -> int | None:
 def _number(body: Mapping[str, Any], name: str) -> float:
     value = body.get(name)
     if not isinstance(value, int | float) or isinstance(value, bool) or not 0 <= value < 2**53:
-        raise BadHeartbeat(f"{name}: must be a number from 0 on")
+        raise BadHeartbeat(f"{name}: must be a non-negative number")
     return float(value)
 
 
@@ -222,7 +223,7 @@ def _listed(body: Mapping[str, Any], name: str, count_max: int) -> list[Any]:
 def _texts(body: Mapping[str, Any], name: str, count_max: int) -> tuple[str, ...]:
     values = _listed(body, name, count_max)
     if not all(isinstance(value, str) and len(value) <= TEXT_MAX for value in values):
-        raise BadHeartbeat(f"{name}: must hold texts of at most {TEXT_MAX} characters")
+        raise BadHeartbeat(f"{name}: must hold strings of at most {TEXT_MAX} characters")
     return tuple(values)
 
 

@@ -1,1 +1,1 @@
-"""Which address of which node to ask, how long to leave a silent one alone, how long to wait between tries."""
+"""Address selection, circuit breakers and retry back-off."""

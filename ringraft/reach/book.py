@@ -1,7 +1,7 @@
-"""The one place that remembers how addresses answered: circuits, reputations, and which of a node's works.
+"""The address book: each address's circuit breaker and score, and the working address of each node.
 
-It orders and advises, and denies nothing by itself: who has a single address to ask may always ask it.
-Nothing in here says who leads or who is alive.
+The book orders addresses and never forbids one. A breaker that refused requests would fail them just when a leader is
+back. Circuits are not gossiped, because one node's slow link would isolate a healthy peer for all.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from ringraft.reach.breaker import Breaker, Circuit
 from ringraft.reach.reputation import Reputation, quality
 
 ADDRESSES_MAX: Final = 16_384
-"""Addresses remembered; beyond it the one that was not used for longest is forgotten."""
+"""Maximum number of addresses. Beyond it the least recently used one is dropped."""
 
 NODE_ADDRESSES_MAX: Final = 8
-"""Addresses of one node that are tried."""
+"""Maximum number of addresses per node."""
 
 SCORE_STEPS: Final = 10
-"""Scores are told apart in tenths only, so that those who answer alike keep the order they were named in."""
+"""Scores are compared in tenths, so that similar addresses keep their given order."""
 
 
 class _Known:
-    """What is remembered of one address."""
+    """The state of one address."""
 
     __slots__ = ("breaker", "reputation")
 
@@ -35,38 +35,38 @@ class _Known:
 
 
 class Book:
-    """Attempts are reported here by ``host:port``; whoever has a choice asks here first."""
+    """Callers report their attempts here by ``host:port``, and ask which address to try first."""
 
     def __init__(
         self, now_s: Callable[[], float], rng: random.Random | None = None, *, has_tailnet: bool = False
     ) -> None:
         self._now_s = now_s
-        # Only to spread when nodes try again: nothing in it needs to be secret.
+        # Used only for jitter, so it need not be secret.
         self._rng = rng or random.Random()
         self._has_tailnet = has_tailnet
         self._known: dict[str, _Known] = {}
         self._groups: dict[str, list[str]] = {}
-        """By node, its addresses, the one to use first."""
+        """Each node's addresses, preferred one first."""
         self._owner: dict[str, str] = {}
-        """By address, whose it is."""
+        """The node id of each address."""
         self.opened = 0
-        """Circuits that were opened so far."""
+        """Number of times that a circuit has opened."""
 
-    # What happened.
+    # Reporting attempts.
 
     def succeeded(self, address: str, took_s: float = 0.0) -> None:
-        """``address`` answered, whatever it said, after ``took_s`` seconds."""
+        """Record that ``address`` responded, with any status, after ``took_s`` seconds."""
         known = self._of(address)
         known.breaker.succeeded()
         known.reputation.note(quality(took_s), self._now_s())
         owner = self._owner.get(address)
         if owner is not None and self._groups[owner][0] != address:
-            # The one that works is remembered: it stays first until it fails.
+            # A working address stays first until it fails.
             others = [other for other in self._groups[owner] if other != address]
             self._groups[owner] = [address, *others]
 
     def failed(self, address: str) -> None:
-        """``address`` took no connection or gave no answer."""
+        """Record that ``address`` refused the connection or did not respond."""
         now_s, known = self._now_s(), self._of(address)
         was = known.breaker.circuit(now_s)
         known.breaker.failed(now_s, self._rng.random())
@@ -76,13 +76,13 @@ class Book:
         if owner is not None and self._groups[owner][0] == address and len(self._groups[owner]) > 1:
             self._groups[owner] = [*self._groups[owner][1:], address]
 
-    # Whom to ask.
+    # Choosing addresses.
 
     def order(self, addresses: Iterable[str], *, first: str | None = None) -> list[str]:
-        """All of ``addresses``: circuits that are closed before those that are not, then by reputation.
+        """Sort addresses: closed circuits first, then by score. Ties keep their order.
 
-        Equals keep the order given. ``first`` goes first whatever its name is worth, unless its
-        circuit is open. Whoever is put first although half-open has the probe.
+        ``first`` leads regardless of its score, unless its circuit is open. A half-open address in first place uses up
+        its probe.
         """
         now_s = self._now_s()
         ranked = sorted(
@@ -94,29 +94,29 @@ class Book:
         return ranked
 
     def admits(self, address: str) -> bool:
-        """Whether an attempt that could as well be left out should be made now."""
+        """Return True if an optional request to ``address`` should be made now."""
         known = self._known.get(address)
         return known is None or known.breaker.admits(self._now_s())
 
     def would_admit(self, address: str) -> bool:
-        """As ``admits``, without taking the probe."""
+        """Like ``admits``, but without using up the probe."""
         return not self._is_shut(address, self._now_s())
 
     def circuit(self, address: str) -> Circuit:
-        """How the circuit of ``address`` stands."""
+        """Return the state of the address's circuit."""
         known = self._known.get(address)
         return Circuit.CLOSED if known is None else known.breaker.circuit(self._now_s())
 
     def score(self, address: str) -> float:
-        """From 0 (never answers) to 1 (at once)."""
+        """Return the address's score, from 0 (never responds) to 1 (responds at once)."""
         now_s = self._now_s()
         known = self._known.get(address)
         return (known.reputation if known is not None else Reputation(now_s)).score(now_s)
 
-    # Several addresses of one node.
+    # Nodes with several addresses.
 
     def learn(self, node_id: str, addresses: Sequence[str]) -> None:
-        """These are the addresses of a node, in its own order. The one that worked stays first."""
+        """Set a node's addresses, in its order of preference. An address that worked stays first."""
         known = by_preference(addresses, has_tailnet=self._has_tailnet)[:NODE_ADDRESSES_MAX]
         before = self._groups.get(node_id, [])
         if set(known) == set(before):
@@ -127,25 +127,25 @@ class Book:
         kept = [address for address in before[:1] if address in known and address in self._known]
         self._groups[node_id] = [*kept, *(address for address in known if address not in kept)]
         for address in known:
-            # Whose it was first: nobody takes over another node's traffic by naming its address.
+            # The first owner keeps an address, so a node cannot take over another's traffic by advertising it.
             self._owner.setdefault(address, node_id)
         if not known:
             del self._groups[node_id]
 
     def forget(self, node_id: str) -> None:
-        """The node is gone for good."""
+        """Remove a node."""
         self.learn(node_id, ())
 
     def nodes(self) -> list[str]:
-        """Whose addresses are known."""
+        """Return the ids of the nodes with known addresses."""
         return list(self._groups)
 
     def addresses_of(self, node_id: str) -> Sequence[str]:
-        """Where a node is reached, the likeliest first; empty for one that nobody named."""
+        """Return a node's addresses, best first. Empty for an unknown node."""
         return self._groups.get(node_id, ())
 
     def best(self, address: str) -> str:
-        """Another address of the same node when that one works and this one does not, else ``address``."""
+        """Return the preferred address of the node that owns ``address``, or else ``address``."""
         owner = self._owner.get(address)
         return address if owner is None else self._groups[owner][0]
 
@@ -158,7 +158,7 @@ class Book:
             if (circuit := known.breaker.circuit(now_s)) is not Circuit.CLOSED
         }
 
-    # Inside.
+    # Internals.
 
     def _of(self, address: str) -> _Known:
         found = self._known.pop(address, None)
@@ -166,7 +166,7 @@ class Book:
             found = _Known(self._now_s())
             if len(self._known) >= ADDRESSES_MAX:
                 del self._known[next(iter(self._known))]
-        self._known[address] = found  # used last, forgotten last
+        self._known[address] = found  # Reinsert as the most recently used.
         return found
 
     def _is_shut(self, address: str, now_s: float) -> bool:
@@ -179,5 +179,5 @@ class Book:
 
 
 def bare(url: str) -> str:
-    """``host:port`` of a URL or of ``host:port`` itself: the form under which addresses are known here."""
+    """Strip the scheme from a URL, giving the ``host:port`` form that the book uses."""
     return url.rpartition("://")[2].rstrip("/")

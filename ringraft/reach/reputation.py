@@ -1,21 +1,21 @@
-"""How well an address has answered lately: from 0 (never) to 1 (at once), forgotten over time."""
+"""An address's score, from 0 (never responds) to 1 (responds at once), which decays over time."""
 
 from __future__ import annotations
 
 from typing import Final
 
 NEUTRAL: Final = 0.5
-"""What an unknown address has, and what every address goes back to."""
+"""The score of an unknown address, and the value that all scores decay to."""
 
 ALPHA: Final = 0.2
 """Weight of the newest attempt: about the last ten count."""
 
 HALF_LIFE_S: Final = 300.0
-"""A good or bad name loses half of itself in this time without attempts."""
+"""Half-life of a score's distance from neutral."""
 
 SLOW_S: Final = 1.0
 SLOW_LOSS: Final = 0.3
-"""An answer that takes ``SLOW_S`` or longer counts this much less than one at once."""
+"""A response that takes ``SLOW_S`` or longer scores this much less than an instant one."""
 
 
 class Reputation:
@@ -33,12 +33,12 @@ class Reputation:
         return NEUTRAL + (self._score - NEUTRAL) * kept
 
     def note(self, sample: float, now_s: float) -> None:
-        """Take one attempt into account: 0 for a failure, ``quality`` of an answer."""
+        """Record one attempt: 0 for a failure, or the ``quality`` of a response."""
         assert 0.0 <= sample <= 1.0
         self._score = (1 - ALPHA) * self.score(now_s) + ALPHA * sample
         self._at_s = now_s
 
 
 def quality(took_s: float) -> float:
-    """What an answer after ``took_s`` seconds is worth."""
+    """Return the score of a response that took ``took_s`` seconds."""
     return 1.0 - SLOW_LOSS * min(1.0, max(0.0, took_s) / SLOW_S)

@@ -1,7 +1,6 @@
-"""Answering relayed requests: each becomes a request to this node's own port, vouched for as the caller's.
+"""Serves relayed requests by replaying each to this node's own port, signed as its original caller.
 
-So everything holds for it that holds for every other request: the same checks, bounds and answers. What it
-may do is what its caller may do, which the relay's signature says; nothing is gained by having come this way.
+A relayed request therefore passes the same checks and limits as any other, and has only its caller's rights.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ log = logging.getLogger(__name__)
 METHODS: Final = frozenset({"GET", "POST", "PUT", "DELETE"})
 
 Vouch = Callable[[Head, bytes], Mapping[str, str]]
-"""(request's head, body) to the header by which this node's own port knows who asks."""
+"""Maps (request head, body) to the header that authenticates the caller at this node's own port."""
 
 
 class Answering:
@@ -41,7 +40,7 @@ class Answering:
         idle_s: float,
         request_s: float,
     ) -> None:
-        """``options`` are what a request to ``own_url`` needs beside what it says."""
+        """``options`` returns extra aiohttp arguments, such as TLS, for requests to ``own_url``."""
         self._session = session
         self._own_url = own_url.rstrip("/")
         self._options = options
@@ -51,12 +50,12 @@ class Answering:
         self._request_s = request_s
 
     async def serve(self, stream: Stream) -> None:
-        """Answer one request. Raises Reset, Slow, ValueError: the asker is told that nothing more comes."""
+        """Serve one request. Raises Reset, Slow or ValueError, after which the stream is reset."""
         try:
             async with asyncio.timeout(self._request_s):
                 await self._serve(stream)
         except TimeoutError:
-            raise ValueError(f"it took longer than {self._request_s:g} s") from None
+            raise ValueError(f"the request took longer than {self._request_s:g} s") from None
 
     async def _serve(self, stream: Stream) -> None:
         head = await stream.head(within_s=self._idle_s)
@@ -81,17 +80,17 @@ class Answering:
                 async for data in answer.content.iter_chunked(CHUNK_BYTES):
                     await stream.write(data, within_s=self._idle_s)
         except (aiohttp.ClientError, OSError) as fault:
-            log.info("relayed request broke action=relayed_broken target=%s fault=%r", head["target"], fault)
-            raise ValueError(f"the node broke off: {type(fault).__name__}") from None
+            log.info("relayed request failed action=relayed_broken target=%s fault=%r", head["target"], fault)
+            raise ValueError(f"the node aborted the response: {type(fault).__name__}") from None
         stream.end()
 
 
 async def ask(
     stream: Stream, body: bytes, *, idle_s: float, send: Callable[[Head], Any], take: Callable[[bytes], Any]
 ) -> None:
-    """Send ``body``, then pass the answer on as it comes: ``send`` its head, ``take`` its parts; both are awaited.
+    """Send a request's body and stream the response: ``send`` receives its head, and ``take`` its chunks.
 
-    Raises Reset, Slow.
+    Both callbacks are awaited. Raises Reset, Slow.
     """
     sending = asyncio.create_task(_send(stream, body, idle_s), name="relay-request")
     try:

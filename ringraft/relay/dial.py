@@ -1,7 +1,7 @@
-"""Which of the addresses that a node named this one may connect to on somebody's behalf.
+"""Guards against server-side request forgery: decides which advertised addresses this node may connect to.
 
-An address is whatever a node says of itself. Whoever may register a node could so have this one speak to
-what only this one reaches: services on its own machine, a cloud's metadata, hosts of its inner network.
+A node can advertise any address. Without this check, anyone who may register a node could make a voter connect to its
+own loopback services, a cloud's metadata service, or its private network.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class NotDialled(Exception):
-    """An address that this node does not connect to; the message says why."""
+    """This node refuses to connect to an address. The message gives the reason."""
 
 
 class Dial:
-    """Turns an address into one with a checked IP: a name is resolved once, so it cannot change in between."""
+    """Resolves and checks an address. The caller connects to the checked IP, which prevents DNS rebinding."""
 
     def __init__(self, own: Sequence[str], networks: Iterable[str]) -> None:
-        """``own``: this node's addresses, ``host:port``; ``networks``: further ones that may be connected to."""
+        """``own`` are this node's ``host:port`` addresses. ``networks`` are additional allowed networks."""
         self._networks = [ipaddress.ip_network(one) for one in networks]
         ips = [found for address in own if (found := ip_of(address)) is not None]
         self._is_local = all(split_address(address)[0] == "localhost" for address in own if ip_of(address) is None)
@@ -32,12 +32,12 @@ class Dial:
         self._is_private = self._is_local or any(ip.is_private or _is_tailnet(ip) for ip in ips) or not ips
 
     async def checked(self, address: str) -> str:
-        """``address`` (``host:port``) with the IP to connect to. Raises NotDialled."""
+        """Return ``address`` with its host replaced by an allowed IP. Raises NotDialled."""
         try:
             host, port = split_address(address)
             found = ip_of(address)
         except ValueError as fault:
-            raise NotDialled(f"{address!r} is no address: {fault}") from None
+            raise NotDialled(f"{address!r} is not an address: {fault}") from None
         ips = [found] if found is not None else await _resolved(host, port)
         for ip in ips:
             if self.why_not(ip) is None:
@@ -45,16 +45,16 @@ class Dial:
         raise NotDialled(f"{address}: {self.why_not(ips[0]) if ips else 'the name has no address'}")
 
     def why_not(self, ip: Ip) -> str | None:
-        """Why ``ip`` is not connected to, None when it may be."""
+        """Return the reason why ``ip`` is not allowed, or None if it is."""
         ip = (getattr(ip, "ipv4_mapped", None) or ip) if ip.version == 6 else ip
         if ip.is_unspecified or ip.is_multicast or ip.is_link_local or ip == ipaddress.ip_address("255.255.255.255"):
-            return f"{ip} is no address of a node"
+            return f"{ip} cannot be a node's address"
         if any(ip in network for network in self._networks if network.version == ip.version):
             return None
         if ip.is_loopback:
             return None if self._is_local else f"{ip} is this machine itself"
         if (ip.is_private or _is_tailnet(ip)) and not self._is_private:
-            return f"{ip} is in a private network, and this node is in none; name it in relay.networks"
+            return f"{ip} is in a private network, and this node is in none; add the network to relay.networks"
         return None
 
 

@@ -1,4 +1,4 @@
-"""The connections that a node holds for nodes that take none: at most one for each of them."""
+"""The relay connections that a voter holds: at most one per worker."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ringraft.relay.link import Link
 
 
 class Refused(Exception):
-    """A connection that is not taken; ``code`` is the problem's."""
+    """A connection was refused. ``code`` is the API's error code."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -25,7 +25,7 @@ class _Held:
 
 
 class Holder:
-    """By node id; the newest incarnation's connection is the one that counts."""
+    """The connections by node id. A newer incarnation replaces an older one."""
 
     def __init__(self, *, connections_max: int) -> None:
         self._connections_max = connections_max
@@ -35,7 +35,7 @@ class Holder:
         return len(self._held)
 
     def check(self, node_id: str, incarnation: int) -> None:
-        """Whether a connection of this node would be taken. Raises Refused."""
+        """Raise Refused if a connection from this node would not be accepted."""
         known = self._held.get(node_id)
         if known is not None and known.incarnation > incarnation:
             raise Refused("conflict", f"{node_id} is connected here in incarnation {known.incarnation}")
@@ -46,7 +46,7 @@ class Holder:
             )
 
     async def hold(self, node_id: str, incarnation: int, link: Link) -> str:
-        """Carry ``link`` until it ends, in place of an older one: why it ended. Raises Refused."""
+        """Run ``link`` until it ends, replacing an older one. Return the reason why it ended. Raises Refused."""
         self.check(node_id, incarnation)
         before = self._held.get(node_id)
         self._held[node_id] = held = _Held(link, incarnation)
@@ -59,7 +59,7 @@ class Holder:
                 del self._held[node_id]
 
     def link(self, node_id: str) -> Link | None:
-        """The connection to a node; None where there is none here."""
+        """Return the open connection to a node, or None."""
         held = self._held.get(node_id)
         return held.link if held is not None and held.link.is_open else None
 
@@ -78,6 +78,6 @@ class Holder:
         ]
 
     async def close(self) -> None:
-        """End them all; the nodes look for another holder."""
+        """Close all connections. The workers then connect to another voter."""
         for held in list(self._held.values()):
-            await held.link.close(message=b"this node stops")
+            await held.link.close(message=b"this node is stopping")

@@ -1,4 +1,4 @@
-"""A relay connection while it lasts: the frames of a ``Mux`` over a WebSocket, with waiting."""
+"""A relay connection: runs a ``Mux`` over a WebSocket, with blocking reads and writes."""
 
 from __future__ import annotations
 
@@ -32,42 +32,42 @@ class Socket(Protocol):
 
 
 class Slow(Exception):
-    """The other end moved nothing for too long."""
+    """The peer made no progress within the timeout."""
 
 
 class Stream:
-    """One request and its answer, at either end."""
+    """One request and its response, at either end."""
 
     def __init__(self, link: Link, number: int) -> None:
         self._link = link
         self._number = number
 
     async def head(self, *, within_s: float) -> Head:
-        """What the other end says first. Raises Reset, Slow."""
+        """Wait for the peer's head. Raises Reset, Slow."""
         end_s = _after(within_s)
         while (head := self._link.mux.head(self._number)) is None:
             await self._link.moved(end_s)
         return head
 
     async def read(self, *, within_s: float) -> bytes | None:
-        """The next bytes, None after the last. Raises Reset, Slow when nothing comes ``within_s``."""
+        """Return the next bytes, or None at the end. Raises Reset, or Slow after ``within_s``."""
         mux, end_s = self._link.mux, _after(within_s)
         while True:
             data = mux.take(self._number)
             if data is not None:
-                self._link.wake()  # There may be credit to give.
+                self._link.wake()  # A window update may be due.
                 return data
             if mux.is_heard_out(self._number):
                 return None
             await self._link.moved(end_s)
 
     async def chunks(self, *, within_s: float) -> AsyncGenerator[bytes]:
-        """All that comes. Raises Reset, Slow."""
+        """Yield the body's chunks. Raises Reset, Slow."""
         while (data := await self.read(within_s=within_s)) is not None:
             yield data
 
     async def whole(self, bytes_max: int, *, within_s: float) -> bytes:
-        """All that comes, at most ``bytes_max``. Raises Reset, Slow, ValueError for more."""
+        """Read the whole body. Raises Reset, Slow, or ValueError if it exceeds ``bytes_max``."""
         found = bytearray()
         async with aclosing(self.chunks(within_s=within_s)) as chunks:
             async for data in chunks:
@@ -82,7 +82,7 @@ class Stream:
         self._link.wake()
 
     async def write(self, data: bytes, *, within_s: float) -> None:
-        """Send bytes as the other end takes them. Raises Reset, Slow."""
+        """Send bytes, waiting for flow control. Raises Reset, Slow."""
         mux = self._link.mux
         for first in range(0, len(data), CHUNK_BYTES):
             part = data[first : first + CHUNK_BYTES]
@@ -93,12 +93,12 @@ class Stream:
             self._link.wake()
 
     def end(self) -> None:
-        """Nothing more is written. Raises Reset."""
+        """End this direction of the stream. Raises Reset."""
         self._link.mux.end(self._number)
         self._link.wake()
 
     def close(self) -> None:
-        """Be done with it, whatever state it is in."""
+        """Release the stream, in any state."""
         self._link.mux.forget(self._number)
         self._link.wake()
 
@@ -107,18 +107,18 @@ Serve = Callable[[Stream], Awaitable[None]]
 
 
 class Link:
-    """One end of a connection. ``serve`` answers the streams that the other end opens; None at the end that opens."""
+    """One end of a connection. ``serve`` handles the peer's streams, and is None at the end that opens streams."""
 
     def __init__(self, socket: Socket, *, streams_max: int, serve: Serve | None = None) -> None:
         self.mux = Mux(opens=serve is None, streams_max=streams_max)
         self.began_s = time.monotonic()
         self.served = 0
-        """Requests that were begun over it."""
+        """Number of requests started on this connection."""
         self._socket = socket
         self._serve = serve
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._something = asyncio.Event()
-        """There may be a frame to send."""
+        """Set when there may be a frame to send."""
         self._moves: asyncio.Future[None] | None = None
         self._is_over = False
 
@@ -127,7 +127,7 @@ class Link:
         return not self._is_over
 
     def open(self, head: Head) -> Stream:
-        """Begin a request. Raises Full, ValueError, Reset when the connection is gone."""
+        """Start a request. Raises Full, ValueError, or Reset if the connection is closed."""
         if self._is_over:
             raise Reset("the connection is gone")
         stream = Stream(self, self.mux.open(head))
@@ -136,11 +136,11 @@ class Link:
         return stream
 
     def wake(self) -> None:
-        """Something was put, taken or given up here."""
+        """Wake the sender."""
         self._something.set()
 
     async def moved(self, end_s: float) -> None:
-        """Return when something happened on this connection. Raises Slow at ``end_s``, Reset when it is gone."""
+        """Wait for any activity on the connection. Raises Slow at ``end_s``, or Reset if it is closed."""
         if self._is_over:
             raise Reset("the connection is gone")
         if self._moves is None or self._moves.done():
@@ -149,10 +149,10 @@ class Link:
             async with asyncio.timeout_at(end_s):
                 await asyncio.shield(self._moves)
         except TimeoutError:
-            raise Slow("the other end moved nothing in time") from None
+            raise Slow("the other end made no progress in time") from None
 
     async def run(self) -> str:
-        """Carry frames until the connection ends: why it did."""
+        """Send and receive frames until the connection ends. Return the reason."""
         sender = asyncio.create_task(self._send(), name="relay-sender")
         reason = "it was closed here"
         try:
@@ -167,12 +167,12 @@ class Link:
         return reason
 
     async def close(self, code: int = CLOSE_GOING_AWAY, message: bytes = b"") -> None:
-        """End the connection; whoever waits for a stream is told."""
+        """Close the connection and wake all waiting streams."""
         self._is_over = True
         self._move()
         await self._socket.close(code=code, message=message)
 
-    # Inside.
+    # Internals.
 
     async def _receive(self) -> str:
         while True:
@@ -183,11 +183,11 @@ class Link:
                 frame = parse(message.data)
                 number = self.mux.receive(frame)
             except BadFrame as fault:
-                log.warning("relay connection is given up action=relay_bad_frame fault=%s", fault)
+                log.warning("closing the relay connection after a bad frame action=relay_bad_frame fault=%s", fault)
                 await self.close(CLOSE_PROTOCOL, str(fault).encode()[:120])
                 return str(fault)
             if number is not None:
-                assert self._serve is not None, "the mux hands out streams at the end that answers only"
+                assert self._serve is not None, "only the serving end receives streams"
                 self.served += 1
                 task = asyncio.create_task(self._answer(number, self._serve), name="relay-answer")
                 self._tasks[number] = task
@@ -229,5 +229,5 @@ class Link:
 
 
 def _after(within_s: float) -> float:
-    """The instant on the loop's clock."""
+    """Return the event loop's time after ``within_s``."""
     return asyncio.get_running_loop().time() + within_s

@@ -1,9 +1,10 @@
-"""Many requests over one connection. Pure: frames in, frames out, no clock and no socket.
+"""Multiplexes many requests over one connection. Pure: frames in, frames out.
 
-Theory of operation. Each direction of a stream has a window: nobody sends more than the other end has
-given credit for, and credit is given as bytes are taken out, so a slow reader slows down its own writer
-and nobody else. Frames that carry no body go first, bodies take turns by chunk: a small answer waits for
-one chunk of each other stream at most, however large those are.
+Each direction of a stream has a flow-control window, which is replenished as the reader consumes bytes. So a slow
+reader slows only its own writer. Control frames go first, and bodies are sent round robin by chunk, so a small response
+waits for at most one chunk of each other stream.
+
+HTTP/2 (the h2 library) could do this job, but the frame format is fixed by released workers and voters.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ from ringraft.relay.wire import CHUNK_BYTES, WINDOW_BYTES, BadFrame, Frame, Head
 
 
 class Full(Exception):
-    """As many streams are open as may be."""
+    """The connection has reached its stream limit."""
 
 
 class Reset(Exception):
-    """The stream was given up; the message says why."""
+    """The stream was reset. The message gives the reason."""
 
 
 @dataclass(slots=True)
 class _Stream:
     head: Head | None = None
-    """What the other end said: of the request, or of the answer once it came."""
+    """The peer's request head or response head."""
     incoming: deque[bytes] = field(default_factory=deque)
     owed: int = 0
-    """Bytes that were taken out here and not yet given credit for."""
+    """Bytes consumed here for which no credit has been sent yet."""
     open_window: int = WINDOW_BYTES
-    """Bytes that the other end may still send."""
+    """Bytes that the peer may still send."""
     is_heard_out: bool = False
     outgoing: deque[bytes] = field(default_factory=deque)
     credit: int = WINDOW_BYTES
@@ -38,13 +39,13 @@ class _Stream:
     wants_end: bool = False
     has_ended: bool = False
     is_forgotten: bool = False
-    """Nobody here waits for it; it goes once its end is sent."""
+    """This end has released the stream. It is removed once its end frame is sent."""
     has_answered: bool = False
     fault: str | None = None
 
 
 class Mux:
-    """One end of a connection. ``opens``: this end begins streams, the other one answers them."""
+    """One end of a connection. If ``opens``, this end opens the streams and the peer serves them."""
 
     def __init__(self, *, opens: bool, streams_max: int) -> None:
         self._opens = opens
@@ -53,19 +54,19 @@ class Mux:
         self._newest = 0
         self._urgent: deque[Frame] = deque()
         self._turns: deque[int] = deque()
-        """Streams that have something to send, the next first."""
+        """Round-robin queue of the streams that have data to send."""
 
     def __len__(self) -> int:
-        """How many streams are open."""
+        """Return the number of open streams."""
         return sum(not stream.is_forgotten and stream.fault is None for stream in self._streams.values())
 
-    # What this end does.
+    # Calls from the local user of the connection.
 
     def open(self, head: Head) -> int:
-        """Begin a stream. Raises Full, and ValueError for a head that is too large."""
+        """Open a stream. Raises Full, or ValueError if the head is too large."""
         assert self._opens, "only the end that was connected to opens streams"
         if len(self) >= self._streams_max:
-            raise Full(f"{self._streams_max} requests are under way on this connection")
+            raise Full(f"{self._streams_max} requests are in flight on this connection")
         if not head_fits(head):
             raise ValueError("the head of the request is too large to be relayed")
         self._newest += 1
@@ -83,33 +84,33 @@ class Mux:
         self._urgent.append(Frame(number, Kind.HEAD, head))
 
     def room(self, number: int) -> int:
-        """How many bytes ``put`` takes without being asked to wait. Raises Reset."""
+        """Return the number of bytes that ``put`` accepts now. Raises Reset."""
         stream = self._usable(number)
         return max(0, CHUNK_BYTES - sum(map(len, stream.outgoing)))
 
     def put(self, number: int, data: bytes) -> None:
-        """Have these bytes, at most ``CHUNK_BYTES``, sent in their turn. Raises Reset."""
+        """Queue at most ``CHUNK_BYTES`` for sending. Raises Reset."""
         stream = self._usable(number)
         assert 0 < len(data) <= CHUNK_BYTES and not stream.wants_end, "bytes come in chunks, and before the end"
         stream.outgoing.append(data)
         self._take_turn(number)
 
     def end(self, number: int) -> None:
-        """Nothing more is put. Raises Reset."""
+        """End this direction of the stream. Raises Reset."""
         self._usable(number).wants_end = True
         self._take_turn(number)
 
     def reset(self, number: int, reason: str) -> None:
-        """Give the stream up, whatever became of it; does nothing for one that is over."""
+        """Reset a stream. Does nothing if it is already gone."""
         if self._streams.pop(number, None) is not None:
             self._urgent.append(Frame(number, Kind.RESET, reason[:200]))
 
     def head(self, number: int) -> Head | None:
-        """What the other end said first; None before it said it. Raises Reset."""
+        """Return the peer's head, or None if it has not arrived. Raises Reset."""
         return self._usable(number).head
 
     def take(self, number: int) -> bytes | None:
-        """Bytes that came, None when none are here. Raises Reset."""
+        """Return the next received bytes, or None. Raises Reset."""
         stream = self._usable(number)
         if not stream.incoming:
             return None
@@ -122,12 +123,12 @@ class Mux:
         return data
 
     def is_heard_out(self, number: int) -> bool:
-        """All that comes has been taken out. Raises Reset."""
+        """Return True if the peer has ended the stream and all bytes were read. Raises Reset."""
         stream = self._usable(number)
         return stream.is_heard_out and not stream.incoming
 
     def forget(self, number: int) -> None:
-        """This end has no further use for a stream. What was put still goes out where the other end waits for it."""
+        """Release a stream. Queued data is still sent if the peer waits for it."""
         stream = self._streams.get(number)
         if stream is None:
             return
@@ -136,10 +137,10 @@ class Mux:
         elif not self._opens and stream.is_heard_out and stream.wants_end:
             stream.is_forgotten = True
         else:
-            # An answer that is there whole makes the rest of its request worthless.
-            self.reset(number, "nobody waits for it")
+            # After a complete response, the rest of the request is not needed.
+            self.reset(number, "the stream was cancelled")
 
-    # What travels.
+    # Frames.
 
     def next_frame(self) -> Frame | None:
         """The frame to send next; None when there is nothing that may be sent."""
@@ -157,7 +158,7 @@ class Mux:
                 if stream.is_forgotten:
                     del self._streams[number]
                 return Frame(number, Kind.END)
-            # Without credit it waits for its turn until some comes.
+            # A stream without credit is queued again when credit arrives.
         return None
 
     def _next_chunk(self, number: int, stream: _Stream) -> Frame:
@@ -171,7 +172,7 @@ class Mux:
         return Frame(number, Kind.DATA, now)
 
     def receive(self, frame: Frame) -> int | None:
-        """Take a frame; the number of a stream that it began. Raises BadFrame."""
+        """Process a frame. If it opens a stream, return the stream's number. Raises BadFrame."""
         number = frame.stream
         if frame.kind is Kind.OPEN:
             return self._opened(frame)
@@ -179,7 +180,7 @@ class Mux:
         if stream is None:
             if number > self._newest:
                 raise BadFrame(f"stream {number} was never opened")
-            return None  # It was given up here, and the other end does not know yet.
+            return None  # The stream was reset here, and the peer does not know yet.
         match frame.kind:
             case Kind.HEAD:
                 if not self._opens or stream.head is not None:
@@ -188,11 +189,11 @@ class Mux:
             case Kind.DATA:
                 stream.open_window -= len(frame.body)
                 if stream.open_window < 0 or stream.is_heard_out or stream.head is None:
-                    raise BadFrame(f"stream {number} has bytes that nobody may send")
+                    raise BadFrame(f"stream {number} sent data outside its window")
                 stream.incoming.append(frame.body)
             case Kind.END:
                 if stream.is_heard_out or stream.head is None:
-                    raise BadFrame(f"stream {number} ends where it cannot")
+                    raise BadFrame(f"stream {number} ended unexpectedly")
                 stream.is_heard_out = True
             case Kind.CREDIT:
                 stream.credit += frame.body
@@ -210,11 +211,11 @@ class Mux:
 
     def _opened(self, frame: Frame) -> int | None:
         if self._opens or frame.stream != self._newest + 1:
-            raise BadFrame(f"stream {frame.stream} is not for that end to open")
+            raise BadFrame(f"stream {frame.stream} may not be opened by the peer")
         self._newest = frame.stream
         self._streams[frame.stream] = _Stream(head=frame.body)
         if len(self) > self._streams_max:
-            self.reset(frame.stream, f"{self._streams_max} requests are under way already")
+            self.reset(frame.stream, f"{self._streams_max} requests are already in flight")
             return None
         return frame.stream
 
@@ -226,7 +227,7 @@ class Mux:
     def _usable(self, number: int) -> _Stream:
         stream = self._streams.get(number)
         if stream is None:
-            raise Reset("the stream was given up")
+            raise Reset("the stream was reset")
         if stream.fault is not None:
             raise Reset(stream.fault)
         return stream

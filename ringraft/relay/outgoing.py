@@ -1,9 +1,8 @@
-"""A node's own connection to one that others can reach: found, kept, and answered over.
+"""A worker's relay connection to a voter.
 
-A voter is asked whether it reaches this node. When it does, nothing is held and it is asked again much
-later; when it does not, the connection stays and requests come over it. One that breaks is begun anew
-elsewhere after a pause with full jitter, so that a holder's death does not bring all its nodes to the
-next one at once.
+The worker asks a voter to test whether it is reachable. If it is, no connection is kept and the test is repeated later.
+Otherwise the connection stays open and carries requests. After a disconnect the worker reconnects with jitter, so that
+a failed voter's workers do not all arrive at the next voter at once.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ log = logging.getLogger(__name__)
 
 PATH: Final = "/relay/connect"
 CONNECT_S: Final = 10.0
-"""How long a voter may take to try this node's address and to answer."""
+"""Time allowed for a voter to test this node's address and respond."""
 UNMET_S: Final = 0.2
-"""How often it is looked whether a voter is known at all."""
+"""Polling interval while no voter is known."""
 STEADY_S: Final = 30.0
-"""A connection that lasted this long was a good one: the next failure is a first one."""
+"""A connection that lasted this long resets the back-off."""
 
 
 class Via(StrEnum):
@@ -45,7 +44,7 @@ class Via(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Door:
-    """A voter that may hold the connection."""
+    """A voter that could hold the relay connection."""
 
     node_id: str
     address: str
@@ -75,10 +74,10 @@ class Outgoing:
         look_s: float,
         channel: Channel = CLEAR,
     ) -> None:
-        """``doors`` gives the voters that are there; ``credential`` the headers for (door, path and query).
+        """``doors`` returns the live voters. ``credential`` returns the headers for a (voter, path and query).
 
-        ``told`` is called with the holder's id when a connection begins, and with an empty text when a voter
-        reaches this node without one. In between it is still a relay by which this node is reached.
+        ``told`` is called with the voter's id when a connection opens, and with an empty string when a voter reaches
+        this node directly. Between connections the node still counts as relayed.
         """
         self._session = session
         self._doors = doors
@@ -109,7 +108,7 @@ class Outgoing:
         }
 
     async def run(self) -> None:
-        """For ever."""
+        """Run until cancelled."""
         while True:
             door = self.choose(self._doors())
             if door is None:
@@ -118,7 +117,7 @@ class Outgoing:
             await asyncio.sleep(await self.once(door))
 
     def choose(self, doors: Sequence[Door]) -> Door | None:
-        """Whom to ask: any of those that answer, the leader last, since it has enough to do."""
+        """Choose a random responsive voter. The leader is the last choice, because it is the busiest."""
         shuffled = self._rng.sample(list(doors), len(doors))
         return min(
             shuffled, key=lambda door: (not self._book.would_admit(door.address), door.leads, self._rng.random()),
@@ -126,7 +125,7 @@ class Outgoing:
         )  # fmt: skip
 
     async def once(self, door: Door) -> float:
-        """Ask one voter, and stay connected if that is what it takes: seconds to wait before the next."""
+        """Connect to one voter and serve until the connection ends. Return the delay before the next attempt."""
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
         try:
@@ -135,7 +134,7 @@ class Outgoing:
             self._book.succeeded(door.address, loop.time() - begun_s)
             self._failures, self._fault, self._via = 0, None, Via.DIRECT
             self._told("")
-            # Spread, so that a fleet that was started at once does not ask at once.
+            # Jitter, so that machines started together do not test together.
             return self._look_s * (0.5 + self._rng.random())
         except (aiohttp.ClientError, OSError, TimeoutError) as fault:
             if not isinstance(fault, aiohttp.WSServerHandshakeError):
@@ -169,7 +168,7 @@ class Outgoing:
         self._link = Link(socket, streams_max=self._streams_max, serve=self._serve)
         self._holder, self._via, self._fault = door, Via.RELAY, None
         self._told(door.node_id)
-        log.info("relay connection began action=relay_began holder=%s address=%s", door.node_id, door.address)
+        log.info("relay connection opened action=relay_began holder=%s address=%s", door.node_id, door.address)
         try:
             return await self._link.run()
         finally:

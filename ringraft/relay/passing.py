@@ -1,4 +1,4 @@
-"""What of a request and of its answer goes through a relay: named headers, one way to spell a target."""
+"""The headers and paths that a relay passes on."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ REQUEST_HEADERS: Final = (
     "Accept", "Content-Disposition", "Content-Type", "Content-Range", "Idempotency-Key", "If-Modified-Since",
     "If-None-Match", "If-Range", "Range", "X-Ringraft-Timeout",
 )  # fmt: skip
-"""Never a credential: the relay says who asks, and is believed for its signature."""
+"""Credentials are never passed on. The relay signs the caller's identity instead."""
 
 ANSWER_HEADERS: Final = (
     "Accept-Ranges", "Allow", "Cache-Control", "Content-Disposition", "Content-Length", "Content-Range",
@@ -22,12 +22,12 @@ SEGMENTS_MAX: Final = 16
 
 
 def only(headers: Mapping[str, str], names: tuple[str, ...]) -> dict[str, str]:
-    """Those of ``headers`` that are named, one value each."""
+    """Return the listed headers, one value each."""
     return {name: headers[name] for name in names if name in headers}
 
 
 def segments(path: str) -> list[str] | None:
-    """The decoded parts of a raw path; None for one that could mean different things to different readers."""
+    """Return the decoded segments of a raw path, or None if the path is ambiguous."""
     if not path.startswith("/") or not path.isascii() or any(each in path for each in "\\;#\0"):
         return None
     parts = [unquote(part) for part in path[1:].split("/")]
@@ -38,7 +38,7 @@ def segments(path: str) -> list[str] | None:
 
 
 def pattern_fits(pattern: str, parts: list[str]) -> bool:
-    """Whether a route's path, such as ``/work/item/{id}``, is the one that ``parts`` spell."""
+    """Return True if ``parts`` match a route pattern such as ``/work/item/{id}``."""
     wanted = pattern[1:].split("/")
     return len(wanted) == len(parts) and all(
         each.startswith("{") or each == part for each, part in zip(wanted, parts, strict=True)

@@ -1,4 +1,4 @@
-"""How to ask a node: itself, or whoever holds its connection."""
+"""The route to a node: direct, or through the voter that relays for it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """Ask ``node_id`` at ``url``, with ``before`` in front of the path: a relay, or the node itself when empty."""
+    """Send to ``node_id`` at ``url``, with the path prefix ``before``. The prefix is empty for a direct route."""
 
     node_id: str
     url: str
@@ -15,5 +15,5 @@ class Way:
 
     @property
     def base(self) -> str:
-        """What stands in front of a path of the node that is meant."""
+        """The URL prefix for paths on the target node."""
         return self.url.rstrip("/") + self.before

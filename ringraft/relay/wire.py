@@ -1,8 +1,8 @@
-"""Frames of a relay connection: a msgpack array ``[stream, kind, body]`` in each binary WebSocket message.
+"""Frames of a relay connection: one msgpack array ``[stream, kind, body]`` per binary WebSocket message.
 
-``open`` begins a stream with the head of a request, ``head`` answers with the head of an answer, ``data``
-carries bytes of a body either way, ``end`` closes one direction, ``credit`` says how many more bytes may
-come, ``reset`` gives a stream up and says why. Only the end that was connected to opens streams.
+``open`` starts a stream with a request head, and ``head`` carries the response head. ``data`` carries body bytes,
+``end`` closes one direction, ``credit`` extends the flow-control window, and ``reset`` aborts a stream with a reason.
+Only the end that accepted the connection opens streams.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from typing import Any, Final
 import msgpack
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Bytes of a body in one frame: what a small answer waits for when large ones share the connection."""
+"""Body bytes per frame. A small response waits for at most this much of each large one."""
 WINDOW_BYTES: Final = 4 * CHUNK_BYTES
-"""Bytes of one direction of one stream on their way; a reader that stands still holds up no more than these."""
+"""Flow-control window per stream and direction."""
 HEADERS_MAX: Final = 64
 TEXT_MAX: Final = 8192
 """Characters of a request's target, or of one header."""
 HEAD_BYTES_MAX: Final = 32 * 1024
-"""All of a head as it travels."""
+"""Maximum encoded size of a head."""
 FRAME_BYTES_MAX: Final = CHUNK_BYTES + 1024
 STREAM_MAX: Final = 2**53
 
 
 class BadFrame(ValueError):
-    """A frame that no end of a relay connection sends; the connection is given up."""
+    """A protocol violation. The connection is closed."""
 
 
 class Kind(StrEnum):
-    """What a frame does."""
+    """The type of a frame."""
 
     OPEN = "open"
     HEAD = "head"
@@ -43,12 +43,12 @@ class Kind(StrEnum):
 
 
 Head = Mapping[str, Any]
-"""Of a request ``{method, target, headers, principal}``, of an answer ``{status, headers}``."""
+"""``{method, target, headers, principal}`` for a request, or ``{status, headers}`` for a response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """One frame; ``body`` by its kind: a head, bytes, None, a count, a reason."""
+    """One frame. Depending on its kind, ``body`` is a head, bytes, None, a count or a reason."""
 
     stream: int
     kind: Kind
@@ -62,21 +62,21 @@ class Frame:
 def parse(raw: bytes) -> Frame:
     """Read a frame. Raises BadFrame."""
     if len(raw) > FRAME_BYTES_MAX:
-        raise BadFrame(f"a frame has {len(raw)} bytes, allowed are {FRAME_BYTES_MAX}")
+        raise BadFrame(f"a frame has {len(raw)} bytes, the limit is {FRAME_BYTES_MAX}")
     try:
         stream, kind, body = msgpack.unpackb(raw, raw=False, strict_map_key=True)
         frame = Frame(stream, Kind(kind), body)
     except (ValueError, TypeError, msgpack.UnpackException) as fault:
-        raise BadFrame(f"a frame is no [stream, kind, body]: {fault}") from None
+        raise BadFrame(f"a frame is not [stream, kind, body]: {fault}") from None
     if type(stream) is not int or not 0 < stream < STREAM_MAX:
-        raise BadFrame("a frame's stream is no number from 1 on")
+        raise BadFrame("a frame's stream is not a positive number")
     if not _fits(frame):
         raise BadFrame(f"a frame of kind {kind} has a body that does not fit it")
     return frame
 
 
 def head_fits(head: object) -> bool:
-    """Whether ``head`` is small enough to travel, and is the head of a request or of an answer."""
+    """Return True if ``head`` is a valid request or response head within the size limits."""
     if not isinstance(head, dict) or len(msgpack.packb(head, use_bin_type=True)) > HEAD_BYTES_MAX:
         return False
     headers = head.get("headers")

@@ -1,1 +1,6 @@
-"""Backups and what is done with a stopped node's directory. Nothing here runs inside a node but the format."""
+"""The backup format, and offline operations on a stopped node's data directory.
+
+A backup is a snapshot at one log index. A file copy of a running node would mix different instants, and would let two
+nodes vote under one identity. There is no flag that forces a leader, because that would split the log if the majority
+was only unreachable. ``recover`` and ``restore`` start a new generation instead.
+"""

@@ -1,8 +1,7 @@
-"""A voter whose log or snapshots are damaged: both are put aside, and the other voters send it theirs.
+"""Sets aside a voter's damaged log and snapshots, so that the other voters resend theirs.
 
-What else the directory holds stays: its name, the archive, files, results and adds that wait to be handed in. The
-directory keeps a seat, a learner's: it votes again only once the cluster has admitted it, and however many voters are
-emptied, they found no cluster of their own.
+The node id, the archive, stored files and the spools stay. The directory is marked as a learner. So it votes only after
+the cluster admits it again, and emptied voters never bootstrap a cluster of their own.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ from ringraft.rescue.founding import RescueRefused
 from ringraft.rescue.recover import Stopped
 
 KEPT_PREFIX: Final = "damaged-"
-"""Before the time, in the name of what is kept of the old log inside the data directory."""
+"""Name prefix of the subdirectory that keeps the old log. A timestamp follows."""
 
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Why a stopped voter does not start."""
+    """The damage that keeps a voter from starting."""
 
     node_id: str
     cluster_id: str
@@ -43,9 +42,9 @@ class Damage:
 
 
 def find_damage(data_dir: Path) -> Damage:
-    """Read all that a start reads; changes nothing that counts.
+    """Read everything that a start reads, without changing it.
 
-    Raises RescueRefused, also when nothing is damaged, and ``founding.DIRECTORY_FAULTS``.
+    Raises RescueRefused if nothing is damaged, and the errors in ``DIRECTORY_FAULTS``.
     """
     try:
         Stopped(data_dir).close()
@@ -64,14 +63,14 @@ def _belongs_to(data_dir: Path) -> tuple[str, str]:
     finally:
         directory.close()
     if identity is None or identity.cluster_id is None:
-        raise RescueRefused(f"{data_dir} does not know its cluster: it never had a log; remove it, then start the node")
+        raise RescueRefused(f"{data_dir} has no cluster id, so it never had a log; remove it, then start the node")
     return identity.node_id, identity.cluster_id
 
 
 def empty_log(data_dir: Path) -> Path:
-    """Put log and snapshots aside, inside the directory; where they are then.
+    """Move the log and snapshots to a subdirectory, and return its path.
 
-    A death in the middle leaves a log that no node starts on, or a learner's; doing it again ends it.
+    A crash in the middle leaves either a log that no node starts on, or a learner. Running this again finishes the job.
     Raises DiskFailed, StartRefused, OSError.
     """
     disk, log = LOCAL_DISK, data_dir / LOG_DIRECTORY
@@ -79,7 +78,7 @@ def empty_log(data_dir: Path) -> Path:
     try:
         identity = directory.identity()
         assert identity is not None, "find_damage has read it"
-        # From here on nobody takes this directory for the copy that counted.
+        # A new data id tells the cluster that this directory has lost its log.
         directory.save(replace(identity, data_id=secrets.token_hex(16)))
         seat = PersistedStatus(
             VoterState.LEARNER, formation_id=_formation_id(log), since_start=identity.incarnation + 1
@@ -101,7 +100,7 @@ def empty_log(data_dir: Path) -> Path:
 
 
 def _formation_id(log: Path) -> str:
-    """Whose log it was, so that no other cluster of the same names is taken for it; empty when that is damaged too."""
+    """Return the old log's formation id, which keeps the node in its own cluster. Empty if that file is damaged too."""
     try:
         return read_voter_status(LOCAL_DISK, log).formation_id
     except WalDamaged:

@@ -1,8 +1,8 @@
-"""A backup: the state at one log index, and the archive as it was then, as a stream that shows every damage.
+"""The backup format: the state at one log index and the archive, as a checksummed stream.
 
-Magic, then frames (kind, length, checksum, bytes). Each checksum starts from the one before it, so a
-frame that is changed, lost, repeated or moved does not pass. The last frame carries counts and a
-SHA-256 of all data: without it the stream was cut off, however whole the rest looks.
+The magic bytes are followed by frames of (kind, length, checksum, payload). Each checksum is chained to the previous
+one, so a changed, lost, repeated or moved frame is detected. The last frame has counts and a SHA-256 of all data. A
+stream without it is truncated.
 """
 
 from __future__ import annotations
@@ -22,34 +22,34 @@ from ringraft.archive.row import ArchiveRow
 FORMAT_VERSION = 1
 MAGIC = b"ringback"
 FRAME = struct.Struct("<BII")
-"""kind, bytes, checksum of (kind, bytes, payload) that starts from the frame before's."""
+"""Kind, payload length, and the checksum of (kind, length, payload), chained to the previous frame's."""
 FRAME_HEAD = struct.Struct("<BI")
 END = struct.Struct("<QQQ32s")
-"""state chunks, their bytes, archived items, SHA-256 of the data of all frames before."""
+"""Number of state chunks, their total size, number of archived items, and the SHA-256 of all earlier payloads."""
 KIND_HEAD, KIND_STATE, KIND_ARCHIVE, KIND_END = 1, 2, 3, 4
 PAYLOAD_BYTES_MAX = 256 * 1024 * 1024
-"""No frame is longer; one that says so is damaged."""
+"""A frame that claims to be longer is damaged."""
 ROW_FIELDS = len(ArchiveRow._fields)
 
 
 class BackupDamaged(Exception):
-    """The file is no whole backup; says where and what, and nothing of it may be used."""
+    """The backup is damaged or incomplete, and none of it may be used."""
 
     def __init__(self, path: Path, offset: int, detail: str) -> None:
-        super().__init__(f"{path}: damaged at offset {offset}: {detail}; make or fetch the backup again")
+        super().__init__(f"{path}: damaged at offset {offset}: {detail}; create or download the backup again")
         self.path = path
         self.offset = offset
 
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """What a backup is of. Times in milliseconds; ``wall_ms`` is the leader's clock at the newest entry."""
+    """A backup's header. Times are in milliseconds; ``wall_ms`` is the leader's clock at the last entry."""
 
     format_version: int
     program_version: str
     cluster_id: str
     node_id: str
-    """Who made it."""
+    """The node that made the backup."""
     index: int
     log_ms: int
     wall_ms: int
@@ -63,7 +63,7 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """A backup that was read through and is whole."""
+    """A backup that has been verified."""
 
     head: Head
     chunks: int
@@ -74,7 +74,7 @@ class Whole:
 
 
 class Writer:
-    """Makes the stream; the caller sends what each call returns, in order."""
+    """Encodes a backup. The caller sends the bytes from each call, in order."""
 
     def __init__(self) -> None:
         self._crc = 0
@@ -82,22 +82,22 @@ class Writer:
         self._chunks = self._bytes = self._rows = 0
 
     def head(self, head: Head) -> bytes:
-        """What comes first."""
+        """Encode the magic bytes and the header."""
         return MAGIC + self._frame(KIND_HEAD, msgpack.packb(asdict(head)))
 
     def state(self, chunk: bytes) -> bytes:
-        """A slice of the image."""
+        """Encode one chunk of the snapshot."""
         self._chunks += 1
         self._bytes += len(chunk)
         return self._frame(KIND_STATE, chunk)
 
     def archive(self, rows: Sequence[ArchiveRow]) -> bytes:
-        """Some items that were final long before."""
+        """Encode a batch of archived items."""
         self._rows += len(rows)
         return self._frame(KIND_ARCHIVE, msgpack.packb([list(row) for row in rows]))
 
     def end(self) -> bytes:
-        """What makes it whole."""
+        """Encode the end frame."""
         return self._frame(KIND_END, END.pack(self._chunks, self._bytes, self._rows, self._hash.digest()))
 
     def _frame(self, kind: int, payload: bytes) -> bytes:
@@ -108,7 +108,7 @@ class Writer:
 
 
 def check(path: Path) -> Whole:
-    """Read a backup through. Raises BackupDamaged, OSError."""
+    """Verify a whole backup. Raises BackupDamaged, OSError."""
     head: Head | None = None
     counts: tuple[int, int, int, bytes] = (0, 0, 0, b"")
     offset = 0
@@ -124,27 +124,27 @@ def check(path: Path) -> Whole:
 
 
 def state_chunks(path: Path) -> Iterator[bytes]:
-    """The slices of the image, checked on the way. Raises BackupDamaged: what came before is then not to be used."""
+    """Yield the snapshot's chunks, verifying them. After BackupDamaged, discard the earlier chunks too."""
     for kind, payload, _ in _frames(path):
         if kind == KIND_STATE:
             yield payload
 
 
 def archived_rows(path: Path) -> Iterator[ArchiveRow]:
-    """The archived items, checked on the way. Raises BackupDamaged."""
+    """Yield the archived items, verifying them. Raises BackupDamaged."""
     for kind, payload, offset in _frames(path):
         if kind == KIND_ARCHIVE:
             for row in _unpacked(path, offset, payload):
                 if type(row) is not list or len(row) != ROW_FIELDS:
-                    raise BackupDamaged(path, offset, "an archived item is not one")
+                    raise BackupDamaged(path, offset, "an archived item is malformed")
                 yield ArchiveRow(*row)
 
 
 def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
-    """(kind, payload, offset) of each frame up to the end frame, which must match and be the last."""
+    """Yield (kind, payload, offset) of each frame, and verify the end frame."""
     with path.open("rb") as file:
         if file.read(len(MAGIC)) != MAGIC:
-            raise BackupDamaged(path, 0, "this is no backup of ringraft")
+            raise BackupDamaged(path, 0, "this is not a ringraft backup")
         digest, crc, kind, offset = hashlib.sha256(), 0, 0, len(MAGIC)
         chunks = size = rows = 0
         while kind != KIND_END:
@@ -157,7 +157,7 @@ def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
                 rows += len(_unpacked(path, offset, payload))
             if kind == KIND_END:
                 if payload != END.pack(chunks, size, rows, digest.digest()):
-                    raise BackupDamaged(path, offset, "the data is not what was written")
+                    raise BackupDamaged(path, offset, "the data does not match its SHA-256")
             else:
                 digest.update(payload)
             yield kind, payload, offset
@@ -169,13 +169,13 @@ def _frames(path: Path) -> Iterator[tuple[int, bytes, int]]:
 def _next_frame(path: Path, file: IO[bytes], offset: int, crc: int) -> tuple[int, bytes, int]:
     header = file.read(FRAME.size)
     if len(header) < FRAME.size:
-        raise BackupDamaged(path, offset, "it breaks off here: the download was cut short")
+        raise BackupDamaged(path, offset, "the file ends here: the download was cut short")
     kind, length, expected = FRAME.unpack(header)
     if length > PAYLOAD_BYTES_MAX:
-        raise BackupDamaged(path, offset, f"a frame says that it has {length} bytes")
+        raise BackupDamaged(path, offset, f"a frame claims to have {length} bytes")
     payload = file.read(length)
     if len(payload) < length:
-        raise BackupDamaged(path, offset, "it breaks off inside a frame: the download was cut short")
+        raise BackupDamaged(path, offset, "the file ends inside a frame: the download was cut short")
     crc = crc32(payload, crc32(FRAME_HEAD.pack(kind, length), crc))
     if crc != expected:
         raise BackupDamaged(path, offset, "a frame's checksum is wrong")
@@ -188,7 +188,7 @@ def _unpacked(path: Path, offset: int, payload: bytes) -> list[Any]:
     except (ValueError, msgpack.UnpackException) as error:
         raise BackupDamaged(path, offset, f"a frame is not msgpack: {error}") from error
     if type(value) is not list:
-        raise BackupDamaged(path, offset, "a frame of archived items is no list")
+        raise BackupDamaged(path, offset, "a frame of archived items is not a list")
     return value
 
 
@@ -206,5 +206,5 @@ def _head(path: Path, offset: int, payload: bytes) -> Head:
     if set(found) != {field.name for field in fields(Head)} or any(
         type(found[field.name]) is not kinds[str(field.type)] for field in fields(Head)
     ):
-        raise BackupDamaged(path, offset, "the head does not have its fields")
+        raise BackupDamaged(path, offset, "the header has the wrong fields")
     return Head(**found)

@@ -1,15 +1,14 @@
-"""Another history for a state: a data directory whose log begins at an image, in a generation of its own.
+"""Starts a new generation of a cluster from a state: a data directory whose log begins at a snapshot.
 
-What keeps the lives apart:
+Three things separate it from the old cluster:
 
-- the generation rises, so an entry of the life before changes nothing where it may still turn up;
-- the formation is another, and this directory has another data id, so nobody takes it for a copy
-  of the one before;
-- the index jumps ahead, because a token is made of it: grants that the life before made after the
-  image was taken must not have the tokens of grants to come.
+- The generation rises, so an entry of the old generation has no effect.
+- The formation id and the data id are new, so no node mistakes this directory for the old one.
+- The log index jumps ahead. Fencing tokens derive from it, and new tokens must exceed any that the old cluster granted
+  after the snapshot.
 
-Items keep their states. A lease that was held goes on in log time, which stood still meanwhile: its
-worker may renew it and hand in its result, and if it is gone, the lease expires.
+Items keep their states. Log time stood still, so leases continue: a worker can renew and report, or else its lease
+expires.
 """
 
 from __future__ import annotations
@@ -31,21 +30,21 @@ from ringraft.state.model import Command, Done, Entry, Epoch
 from ringraft.state.records import VoterRecord
 
 INDEX_GAP: Final = 10_000_000
-"""Entries that the life before may have made after the image; at a thousand a second almost three hours."""
+"""Upper bound of the entries that the old cluster made after the snapshot: almost three hours at 1,000 per second."""
 INDEX_MAX: Final = 1 << 33
-"""Events are numbered by index; beyond it their numbers would not be exact in JSON."""
+"""Event numbers derive from the index. Above this they would not be exact in JSON."""
 
 
 DIRECTORY_FAULTS: Final = (WalDamaged, SnapshotDamaged, DiskFailed, StartRefused)
-"""Why a data directory cannot be read or written, each in one sentence."""
+"""The errors of reading or writing a data directory. Each has a complete message."""
 
 
 class RescueRefused(Exception):
-    """Nothing was changed; one sentence says why and what to do."""
+    """The operation was refused and changed nothing. The message gives the reason and the next step."""
 
 
 def refound(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
-    """Begin another generation in ``machine``, ``gap`` entries further on. Raises RescueRefused."""
+    """Start a new generation in ``machine``, ``gap`` entries ahead. Raises RescueRefused."""
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:
         raise RescueRefused(f"index {machine.index} + {gap} is not below {INDEX_MAX}: choose a smaller --index-gap")
@@ -57,9 +56,9 @@ def refound(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], f
 
 
 def lay(directory: Path, machine: StateMachine, *, term: int) -> int:
-    """Write ``log/`` and ``snapshot/`` that begin at this state; the bytes of the image.
+    """Write ``log/`` and ``snapshot/`` so that they start at this state. Return the snapshot's size.
 
-    ``term`` is the newest that this state's nodes have known. Raises DiskFailed.
+    ``term`` is the newest term that the old cluster is known to have reached. Raises DiskFailed.
     """
     journal = WriteAheadLog.open(directory / LOG_DIRECTORY)
     try:

@@ -1,8 +1,7 @@
-"""A lost majority: the newest copy that is left begins again as a cluster of one.
+"""Recovery from a lost majority: the most up-to-date remaining voter restarts as a cluster of one.
 
-Everything on this disk is applied, also entries that this node does not know to be committed: one of
-them may have been acknowledged by a majority that is gone, and nobody is left to say. An entry that
-was not is applied too; its caller was told nothing or "unknown", which covers both.
+All entries on its disk are applied, including those not known to be committed, because the lost majority may have
+acknowledged them. Applying an entry that was never committed is safe: its caller was told "unknown" or nothing.
 """
 
 from __future__ import annotations
@@ -34,12 +33,12 @@ from ringraft.state.model import COMMAND_VERSION, Entry
 from ringraft.state.records import VoterRecord
 
 KEPT_SUFFIX: Final = ".before-recover-"
-"""Between the directory's name and the time, in the name of what is kept of it."""
+"""The old log is kept in a directory named after the data directory, this suffix and a timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a stopped node's directory holds."""
+    """The content of a stopped node's data directory."""
 
     data_dir: Path
     identity: Identity
@@ -48,40 +47,40 @@ class Found:
     first_index: int
     last_index: int
     last_term: int
-    """Of the entry at ``last_index``."""
+    """The term of the entry at ``last_index``."""
     commit_index: int
-    """The newest that this node knew to be committed when it last wrote it down; more may be."""
+    """The commit index that this node last stored. Later entries may be committed too."""
     term: int
     generation: int
     formation_id: str
     standing: str
-    """A member's copy counted; a learner's may lack much that was acknowledged."""
+    """The voter status. A learner's log may lack many acknowledged entries."""
     voters: tuple[str, ...]
-    """As the log has them; empty in a log that has no table of them."""
+    """The voters in the log. Empty if the log has no voter configuration."""
     uncertain: Mapping[str, int]
     """Commands beyond the known commit index, by kind: they may or may not have been acknowledged."""
     newest_wall_ms: int
     items: Mapping[str, int]
-    """By state, everything applied."""
+    """Item counts by state, with all entries applied."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What was written."""
+    """The result of a recovery."""
 
     found: Found
     kept: Path
-    """Where the old log is."""
+    """The directory that holds the old log."""
     index: int
     generation: int
     formation_id: str
 
 
 class Stopped:
-    """A stopped node's directory, locked while this is open. ``close`` ends it."""
+    """A stopped node's data directory, locked until ``close``."""
 
     def __init__(self, data_dir: Path) -> None:
-        """Read everything; changes nothing that counts. Raises RescueRefused and ``founding.DIRECTORY_FAULTS``."""
+        """Read the directory without changing it. Raises RescueRefused and the errors in ``DIRECTORY_FAULTS``."""
         if not (data_dir / IDENTITY_FILE).is_file() or not (data_dir / LOG_DIRECTORY).is_dir():
             _refuse(data_dir)
         self._directory = DataDirectory.open(data_dir)
@@ -93,17 +92,17 @@ class Stopped:
             raise
 
     def close(self) -> None:
-        """Let others have the directory."""
+        """Release the lock."""
         self._directory.close()
 
     def recover(self, *, address: str, learners: Mapping[str, str], gap: int) -> Recovered:
-        """Begin again as the only voter; ``learners`` are sent the log when they come, by ``host:port``.
+        """Make this node the only voter. ``learners`` (``host:port`` by id) receive the log when they connect.
 
-        The old log is kept beside the directory. Raises RescueRefused, DiskFailed, OSError.
+        The old log is kept beside the data directory. Raises RescueRefused, DiskFailed, OSError.
         """
         found, data_dir = self.found, self.found.data_dir
         if found.identity.node_id in learners:
-            raise RescueRefused(f"{found.identity.node_id} is the voter that is left, and cannot be a learner too")
+            raise RescueRefused(f"{found.identity.node_id} is the remaining voter, and cannot also be a learner")
         identity = replace(found.identity, data_id=secrets.token_hex(16), incarnation=found.identity.incarnation + 1)
         formation_id = refounded(self.machine.tables.formation_id, secrets.token_hex(15))
         own = VoterRecord(identity.node_id, address, identity.data_id, identity.incarnation, True, COMMAND_VERSION)
@@ -124,10 +123,10 @@ class Stopped:
         return Recovered(found, kept, self.machine.index, self.machine.epoch.generation, formation_id)
 
     def _exchange(self, prepared: Path, kept: Path) -> None:
-        """Put the old log aside and the new one in its place.
+        """Swap the old log for the new one.
 
-        The identity goes first and comes last, and one of the two directories is always there: a log that
-        does not say whose it is, which no node starts on, whenever this process dies.
+        The identity file is removed first and written last. So a crash at any point leaves a log without an identity,
+        on which no node starts.
         """
         data_dir, disk = self.found.data_dir, LOCAL_DISK
 
@@ -146,12 +145,12 @@ class Stopped:
     def _read(self, data_dir: Path) -> Found:
         identity = self._directory.identity()
         if identity is None or identity.cluster_id is None:
-            raise RescueRefused(f"{data_dir} does not know its cluster: nothing was ever acknowledged with its help")
+            raise RescueRefused(f"{data_dir} has no cluster id, so it never stored an acknowledged write")
         log, disk = data_dir / LOG_DIRECTORY, LOCAL_DISK
         snapshot = SnapshotStore(data_dir / SNAPSHOT_DIRECTORY).latest(reach=oldest_index(log, disk=disk))
         journal = read_journal(log, disk)
         if snapshot is None and journal.first_index > 1:
-            raise WalDamaged(log, 0, f"the journal begins at entry {journal.first_index}, but there is no snapshot")
+            raise WalDamaged(log, 0, f"the WAL begins at entry {journal.first_index}, but there is no snapshot")
         snapshot_index = snapshot.index if snapshot is not None else 0
         try:
             if snapshot is not None:
@@ -198,10 +197,10 @@ def _refuse(data_dir: Path) -> NoReturn:
     cut_short = sorted(data_dir.parent.glob(f"{data_dir.name}{KEPT_SUFFIX}*"))
     if cut_short and not (data_dir / IDENTITY_FILE).exists():
         raise RescueRefused(
-            f"{data_dir}: an earlier recovery was cut short; move what {cut_short[-1]} has of {parts} back "
-            "in the place of what is there, and begin again"
+            f"{data_dir}: an earlier recovery was interrupted; move {parts}, where {cut_short[-1]} has them, back "
+            "over the ones in the data directory, and run it again"
         )
     raise RescueRefused(
-        f"{data_dir} is no voter's data directory ({IDENTITY_FILE} and {LOG_DIRECTORY} are not both there); "
+        f"{data_dir} is not a voter's data directory ({IDENTITY_FILE} and {LOG_DIRECTORY} are not both there); "
         "name one with --data-dir"
     )

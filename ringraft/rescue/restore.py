@@ -1,4 +1,4 @@
-"""A fresh data directory from a backup."""
+"""Creates a data directory from a backup."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ringraft.state.records import VoterRecord
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was written."""
+    """The result of a restore."""
 
     data_dir: Path
     node_id: str
@@ -36,7 +36,7 @@ class Restored:
 
 
 def machine_of(path: Path) -> StateMachine:
-    """The state that a backup holds, its digest checked. Raises BackupDamaged, RescueRefused."""
+    """Load a backup's state and verify its digest. Raises BackupDamaged, RescueRefused."""
     try:
         return StateMachine.restore(state_chunks(path))
     except CodecError as error:
@@ -46,12 +46,13 @@ def machine_of(path: Path) -> StateMachine:
 def restore(
     path: Path, *, data_dir: Path, node_id: str, voters: Mapping[str, str], cluster_id: str | None, gap: int
 ) -> Restored:
-    """Write the data directory of a voter that begins with the backup's state.
+    """Write the data directory of a voter that starts from the backup's state.
 
-    ``voters`` are all that found the cluster, this one among them, by ``host:port``. Each of them is
-    restored from the same file with the same arguments before any is started; nothing in the result
-    but who it is differs from one to the next. ``cluster_id`` None keeps the backup's. Raises
-    BackupDamaged, RescueRefused, DiskFailed, OSError; the directory is there whole or not at all.
+    ``voters`` are all voters of the new cluster, including this one, as ``host:port`` by id. Restore each from the same
+    file with the same arguments before starting any; the results then differ only in their identity. A ``cluster_id``
+    of None keeps the backup's.
+
+    The directory is created atomically. Raises BackupDamaged, RescueRefused, DiskFailed, OSError.
     """
     if node_id not in voters:
         raise RescueRefused(f"{node_id} is not among the voters {', '.join(voters)}: name it in --peers")
@@ -86,7 +87,7 @@ def _refuse_used(data_dir: Path) -> None:
     if not data_dir.exists():
         return
     if not data_dir.is_dir():
-        raise RescueRefused(f"{data_dir} is no directory; name another with --data-dir")
+        raise RescueRefused(f"{data_dir} is not a directory; name another with --data-dir")
     there = sorted(path.name for path in data_dir.iterdir())
     if there == [LOCK_FILE]:
         (data_dir / LOCK_FILE).unlink()
@@ -98,7 +99,7 @@ def _refuse_used(data_dir: Path) -> None:
 
 
 def _life(whole: Whole, voters: Mapping[str, str], gap: int) -> str:
-    """Names this life of a cluster: the same for each of its voters, another for every other file or set of voters."""
+    """Return an id for the restored cluster. It is the same on all its voters, and differs for other inputs."""
     text = "\n".join(
         [whole.sha256, str(whole.head.generation), str(gap), *(f"{n}={a}" for n, a in sorted(voters.items()))]
     )

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringraft.base import run_config
-from ringraft.base.schema import Checker
 from ringraft.base.address import is_loopback, split_address, unreachable_reason
+from ringraft.base.schema import Checker
 from ringraft.settings.choices import ConsensusMode, MembershipMode
 from ringraft.settings.tree import Settings
 

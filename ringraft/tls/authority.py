@@ -1,4 +1,4 @@
-"""A cluster's own certificate authority, and what it signs: ECDSA on P-256, quick enough for an event loop."""
+"""The cluster's own certificate authority. Keys are ECDSA P-256, which is fast enough for an event loop."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from ringraft.tls.names import SUFFIX, VOTER, WORKER, server_name
 
 AUTHORITY_DAYS: Final = 3650
-"""Replacing it means touching every node, so it outlives the machines."""
+"""Replacing the authority means changing every node, so it is long-lived."""
 NODE_DAYS: Final = 365
-"""A stolen one is of use for a year at most; another is read without a restart."""
+"""Limits the use of a stolen key. Certificates are replaced without a restart."""
 SKEW: Final = datetime.timedelta(hours=1)
-"""Certificates begin this much earlier: the clock of the machine that checks may be behind."""
+"""Certificates are backdated by this much, in case the verifying machine's clock is behind."""
 HERE: Final = ("localhost", "127.0.0.1", "::1")
-"""In every node's certificate, so that it can be asked on its own machine."""
+"""These names are in every node's certificate, so that local clients can connect."""
 
 _KEY_USE: Final = dict.fromkeys(
     (
@@ -42,19 +42,19 @@ _KEY_USE: Final = dict.fromkeys(
 
 
 class NoAuthority(Exception):
-    """An authority's files cannot be used; the message says why."""
+    """The authority's files cannot be used. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """A certificate and the private key that belongs to it, both as PEM."""
+    """A certificate and its private key, both as PEM."""
 
     certificate: bytes
     key: bytes
 
 
 def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> Signed:
-    """A new authority, called ``name`` where certificates are shown."""
+    """Create an authority with the common name ``name``."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     unsigned = (
@@ -67,7 +67,7 @@ def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> Signed:
 
 
 class Authority:
-    """One that can sign."""
+    """An authority that can issue certificates."""
 
     def __init__(self, made: Signed) -> None:
         """Raises NoAuthority."""
@@ -75,13 +75,13 @@ class Authority:
             self._certificate = x509.load_pem_x509_certificate(made.certificate)
             key = load_pem_private_key(made.key, None)
         except (ValueError, TypeError) as fault:
-            raise NoAuthority(f"no certificate and key without a password: {fault}") from fault
+            raise NoAuthority(f"not a certificate and an unencrypted key: {fault}") from fault
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != self._certificate.public_key():
             raise NoAuthority("the key does not belong to the certificate")
         self._key = key
 
     def issue(self, node_id: str, hosts: Iterable[str], *, is_voter: bool, days: float = NODE_DAYS) -> Signed:
-        """A node's certificate: its id and ``hosts`` (names and addresses) as names, its role as its unit."""
+        """Issue a node's certificate. Its id and ``hosts`` become subject alternative names, and its role the OU."""
         key = ec.generate_private_key(ec.SECP256R1())
         unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, VOTER if is_voter else WORKER)
         subject = x509.Name([unit, x509.NameAttribute(NameOID.COMMON_NAME, node_id)])
@@ -103,7 +103,7 @@ class Authority:
 
 
 def check_host(host: str) -> str:
-    """``host`` if it can stand in a certificate. ValueError says why not."""
+    """Return ``host`` if it is valid in a certificate. Raises ValueError otherwise."""
     if host.lower().endswith(SUFFIX):
         raise ValueError(f"{host} would be the name of a node, not of a host")
     _name(host)
@@ -111,12 +111,12 @@ def check_host(host: str) -> str:
 
 
 def describe(pem: bytes) -> list[dict[str, Any]]:
-    """What is in each certificate of a file. ValueError when there is none."""
+    """Describe each certificate in a PEM file. Raises ValueError if there is none."""
     return [_described(found) for found in x509.load_pem_x509_certificates(pem)]
 
 
 def write(path: Path, content: bytes, *, is_secret: bool) -> None:
-    """Put a file there, whole or not at all, mode 600 for a secret. Raises OSError."""
+    """Write a file atomically, with mode 600 for a secret. Raises OSError."""
     made = path.with_name(path.name + ".new")
     made.unlink(missing_ok=True)
     mode = 0o600 if is_secret else 0o644

@@ -1,4 +1,4 @@
-"""How a node speaks to others: in the clear, or by TLS with both sides' certificates checked."""
+"""The channel between nodes: plain HTTP, or mutual TLS."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from ringraft.tls.names import party, server_name
 
 
 class NoVoter(Exception):
-    """Whoever is at the other end has not shown a voter's certificate; the message says what it showed."""
+    """The peer has not presented a voter's certificate. The message says what it presented."""
 
 
 class Channel:
-    """In the clear: who is at the other end is proven by other means, if at all."""
+    """Plain HTTP. Peers are authenticated by other means, if at all."""
 
     scheme = "http"
 
@@ -25,28 +25,24 @@ class Channel:
         return f"{self.scheme}://{address}"
 
     def towards(self, node_id: str | None = None) -> dict[str, Any]:
-        """What a request of aiohttp needs so that only node ``node_id`` gets it; for None, whoever may have that
-        host in its certificate."""
+        """Return the aiohttp arguments that verify the server as ``node_id``. With None, the host name is verified."""
         return {}
 
     def contexts(self) -> Contexts | None:
-        """What the node's port takes connections with; None when it speaks plain HTTP."""
+        """Return the server's TLS contexts, or None for plain HTTP."""
         return None
 
     def context(self) -> ssl.SSLContext | None:
-        """What connections to others are made with now; None in the clear."""
+        """Return the current client context, or None for plain HTTP."""
         return None
 
     def voter(self, certificate: Mapping[str, Any] | None) -> str | None:
-        """Which voter showed ``certificate`` (``peercert`` of a connection); None where none is asked for.
-
-        Raises NoVoter.
-        """
+        """Return the voter id in a connection's ``peercert``, or None for plain HTTP. Raises NoVoter."""
         return None
 
 
 class TlsChannel(Channel):
-    """By TLS, with whatever certificate is in the files at the moment."""
+    """Mutual TLS, with the certificate that is currently loaded."""
 
     scheme = "https"
 
@@ -66,9 +62,9 @@ class TlsChannel(Channel):
     def voter(self, certificate: Mapping[str, Any] | None) -> str:
         shown = party(certificate)
         if shown is None:
-            raise NoVoter("it shows no node's certificate")
+            raise NoVoter("the peer presented no node certificate")
         if not shown.is_voter:
-            raise NoVoter(f"it shows the certificate of {shown.node_id}, which is no voter's")
+            raise NoVoter(f"the peer presented the certificate of {shown.node_id}, which is not a voter certificate")
         return shown.node_id
 
 
@@ -77,7 +73,7 @@ CLEAR = Channel()
 
 
 def trusting(ca_file: str | Path) -> ssl.SSLContext:
-    """For a client without a certificate, that believes who has one of this authority. Raises OSError."""
+    """Return a client context that trusts this authority and has no certificate of its own. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_verify_locations(ca_file)

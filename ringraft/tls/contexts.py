@@ -1,8 +1,7 @@
-"""A node's certificate, key and authority in the form connections use, replaced when the files are.
+"""SSL contexts built from a node's certificate, key and authority, and reloaded when the files change.
 
-What is in the files counts only after this node has greeted itself with it, in memory, as another node would:
-a key that does not fit, an expired certificate or another node's is refused at the start, and later never takes
-the place of one that works.
+The files are tested with an in-memory handshake before use. A mismatched key, an expired certificate or another node's
+certificate is refused at start-up, and never replaces a working one.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from ringraft.tls.names import party, server_name
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 1.0
-"""How often the files are looked at."""
+"""Interval at which the files are checked for changes."""
 FLIGHTS_MAX: Final = 6
-"""Messages back and forth in a handshake; TLS 1.2 needs four."""
+"""Maximum flights in a handshake. TLS 1.2 needs four."""
 DAY_S: Final = 86_400.0
 WARN_DAYS: Final = 30.0
-"""A certificate that ends sooner is warned of, once a day."""
+"""A certificate that expires within this many days causes a daily warning."""
 
 
 class TlsFault(Exception):
@@ -35,7 +34,7 @@ class TlsFault(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """Where a node's certificate, its key and the cluster's authority are, and what the first has to say."""
+    """The paths of a node's TLS files, and the identity that its certificate must have."""
 
     certificate: Path
     key: Path
@@ -43,11 +42,11 @@ class Files:
     node_id: str
     votes: bool
     hosts: tuple[str, ...]
-    """Under which those reach this node that do not know its id."""
+    """Host names by which clients reach this node without knowing its id."""
 
 
 class Contexts:
-    """What connections are made with now: ``server`` for those that come in, ``client`` for the others."""
+    """The current contexts: ``server`` for incoming connections, and ``client`` for outgoing ones."""
 
     def __init__(self, files: Files) -> None:
         """Raises TlsFault."""
@@ -57,28 +56,28 @@ class Contexts:
         self._warned_s = 0.0
 
     async def look(self) -> None:
-        """Use what is in the files, if that has changed and works. Connections that are open stay as they are."""
-        # On a thread: a disk that hangs, and a few milliseconds of arithmetic, are not for the loop.
+        """Reload the files if they have changed and are valid. Open connections are not affected."""
+        # In a thread, because the disk can hang and the handshake takes milliseconds.
         await asyncio.to_thread(self._look)
 
     def _look(self) -> None:
         self._warn()
         before, self._seen = self._seen, self._mark()
-        # Of three files that are being replaced, some are new and some old: they count once they stay as they are.
+        # The three files are not replaced at the same instant, so wait until they stop changing.
         if self._seen == self._used or self._seen != before or None in self._seen:
             return
         self._used = self._seen
         try:
             self.server, self.client, self.ends_s = _read(self._files)
         except TlsFault as fault:
-            log.warning("the new certificate is not used, the old one stays action=tls_kept: %s", fault)
+            log.warning("the new certificate is invalid; keeping the old one action=tls_kept: %s", fault)
         else:
             self._warned_s = 0.0
             log.info("new connections use the new certificate action=tls_read days_left=%.0f", self.days_left)
 
     @property
     def days_left(self) -> float:
-        """Until this node's certificate ends, by the machine's clock."""
+        """Days until this node's certificate expires."""
         return (self.ends_s - time.time()) / DAY_S
 
     def _warn(self) -> None:
@@ -86,7 +85,7 @@ class Contexts:
         if self.days_left < WARN_DAYS and (not self._warned_s or now_s - self._warned_s >= DAY_S):
             self._warned_s = now_s
             log.warning(
-                "the certificate ends in %.1f days, put another in its place action=tls_ends file=%s",
+                "the certificate expires in %.1f days; replace it action=tls_ends file=%s",
                 self.days_left, self._files.certificate,
             )  # fmt: skip
 
@@ -99,16 +98,16 @@ def _mark(path: Path) -> tuple[int, ...] | None:
         found = path.stat()
     except OSError:
         return None
-    # Who may read it counts too: a key is often put in place first and given to the node's user then.
+    # Permissions count too, because a key is often copied first and given to the node's user afterwards.
     return found.st_mtime_ns, found.st_ino, found.st_size, found.st_mode, found.st_uid, found.st_gid
 
 
 def _read(files: Files) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
-    """The contexts for both directions, and when the certificate ends (Unix time)."""
+    """Return the server and client contexts, and the certificate's expiry as Unix time."""
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # Browsers and the command line have no certificate; who shows one must have it from the authority.
+    # Browsers and the command line have no certificate. One that is presented must be from the authority.
     server.verify_mode = ssl.CERT_OPTIONAL
-    # Every connection shows its certificate anew: a ticket would outlive one that has ended.
+    # No session tickets: a ticket would outlive an expired certificate.
     server.options |= ssl.OP_NO_TICKET
     server.num_tickets = 0
     for context in (server, client):
@@ -119,7 +118,8 @@ def _read(files: Files) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
     who = party(shown)
     if files.votes and (who is None or not who.is_voter):
         raise TlsFault(
-            f"tls.cert_file {files.certificate} is a worker's, and {files.node_id} is to vote; {_remedy(files)}"
+            f"tls.cert_file {files.certificate} is a worker certificate, but {files.node_id} is a voter; "
+            f"{_remedy(files)}"
         )
     return server, client, ssl.cert_time_to_seconds(shown["notAfter"])
 
@@ -130,12 +130,12 @@ def _load(context: ssl.SSLContext, files: Files) -> None:
     except OSError as fault:
         raise TlsFault(f"tls.ca_file {files.authority}: {_why(fault, 'it holds no certificate')}") from fault
     try:
-        # Without a password: a key that has one would be asked for on a terminal.
+        # Pass an empty password, so that an encrypted key fails and does not prompt.
         context.load_cert_chain(files.certificate, files.key, password=lambda: b"")
     except OSError as fault:
         raise TlsFault(
             f"tls.cert_file {files.certificate} and tls.key_file {files.key}: "
-            f"{_why(fault, 'they are no certificate and the key that belongs to it')}"
+            f"{_why(fault, 'they are not a certificate and its key')}"
         ) from fault
 
 
@@ -144,7 +144,7 @@ def _why(fault: OSError, otherwise: str) -> str:
 
 
 def _greet(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Files) -> Mapping[str, Any]:
-    """Let both contexts shake hands in memory; the certificate that ``server`` was shown. Raises TlsFault."""
+    """Run a handshake in memory, and return the certificate that ``server`` received. Raises TlsFault."""
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = client.wrap_bio(back, there, server_hostname=name), server.wrap_bio(there, back, server_side=True)
     try:
@@ -158,7 +158,7 @@ def _greet(server: ssl.SSLContext, client: ssl.SSLContext, name: str, files: Fil
         said = fault.verify_message.rstrip(".")
         raise TlsFault(f"tls.cert_file {files.certificate}: {said}; {_remedy(files)}") from fault
     except ssl.SSLError as fault:
-        raise TlsFault(f"tls.cert_file {files.certificate}: no connection comes about ({fault.reason})") from fault
+        raise TlsFault(f"tls.cert_file {files.certificate}: the handshake fails ({fault.reason})") from fault
     shown = sides[1].getpeercert()
     assert shown, "the client has loaded a certificate"
     return shown

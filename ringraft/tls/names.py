@@ -1,7 +1,7 @@
-"""Whose a certificate is: the node's id in a name that no host has, and whether it may vote.
+"""The node id and role in a certificate.
 
-An id is written as a host name below ``SUFFIX``, so that TLS itself compares it, before a byte of a request is
-sent. Without the suffix a node that is called like a host could pose as that host.
+The id is written as a host name under ``SUFFIX``, so TLS verifies it before any request is sent. The suffix keeps a
+node that is named like a host from impersonating that host.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ SUFFIX: Final = ".node.ringraft"
 VOTER: Final = "voter"
 WORKER: Final = "worker"
 NOBODY: Final = f"nobody{SUFFIX}.invalid"
-"""The name of those whose id cannot stand in a certificate: none has it, so they are not believed."""
+"""The server name for an id that is not valid in a certificate. No certificate has it, so verification fails."""
 
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """Who showed a certificate that the cluster's authority signed."""
+    """The holder of a certificate from the cluster's authority."""
 
     node_id: str
     is_voter: bool
 
 
 def is_nameable(node_id: str) -> bool:
-    """Whether an id can stand in a certificate; one with two dots in a row, or one at its end, cannot."""
+    """Return True if an id is valid in a certificate. Two consecutive dots or a trailing dot are not."""
     return all(node_id.split("."))
 
 
@@ -36,7 +36,7 @@ def server_name(node_id: str) -> str:
 
 
 def party(certificate: Mapping[str, Any] | None) -> Party | None:
-    """Whose a verified certificate is, as ``ssl`` gives it; None for none, or one that is no node's."""
+    """Return the holder of a verified ``peercert``, or None if it is missing or not a node's."""
     said = (certificate or {}).get("subjectAltName", ())
     names = [text for kind, text in said if kind == "DNS" and text.endswith(SUFFIX)]
     if len(names) != 1:

@@ -451,7 +451,9 @@ class FakeCluster:
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
             )
-            node.shelf = Archive(Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=(ResultTable(unseal),))
+            node.shelf = Archive(
+                Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=(ResultTable(unseal),)
+            )
             await node.shelf.open()
             node.results = Results(node.shelf)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
