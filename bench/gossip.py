@@ -28,11 +28,11 @@ from bench.machine import commit, machine_line
 from ringraft.base.clock import SystemClock
 from ringraft.config import load_settings
 from ringraft.gossip.core import Gossip
-from ringraft.gossip.driver import Gossiper, Kept
+from ringraft.gossip.driver import Gossiper, SavedPeers
 from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
 from ringraft.node.gossip import HttpGossip
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from tests.gossip.network import Network
 
 RESULTS = Path(__file__).parent / "results" / "gossip.jsonl"
@@ -72,7 +72,7 @@ class Place:
         """Whisper among ``members``."""
         settings = load_settings({"node.node_id": self.node_id, "auth.secret": SECRET}, env={})
         clock = SystemClock()
-        book = Book(clock.monotonic_s)
+        book = AddressBook(clock.monotonic_s)
         self._client = aiohttp.ClientSession()
         self.gossip = Gossiper(
             Gossip(self.node_id, 1, random.Random(), None, settings.gossip.interval_s, settings.gossip.fanout),
@@ -81,7 +81,7 @@ class Place:
             clock=clock,
             members=lambda: members,
             voters=dict,
-            say=self._say,
+            publish=self._own_state,
             cluster_id=lambda: "c-bench",
             keep=_forget,
         )
@@ -95,14 +95,14 @@ class Place:
         await self._client.close()
         await self._runner.cleanup()
 
-    def _say(self) -> dict[str, Any]:
+    def _own_state(self) -> dict[str, Any]:
         return {"resources": _load(self._rng), "addresses": [self.address], **self.said}
 
     async def _serve(self, request: web.Request) -> web.Response:
         return web.json_response(self.gossip.receive(parse(await request.json()), relays=True))
 
 
-async def _forget(kept: Kept) -> None:
+async def _forget(kept: SavedPeers) -> None:
     return
 
 
@@ -153,7 +153,7 @@ def simulated(count: int, times: int, cost_s: float) -> dict[str, Any]:
     for number in range(times):
         source, said = f"n{rng.randrange(count)}", {"models": {"bench": str(number)}}
         network.run(rng.uniform(0.5, 1.5))
-        network.nodes[source].say({"resources": _load(rng), **said}, network.now_s)
+        network.nodes[source].publish({"resources": _load(rng), **said}, network.now_s)
         begun_s = network.now_s
         while any(content.get("models") != said["models"] for content in network.contents(source).values()):
             network.run(LOOK_S)
@@ -164,7 +164,7 @@ def simulated(count: int, times: int, cost_s: float) -> dict[str, Any]:
     for _ in range(int(cost_s)):
         for node_id, node in network.nodes.items():
             models = {"models": node.content(node_id)["models"]} if "models" in node.content(node_id) else {}
-            node.say({"resources": _load(rng), **models}, network.now_s)
+            node.publish({"resources": _load(rng), **models}, network.now_s)
         network.run(1.0)
     return _figures(f"{count} simulated", spreads_s, (network.bytes - before) / count / cost_s)
 

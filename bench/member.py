@@ -29,7 +29,7 @@ from ringraft.membership.table import Report
 from ringraft.membership.wire import BadHeartbeat
 from ringraft.node.membership import MembershipContext, build_detection, build_membership
 from ringraft.node.process import leave
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from ringraft.settings.choices import MembershipMode
 
 
@@ -82,7 +82,7 @@ class Bare:
             identity=Identity("c-bench", asked.node_id, "", asked.incarnation),
             voters=asked.voters,
             client=client,
-            book=Book(time.monotonic),
+            book=AddressBook(time.monotonic),
             join=asked.join,
             clock=SystemClock(),
             resources=dict,

@@ -15,7 +15,7 @@ from ringraft.config import ConfigError, load_settings
 from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged, SnapshotStore
 from ringraft.consensus.storage.wal import WriteAheadLog
-from ringraft.rescue.file import BackupDamaged, Head, Writer, check, state_chunks
+from ringraft.rescue.backup import BackupDamaged, Head, Writer, check, state_chunks
 from ringraft.state.commands import Add, Begin, Configure
 from ringraft.state.encoding.codec import decode_entry, encode_entry
 from ringraft.state.encoding.fields import CodecError

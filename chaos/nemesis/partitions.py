@@ -16,7 +16,7 @@ from chaos.nemesis.base import LEADER, Arena, Bites, Effect, Family, Harm, Scene
 
 CUT = frozenset({Ability.CUT})
 Shape = Literal["isolate", "halves", "ring", "bridge", "link"]
-Way = Literal["both", "in", "out"]
+NodeRoute = Literal["both", "in", "out"]
 
 
 @dataclass(slots=True)
@@ -63,7 +63,7 @@ class Isolate:
     """One node is parted from all others, both ways or one: it can send and hears nothing, or the reverse."""
 
     targets: tuple[str, ...] = (LEADER,)
-    way: Way = "both"
+    way: NodeRoute = "both"
 
     name: ClassVar[str] = "isolate"
     number: ClassVar[str] = "N3, N7"
@@ -243,7 +243,7 @@ class FlappingLink:
     first: str
     second: str
     period_s: float
-    way: Way = "both"
+    way: NodeRoute = "both"
 
     name: ClassVar[str] = "flapping_link"
     number: ClassVar[str] = "N8"

@@ -22,8 +22,8 @@ from yarl import URL
 from ringraft.base.credentials import CredentialError, parse_value
 from ringraft.client.errors import ApiError, ClientError, Unreachable
 from ringraft.client.stream import FRAME_BYTES_MAX, STREAM_PING_S, STREAM_PROTOCOL, STREAM_WINDOW, Stream
+from ringraft.reach.address_book import AddressBook, bare
 from ringraft.reach.backoff import pause_s
-from ringraft.reach.book import Book, bare
 from ringraft.telemetry.trace import passed_on, traced_request
 from ringraft.tls.channel import trusting
 
@@ -98,7 +98,7 @@ class Client:
         self._token = token if callable(token) else _credential(token)
         self._cluster_headers = {CLUSTER_HEADER: cluster_id, FOUNDING_HEADER: founding_id}
         self._current = 0
-        self._address_health = Book(time.monotonic, self.rng)
+        self._address_health = AddressBook(time.monotonic, self.rng)
         self._session: aiohttp.ClientSession | None = None
         self._key_prefix = secrets.token_hex(8)
         self._keys = 0

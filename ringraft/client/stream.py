@@ -119,7 +119,7 @@ class Stream:
         return await asyncio.gather(*futures, return_exceptions=True)
 
     async def close(self) -> None:
-        """Close the connection. Unanswered calls raise Unreachable."""
+        """Close the connection. NoResponse calls raise Unreachable."""
         self._closed = True
         if self._sweeper is not None:
             self._sweeper.cancel()

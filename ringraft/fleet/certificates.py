@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from ringraft.fleet.hosts import Host
-from ringraft.tls.authority import Authority, NoAuthority, Signed, describe, make_authority, write
+from ringraft.tls.authority import Authority, InvalidAuthority, KeyPair, describe, make_authority, write
 
 CA_FILE: Final = "ca.pem"
 CA_KEY_FILE: Final = "ca.key"
@@ -30,7 +30,7 @@ class Certificates:
         return (self.directory / CA_KEY_FILE).is_file()
 
     def files(self, host: Host) -> dict[str, str]:
-        """The files of a machine's ``etc``, by name. Raises OSError, NoAuthority."""
+        """The files of a machine's ``etc``, by name. Raises OSError, InvalidAuthority."""
         if not self.can_sign:
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             made = make_authority(f"ringraft {secrets.token_hex(4)}")
@@ -39,7 +39,7 @@ class Certificates:
         authority = (self.directory / CA_FILE).read_text("ascii")
         certificate, key = self.directory / f"{host.name}.pem", self.directory / f"{host.name}.key"
         if not self._is_good(certificate, host) or not key.is_file():
-            signer = Authority(Signed(authority.encode(), (self.directory / CA_KEY_FILE).read_bytes()))
+            signer = Authority(KeyPair(authority.encode(), (self.directory / CA_KEY_FILE).read_bytes()))
             signed = signer.issue(host.name, [host.entry.host], is_voter=host.is_voter)
             write(key, signed.key, is_secret=True)
             write(certificate, signed.certificate, is_secret=False)
@@ -52,7 +52,7 @@ class Certificates:
         except FileNotFoundError:
             return False
         except ValueError as fault:
-            raise NoAuthority(f"{certificate} holds no certificate: {fault}") from fault
+            raise InvalidAuthority(f"{certificate} holds no certificate: {fault}") from fault
         role = "voter" if host.is_voter else "worker"
         return found["role"] == role and host.entry.host in found["hosts"] and found["days_left"] > RENEW_DAYS
 

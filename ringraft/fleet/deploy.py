@@ -17,7 +17,7 @@ from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import NotSigned, check
 from ringraft.fleet.survey import SECRET, ask, is_healthy, probe, running_scheme, view
 from ringraft.fleet.unit import unit_text
-from ringraft.tls.authority import NoAuthority
+from ringraft.tls.authority import InvalidAuthority
 
 INSTALL_S = 3600.0
 CONFIGURE_S = 150.0
@@ -215,7 +215,7 @@ async def configure(
         unit = unit_text(crowd.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
     try:
         files = plan.files(host, crowd.prefix, held, has_unit=has_unit, has_tls=has_tls, join=join)
-    except (OSError, NoAuthority) as fault:
+    except (OSError, InvalidAuthority) as fault:
         raise HostFailed(Kind.FAILED, f"its certificate cannot be made: {fault}") from fault
     if seen["authority"] is not None and not is_shared(files.get(CA_FILE, seen["authority"]), seen["authority"]):
         raise HostFailed(

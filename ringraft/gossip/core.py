@@ -58,7 +58,7 @@ class Send:
 
 
 @dataclass(slots=True)
-class Held:
+class StoredEntry:
     """A stored entry."""
 
     entry: Entry
@@ -77,7 +77,7 @@ class _Rumour:
 
 
 @dataclass(slots=True)
-class Figures:
+class Counters:
     """Gossip counters."""
 
     sent: int = 0
@@ -103,12 +103,12 @@ class Gossip:
     interval_s: float = 30.0
     fanout: int = 3
     message_bytes_max: int = 1024 * 1024
-    figures: Figures = field(default_factory=Figures)
+    figures: Counters = field(default_factory=Counters)
     _sequence: int = 0
-    _held: dict[str, Held] = field(default_factory=dict)
+    _held: dict[str, StoredEntry] = field(default_factory=dict)
     _members: dict[str, int] = field(default_factory=dict)
     _rumours: dict[str, _Rumour] = field(default_factory=dict)
-    _told_s: float = -math.inf
+    _rumours_sent_s: float = -math.inf
     """Time at which rumours were last sent."""
     _sync_s: float = -math.inf
     _refresh_s: float = -math.inf
@@ -119,7 +119,7 @@ class Gossip:
 
     # Queries.
 
-    def entries(self) -> Mapping[str, Held]:
+    def entries(self) -> Mapping[str, StoredEntry]:
         """Return the entries by node id, including this node's."""
         return self._held
 
@@ -185,7 +185,7 @@ class Gossip:
         if held is not None:
             self._publish(held.entry.content, now_s, is_quick=True)
 
-    def say(self, content: Mapping[str, Any], now_s: float) -> None:
+    def publish(self, content: Mapping[str, Any], now_s: float) -> None:
         """Publish this node's state. A change goes out at once, and load with the next refresh.
 
         If the state exceeds ``ENTRY_BYTES_MAX``, fields are dropped, ``files`` first.
@@ -200,8 +200,8 @@ class Gossip:
     def tick(self, now_s: float, askable: Sequence[str]) -> list[Send]:
         """Return the messages that are due. ``askable`` are the reachable peers. Call this a few times a second."""
         sends = []
-        if self._rumours and now_s >= self._told_s + self._patience_s():
-            sends += self._tell(now_s, askable)
+        if self._rumours and now_s >= self._rumours_sent_s + self._rumour_delay_s():
+            sends += self._send_rumours(now_s, askable)
         if now_s >= self._sync_s and askable:
             self._sync_s = now_s + self._jittered(self.period_s)
             message = self._message(summary=self.summary())
@@ -263,7 +263,7 @@ class Gossip:
     def _jittered(self, seconds: float) -> float:
         return seconds * (1 + JITTER * (self.rng.random() - 0.5))
 
-    def _patience_s(self) -> float:
+    def _rumour_delay_s(self) -> float:
         """Return the delay between rumour rounds: short for a change, otherwise such that all rounds fit in one
         interval.
         """
@@ -292,10 +292,10 @@ class Gossip:
         self._hold(entry, now_s, is_quick=is_quick)
 
     def _hold(self, entry: Entry, now_s: float, *, is_quick: bool) -> None:
-        self._held[entry.node_id] = Held(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
+        self._held[entry.node_id] = StoredEntry(entry, now_s - entry.age_s, now_s, content_bytes(entry.content))
         self._summary = None
         if not self._rumours:
-            self._told_s = now_s  # The batching delay starts now.
+            self._rumours_sent_s = now_s  # The batching delay starts now.
         self._rumours[entry.node_id] = _Rumour(self._hops(), is_quick)
 
     def _take(self, entries: Iterable[Entry], now_s: float, *, only: str | None) -> int:
@@ -364,8 +364,8 @@ class Gossip:
             packed.append(replace(held.entry, age_s=min(AGE_S_MAX, max(0.0, now_s - held.made_s))))
         return tuple(packed)
 
-    def _tell(self, now_s: float, askable: Sequence[str]) -> list[Send]:
-        self._told_s = now_s
+    def _send_rumours(self, now_s: float, askable: Sequence[str]) -> list[Send]:
+        self._rumours_sent_s = now_s
         if not askable:
             return []
         message = self._message(versions={n: self._held[n].entry.version for n in self._rumours})

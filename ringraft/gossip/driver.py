@@ -13,7 +13,7 @@ from ringraft.base.clock import Clock
 from ringraft.gossip.core import Gossip, Send
 from ringraft.gossip.wire import BadGossip, Message, Model, dump, models_in, parse
 from ringraft.membership.base import Member, MemberState
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 
 log = logging.getLogger(__name__)
 
@@ -27,11 +27,11 @@ ASKS_MAX: Final = 64
 """Maximum requests in flight. Further ones are skipped, and the next round repeats them."""
 REACHABLE: Final = (MemberState.ALIVE, MemberState.SUSPECT)
 
-Kept = Mapping[str, Mapping[str, Any]]
+SavedPeers = Mapping[str, Mapping[str, Any]]
 """By node id: its ``addresses``, working one first, and whether it ``votes``."""
 
 
-class Unanswered(Exception):
+class NoResponse(Exception):
     """A peer gave no usable response. ``retry_after_s`` is the delay that it asked for."""
 
     def __init__(self, detail: str, retry_after_s: float = 0.0) -> None:
@@ -43,7 +43,7 @@ class Transport(Protocol):
     """Delivers a message to another node."""
 
     async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises Unanswered."""
+        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises NoResponse."""
         ...
 
 
@@ -55,16 +55,16 @@ class Gossiper:
         core: Gossip,
         *,
         transport: Transport,
-        book: Book,
+        book: AddressBook,
         clock: Clock,
         members: Callable[[], Mapping[str, Member]],
         voters: Callable[[], Mapping[str, str]],
-        say: Callable[[], Mapping[str, Any]],
+        publish: Callable[[], Mapping[str, Any]],
         cluster_id: Callable[[], str | None],
-        keep: Callable[[Kept], Awaitable[None]],
+        keep: Callable[[SavedPeers], Awaitable[None]],
         is_guest: bool = False,
     ) -> None:
-        """``voters`` returns the voters' addresses, and ``say`` returns this node's state.
+        """``voters`` returns the voters' addresses, and ``publish`` returns this node's state.
 
         ``is_guest`` is True if this node may gossip only with voters.
         """
@@ -74,11 +74,11 @@ class Gossiper:
         self._clock = clock
         self._members = members
         self._voters = voters
-        self._say = say
+        self._own_state = publish
         self._cluster_id = cluster_id
         self._keep = keep
         self._is_guest = is_guest
-        self._kept: Kept = {}
+        self._kept: SavedPeers = {}
         self._asks: set[asyncio.Task[None]] = set()
         self._askable: dict[str, str] = {}
         self._votes: set[str] = set()
@@ -120,7 +120,7 @@ class Gossiper:
         if own is not None and own.incarnation > core.incarnation:
             core.raise_incarnation(own.incarnation, now_s)
         core.meet({node_id: member.incarnation for node_id, member in members.items()}, now_s)
-        core.say(self._say(), now_s)
+        core.publish(self._own_state(), now_s)
         self._votes = votes = {*voters, *(node_id for node_id, member in members.items() if "voter" in member.roles)}
         # Voters first, because an address belongs to the first node that claims it.
         for node_id in sorted(dict.fromkeys((*voters, *members)), key=lambda node_id: node_id not in votes):
@@ -238,11 +238,11 @@ class Gossiper:
         try:
             content = await self._transport.ask(send.to, address, raw)
             answer = parse(json.loads(content))
-        except (Unanswered, BadGossip, ValueError, RecursionError) as fault:
+        except (NoResponse, BadGossip, ValueError, RecursionError) as fault:
             now_s = self._clock.monotonic_s()
             self._failed += 1
             self._core.failed(send.to)
-            if isinstance(fault, Unanswered) and fault.retry_after_s > 0:
+            if isinstance(fault, NoResponse) and fault.retry_after_s > 0:
                 self._not_before_s[send.to] = now_s + fault.retry_after_s
             log.debug("gossip failed action=gossip_failed to=%s address=%s fault=%s", send.to, address, fault)
             return

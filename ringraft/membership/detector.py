@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ringraft.membership.table import Report
 
 
-class Seen(NamedTuple):
+class HeartbeatHistory(NamedTuple):
     """The heartbeat history of one incarnation of a node."""
 
     node_id: str
@@ -28,10 +28,10 @@ class Seen(NamedTuple):
     """The status according to heartbeats alone."""
 
 
-class Judge(Protocol):
+class FailureDetector(Protocol):
     """Decides the status of a node that has not announced its departure."""
 
-    def verdict(self, seen: Seen, now_s: float) -> MemberState:
+    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         """Return the node's status. Does not block."""
         ...
 
@@ -40,10 +40,10 @@ class Judge(Protocol):
         ...
 
 
-class BySilence:
+class HeartbeatDetector:
     """Mode ``http``: a node is alive while its heartbeats arrive."""
 
-    def verdict(self, seen: Seen, now_s: float) -> MemberState:
+    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         return seen.by_silence
 
     def reports(self) -> Iterable[Report]:

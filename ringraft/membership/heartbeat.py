@@ -17,9 +17,9 @@ from typing import Any, NamedTuple, Protocol
 
 from ringraft.base.clock import Clock
 from ringraft.membership.base import Member, MemberChange
-from ringraft.membership.detector import Judge
-from ringraft.membership.once import Once
+from ringraft.membership.detector import FailureDetector
 from ringraft.membership.table import MemberTable, Refusal, Report, Timers
+from ringraft.membership.warnings import DedupedWarnings
 from ringraft.membership.watchers import Watchers
 from ringraft.membership.wire import (
     HEARD_MAX,
@@ -66,7 +66,7 @@ class Registered(NamedTuple):
     has_leases: bool = False
 
 
-class HeartbeatMembership:
+class VoterMembership:
     """The membership of a voter."""
 
     def __init__(
@@ -97,14 +97,14 @@ class HeartbeatMembership:
         self._started_s = clock.monotonic_s()
         self._table = MemberTable(own=own, voters=voters, timers=timers, now_s=self._started_s)
         self._watchers = Watchers()
-        self._refusals = Once()
+        self._refusals = DedupedWarnings()
         self._beats: dict[str, asyncio.Task[None]] = {}
-        self._judging: asyncio.Task[None] | None = None
+        self._reviewing: asyncio.Task[None] | None = None
         self._mode = "http"
 
     async def start(self) -> None:
         """Start the heartbeats and the failure detection."""
-        self._judging = asyncio.create_task(self._judge(), name="membership-judge")
+        self._reviewing = asyncio.create_task(self._detector(), name="membership-judge")
         self._beat_others()
 
     def follow(self, voters: Mapping[str, str]) -> None:
@@ -116,7 +116,7 @@ class HeartbeatMembership:
                 self._beats.pop(node_id).cancel()
         self._others = others
         self._table.follow(voters)
-        if self._judging is not None:
+        if self._reviewing is not None:
             self._beat_others()
 
     def _beat_others(self) -> None:
@@ -126,8 +126,8 @@ class HeartbeatMembership:
 
     async def stop(self) -> None:
         """Tell the other voters that this node leaves, and stop."""
-        tasks = [*self._beats.values(), *([self._judging] if self._judging is not None else [])]
-        self._beats, self._judging = {}, None
+        tasks = [*self._beats.values(), *([self._reviewing] if self._reviewing is not None else [])]
+        self._beats, self._reviewing = {}, None
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -147,9 +147,9 @@ class HeartbeatMembership:
         """Return this node's own report."""
         return self._table.own
 
-    def judge_by(self, judge: Judge, *, mode: str) -> None:
+    def set_detector(self, detector: FailureDetector, *, mode: str) -> None:
         """Set the failure detector. ``mode`` is passed on to workers."""
-        self._table.judge = judge
+        self._table.detector = detector
         self._mode = mode
         self.look()
 
@@ -164,7 +164,7 @@ class HeartbeatMembership:
     def look(self) -> None:
         """Take in the detector's new reports and notify the watchers."""
         now_s = self._clock.monotonic_s()
-        self._tell([*self._table.take_reports(now_s), *self._table.review(now_s)])
+        self._notify([*self._table.take_reports(now_s), *self._table.review(now_s)])
 
     def has_listened(self) -> bool:
         """Return True if this node has been up long enough to declare a silent node down."""
@@ -187,12 +187,12 @@ class HeartbeatMembership:
         log.debug(
             "heartbeat received action=heartbeat node=%s incarnation=%d", beat.report.node_id, beat.report.incarnation
         )
-        self._tell(heard)
+        self._notify(heard)
         # Reports about other nodes are accepted only from voters.
         for report, age_s in beat.heard if beat.report.node_id in self._others else ():
             passed_on = self._table.hear(report, now_s=now_s, age_s=age_s, relayed=True)
             if not isinstance(passed_on, Refusal):
-                self._tell(passed_on)
+                self._notify(passed_on)
         return self._answer(beat, None)
 
     # Internals.
@@ -248,7 +248,7 @@ class HeartbeatMembership:
                 await self._refused(node_id, answer)
             elif answer is not None and answer.report is not None and answer.report.node_id == node_id:
                 heard = self._table.hear(answer.report, now_s=self._clock.monotonic_s())
-                self._tell(heard if not isinstance(heard, Refusal) else [])
+                self._notify(heard if not isinstance(heard, Refusal) else [])
             next_s = max(next_s + self._timers.heartbeat_s, loop.time())
             await asyncio.sleep(next_s - loop.time())
 
@@ -272,12 +272,12 @@ class HeartbeatMembership:
             incarnation = await self._raise_incarnation(answer.known_incarnation)
             self._table.present(replace(self._table.own, incarnation=incarnation))
 
-    async def _judge(self) -> None:
+    async def _detector(self) -> None:
         while True:
             await asyncio.sleep(self._timers.heartbeat_s * JUDGE_SHARE)
-            self._tell(self._table.review(self._clock.monotonic_s()))
+            self._notify(self._table.review(self._clock.monotonic_s()))
 
-    def _tell(self, changes: list[MemberChange]) -> None:
+    def _notify(self, changes: list[MemberChange]) -> None:
         for change in changes:
             member = change.member
             log.info(

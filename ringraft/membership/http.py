@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 
 from ringraft.membership.heartbeat import Unreachable
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from ringraft.tls.channel import CLEAR, Channel
 
 PATH = "/nodes/heartbeat"
@@ -25,7 +25,11 @@ class HttpTransport:
     """
 
     def __init__(
-        self, client: aiohttp.ClientSession, credential: Callable[[], str | None], book: Book, channel: Channel = CLEAR
+        self,
+        client: aiohttp.ClientSession,
+        credential: Callable[[], str | None],
+        book: AddressBook,
+        channel: Channel = CLEAR,
     ) -> None:
         self._book = book
         self._channel = channel

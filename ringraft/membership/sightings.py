@@ -6,21 +6,21 @@ bound to its address for a while, and would refuse a restart at another address.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from ringraft.membership.base import MemberState
-from ringraft.membership.detector import Seen
+from ringraft.membership.detector import HeartbeatHistory
 from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Report
 
 SEPARATOR = "~"
 """Node ids cannot contain this character, so names are unambiguous."""
 INCARNATION_DIGITS_MAX = 15
-ADDRESSES_TOLD = 2
+ADDRESSES_IN_METADATA = 2
 """Number of a node's addresses that fit in SWIM's 512 bytes of metadata. Heartbeats carry all of them."""
 
 
-class NotOurs(ValueError):
+class ForeignMember(ValueError):
     """A SWIM member that is not a ringraft node. The message gives the reason."""
 
 
@@ -32,7 +32,7 @@ class Sighting:
     state: MemberState
     since_s: float
     """Time at which it entered this state."""
-    doubted_s: float
+    suspected_s: float
     """Start of the last suspicion. Equal to ``since_s`` if there was none."""
 
 
@@ -47,23 +47,23 @@ def metadata(report: Report) -> dict[str, str]:
         "data_id": report.data_id,
         "incarnation": str(report.incarnation),
         "roles": ",".join(report.roles),
-        "addresses": ",".join(report.addresses[:ADDRESSES_TOLD]),
+        "addresses": ",".join(report.addresses[:ADDRESSES_IN_METADATA]),
         "version": report.version,
         "priority": "" if report.priority is None else str(report.priority),
     }
 
 
 def read_member(name: str, address: str, meta: Mapping[str, str]) -> Report:
-    """Convert a SWIM member to a report. Raises NotOurs."""
+    """Convert a SWIM member to a report. Raises ForeignMember."""
     node_id, separator, digits = name.rpartition(SEPARATOR)
     if not separator or not node_id:
-        raise NotOurs(f"the name {name!r} is not node{SEPARATOR}incarnation")
+        raise ForeignMember(f"the name {name!r} is not node{SEPARATOR}incarnation")
     priority = meta.get("priority", "")
     for field, text in (("incarnation", digits), ("priority", priority or "0")):
         if not (text.isascii() and text.isdecimal() and len(text) <= INCARNATION_DIGITS_MAX):
-            raise NotOurs(f"{field} {text!r} is not a whole number")
+            raise ForeignMember(f"{field} {text!r} is not a whole number")
     if meta.get("incarnation") != digits or not meta.get("data_id"):
-        raise NotOurs(f"its metadata does not belong to {name!r}")
+        raise ForeignMember(f"its metadata does not belong to {name!r}")
     return Report(
         node_id=node_id,
         data_id=meta["data_id"],
@@ -100,7 +100,7 @@ class Sightings:
             return report != known.report
         # When a suspect node dies, keep the time at which the suspicion began.
         begins = state is MemberState.SUSPECT or known.state is not MemberState.SUSPECT
-        self._by_id[report.node_id] = Sighting(report, state, now_s, now_s if begins else known.doubted_s)
+        self._by_id[report.node_id] = Sighting(report, state, now_s, now_s if begins else known.suspected_s)
         return True
 
     def sighting(self, node_id: str, incarnation: int) -> Sighting | None:
@@ -134,7 +134,7 @@ class Sightings:
         self._by_id.clear()
 
 
-class BySwim:
+class SwimDetector:
     """Mode ``swim``: only SWIM decides. A node that SWIM has not seen yet gets one grace period.
 
     This mode requires UDP between all nodes. A node whose datagrams do not arrive is declared dead after the grace
@@ -146,7 +146,7 @@ class BySwim:
         self._begun_s = begun_s
         self._grace_s = grace_s
 
-    def verdict(self, seen: Seen, now_s: float) -> MemberState:
+    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
         sighting = self._swim.sighting(seen.node_id, seen.incarnation)
         if sighting is not None:
             return sighting.state
@@ -155,4 +155,26 @@ class BySwim:
         return MemberState.DEAD
 
     def reports(self) -> Iterator[Report]:
+        return self._swim.reports()
+
+
+class HybridDetector:
+    """Mode ``hybrid``: SWIM decides for the nodes that it reaches over UDP, and heartbeats decide for the rest.
+
+    Heartbeats decide until SWIM has seen an incarnation. If SWIM declares a node dead although heartbeats arrived after
+    its suspicion began, then only the UDP path is broken. Heartbeats decide again until SWIM reaches the node.
+    """
+
+    def __init__(self, swim: Sightings) -> None:
+        self._swim = swim
+
+    def verdict(self, seen: HeartbeatHistory, now_s: float) -> MemberState:
+        sighting = self._swim.sighting(seen.node_id, seen.incarnation)
+        if sighting is None:
+            return seen.by_silence
+        if sighting.state is MemberState.DEAD and seen.heard_s is not None and seen.heard_s > sighting.suspected_s:
+            return seen.by_silence
+        return sighting.state
+
+    def reports(self) -> Iterable[Report]:
         return self._swim.reports()

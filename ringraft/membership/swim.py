@@ -26,9 +26,9 @@ import kinship
 from ringraft.base.address import split_address
 from ringraft.base.clock import Clock
 from ringraft.membership.base import MemberState
-from ringraft.membership.once import Once
-from ringraft.membership.sightings import NotOurs, Sightings, member_name, metadata, read_member
+from ringraft.membership.sightings import ForeignMember, Sightings, member_name, metadata, read_member
 from ringraft.membership.table import Report
+from ringraft.membership.warnings import DedupedWarnings
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class SwimTimers(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class SwimPlace:
+class SwimEndpoint:
     """SWIM's addresses and encryption keys."""
 
     bind: str
@@ -112,7 +112,7 @@ class Swim:
     def __init__(
         self,
         *,
-        place: SwimPlace,
+        place: SwimEndpoint,
         timers: SwimTimers,
         clock: Clock,
         own: Callable[[], Report],
@@ -132,7 +132,7 @@ class Swim:
         self._cluster: kinship.Cluster | None = None
         self._name = ""
         self._tasks: list[asyncio.Task[None]] = []
-        self._oddities = Once()
+        self._warnings = DedupedWarnings()
 
     async def start(self) -> str:
         """Bind and start. Return the advertised ``host:port``. Raises SwimRefused."""
@@ -221,7 +221,7 @@ class Swim:
             case kinship.EventsLost():
                 return self._resync(cluster)
             case kinship.NameConflict(member=member, other_addr=address):
-                self._oddities.log(
+                self._warnings.log(
                     log, member.name, "two nodes claim one name action=swim_name_conflict name=%s at=%s other=%s",
                     member.name, member.addr, address,
                 )  # fmt: skip
@@ -247,8 +247,8 @@ class Swim:
     def _see(self, member: kinship.Member) -> bool:
         try:
             report = read_member(member.name, member.addr, member.meta)
-        except NotOurs as fault:
-            self._oddities.log(
+        except ForeignMember as fault:
+            self._warnings.log(
                 log, member.addr, "ignoring an invalid SWIM member action=swim_odd_member at=%s %s", member.addr, fault
             )
             return False

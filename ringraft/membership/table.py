@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ringraft.membership.base import Member, MemberChange, MemberState
-from ringraft.membership.detector import BySilence, Judge, Seen
+from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 
 MEMBERS_MAX = 4096
 """Nodes known at once; further ones are refused until silent ones are forgotten."""
@@ -100,14 +100,14 @@ class _Heard:
 
 
 class MemberTable:
-    """The newest report and the status of each node. ``judge`` is the failure detector and can be replaced."""
+    """The newest report and the status of each node. ``detector`` is the failure detector and can be replaced."""
 
     def __init__(self, *, own: Report, voters: Mapping[str, str], timers: Timers, now_s: float) -> None:
         self._own = own
         self._voters = dict(voters)
         self._timers = timers
         self._started_s = now_s
-        self.judge: Judge = BySilence()
+        self.detector: FailureDetector = HeartbeatDetector()
         self._heard: dict[str, _Heard] = {}
         self._spellings: dict[str, str] = {}
         """The newest spelling of each node id, by its lower-case form. The log ignores letter case."""
@@ -184,7 +184,7 @@ class MemberTable:
     def take_reports(self, now_s: float) -> list[MemberChange]:
         """Take in the detector's own reports. For an incarnation that is already known, heartbeats have more detail."""
         changes = []
-        for report in self.judge.reports():
+        for report in self.detector.reports():
             known = self._heard.get(report.node_id)
             if known is not None and report.incarnation == known.report.incarnation:
                 if known.report.left or not report.left:
@@ -272,8 +272,8 @@ class MemberTable:
             return MemberState.LEFT
         report = known.report
         by_silence = self._by_silence(now_s - known.at_s, now_s)
-        return self.judge.verdict(
-            Seen(report.node_id, report.incarnation, known.first_s, known.at_s, by_silence), now_s
+        return self.detector.verdict(
+            HeartbeatHistory(report.node_id, report.incarnation, known.first_s, known.at_s, by_silence), now_s
         )
 
     def _by_silence(self, silence_s: float, now_s: float) -> MemberState:

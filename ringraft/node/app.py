@@ -31,9 +31,9 @@ from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
-from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
+from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.table import Report
+from ringraft.membership.worker import WorkerMembership
 from ringraft.node.certificate import follow_files, open_channel
 from ringraft.node.detection import Detection
 from ringraft.node.file_transfer import build_announcer, open_client
@@ -50,9 +50,9 @@ from ringraft.node.relay import build_outgoing, listening_at
 from ringraft.node.server import HttpServer, address_of, bind, check_exposure
 from ringraft.node.status import NodeParts, machine_report, metrics_snapshot, status_fields
 from ringraft.node.voter import Voter
-from ringraft.reach.book import Book
-from ringraft.relay.outgoing import Outgoing
-from ringraft.relay.way import Way
+from ringraft.reach.address_book import AddressBook
+from ringraft.relay.route import NodeRoute
+from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
 from ringraft.run.executor import with_run
@@ -82,7 +82,7 @@ class Node:
         self.loops = Loops(self.clock, self.fail)
         self._gc = GcPolicy(clock=self.clock, items=lambda: self.voter.replica.items_held if self.voter else 0)
         self.identity: Identity
-        self.membership: HeartbeatMembership | GuestMembership
+        self.membership: VoterMembership | WorkerMembership
         self.detection: Detection
         self._membership_mode: MembershipModeSelector
         self.metrics: Metrics
@@ -100,10 +100,10 @@ class Node:
         self._bound: socket.socket | None = None
         self._network: Network
         self._parts: NodeParts
-        self.book: Book
+        self.book: AddressBook
         self.gossip: Gossiper
         self.announcer: Announcer
-        self.outgoing: Outgoing | None = None
+        self.outgoing: Tunnel | None = None
         self._rates = Rates(self.clock)
         self.history = History(settings.node.data_dir / HISTORY_FILE, self.metrics_snapshot, self.rates, self.clock)
         self.voter: Voter | None = None
@@ -193,9 +193,9 @@ class Node:
         """Return the URL of a node, or None if it is unknown."""
         return self._network.peer_url(node_id)
 
-    def way_to(self, node_id: str) -> Way | None:
+    def route_to(self, node_id: str) -> NodeRoute | None:
         """Return the route to a node, which may lead through a relaying voter."""
-        return self._network.way_to(node_id)
+        return self._network.route_to(node_id)
 
     def resources(self) -> Mapping[str, Any]:
         """Return the latest ``{cpu_percent, memory_percent, disk_percent, gpus}``."""
@@ -401,7 +401,7 @@ class Node:
 
     def _begin_loops(self) -> None:
         if self.voter is not None:
-            assert isinstance(self.membership, HeartbeatMembership)
+            assert isinstance(self.membership, VoterMembership)
             self.voter.begin(self.membership)
             replica = self.voter.replica
             self.metrics.follow_items(lambda work_id: replica.machine.tables.item(work_id))
@@ -518,7 +518,7 @@ class Node:
 
     async def _admitted(self) -> None:
         """Wait until a voter accepts this node's id. A cloned machine must not disturb the node that has the id."""
-        if isinstance(self.membership, GuestMembership):
+        if isinstance(self.membership, WorkerMembership):
             await self.membership.admitted.wait()
 
     def _run_once_admitted(self, name: str, loop: Callable[[], Awaitable[None]]) -> None:

@@ -8,12 +8,11 @@ from collections.abc import Callable
 
 from ringraft.base.clock import Clock
 from ringraft.membership.base import MemberState
-from ringraft.membership.detector import BySilence, Judge
-from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership
-from ringraft.membership.hybrid import ByBoth
-from ringraft.membership.sightings import BySwim
+from ringraft.membership.detector import FailureDetector, HeartbeatDetector
+from ringraft.membership.heartbeat import VoterMembership
+from ringraft.membership.sightings import HybridDetector, SwimDetector
 from ringraft.membership.swim import Swim
+from ringraft.membership.worker import WorkerMembership
 from ringraft.settings.choices import MembershipMode
 
 log = logging.getLogger(__name__)
@@ -25,7 +24,7 @@ class Detection:
     def __init__(
         self,
         *,
-        membership: HeartbeatMembership | GuestMembership,
+        membership: VoterMembership | WorkerMembership,
         make_swim: Callable[[], Swim | None],
         grace_s: float,
         clock: Clock,
@@ -48,10 +47,10 @@ class Detection:
         async with self._lock:
             if mode is self.mode:
                 return
-            judge = await self._judge(mode)
+            detector = await self._detector(mode)
             log.info("membership mode is %s action=membership_mode before=%s", mode, self.mode)
             self.mode = mode
-            self._membership.judge_by(judge, mode=mode.value)
+            self._membership.set_detector(detector, mode=mode.value)
 
     async def stop(self, *, graceful: bool) -> None:
         """Stop SWIM if it runs."""
@@ -73,21 +72,21 @@ class Detection:
             if member.node_id != own and member.state not in gone and not self.swim.sightings.is_met(member.node_id)
         )
 
-    async def _judge(self, mode: MembershipMode) -> Judge:
+    async def _detector(self, mode: MembershipMode) -> FailureDetector:
         if mode is MembershipMode.HTTP:
             if self.swim is not None:
                 # Send no leave message: peers that are still in the old mode would think that this node has left.
                 await self.swim.stop(graceful=False)
                 self.swim = None
                 self._membership.announce_swim("")
-            return BySilence()
+            return HeartbeatDetector()
         if self.swim is None:
             swim = self._make_swim()
             if swim is None:
-                return BySilence()
+                return HeartbeatDetector()
             self.has_run_swim = True
             self._membership.announce_swim(await swim.start())
             self.swim = swim
         if mode is MembershipMode.SWIM:
-            return BySwim(self.swim.sightings, begun_s=self._clock.monotonic_s(), grace_s=self._grace_s)
-        return ByBoth(self.swim.sightings)
+            return SwimDetector(self.swim.sightings, begun_s=self._clock.monotonic_s(), grace_s=self._grace_s)
+        return HybridDetector(self.swim.sightings)

@@ -58,7 +58,7 @@ def build_announcer(
 
 def _places(network: Network, names: Iterable[str]) -> list[Peer]:
     """Return the routes to these nodes, leaving out this node and unknown ones."""
-    found = [network.way_to(name) for name in names if name != network.node_id]
+    found = [network.route_to(name) for name in names if name != network.node_id]
     return [Peer(way.base, way.node_id) for way in found if way is not None]
 
 

@@ -23,11 +23,11 @@ from ringraft.base.atomic_file import write_durably
 from ringraft.base.clock import Clock
 from ringraft.base.schema import ID_PATTERN
 from ringraft.gossip.core import Gossip
-from ringraft.gossip.driver import Gossiper, Kept, Unanswered
+from ringraft.gossip.driver import Gossiper, NoResponse, SavedPeers
 from ringraft.gossip.wire import NODES_MAX, Model
 from ringraft.node.network import Network
+from ringraft.reach.address_book import AddressBook
 from ringraft.reach.backoff import retry_after_s
-from ringraft.reach.book import Book
 from ringraft.settings.tree import Settings
 from ringraft.state.tables import Tables
 from ringraft.tls.channel import CLEAR, Channel
@@ -52,7 +52,12 @@ class HttpGossip:
     """
 
     def __init__(
-        self, settings: Settings, client: aiohttp.ClientSession, book: Book, clock: Clock, channel: Channel = CLEAR
+        self,
+        settings: Settings,
+        client: aiohttp.ClientSession,
+        book: AddressBook,
+        clock: Clock,
+        channel: Channel = CLEAR,
     ) -> None:
         auth = settings.auth
         self._node_id: str = settings.node.node_id
@@ -66,7 +71,7 @@ class HttpGossip:
         self._channel = channel
 
     async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises Unanswered."""
+        """Send a message to ``node_id`` at ``host:port`` and return the response body. Raises NoResponse."""
         headers = {"Content-Type": "application/json", **self._credential(node_id, address, raw)}
         begun_s = self._clock.monotonic_s()
         try:
@@ -82,13 +87,13 @@ class HttpGossip:
                 async for piece in answer.content.iter_any():
                     content += piece
                     if len(content) > self._bytes_max:
-                        raise Unanswered(f"{address} answered with more than {self._bytes_max} bytes")
+                        raise NoResponse(f"{address} answered with more than {self._bytes_max} bytes")
                 self._book.succeeded(address, self._clock.monotonic_s() - begun_s)
                 if answer.status != 200:
-                    raise Unanswered(f"{address} answered {answer.status}", retry_after_s(answer.headers))
+                    raise NoResponse(f"{address} answered {answer.status}", retry_after_s(answer.headers))
         except (aiohttp.ClientError, OSError, TimeoutError) as fault:
             self._book.failed(address)
-            raise Unanswered(f"{address}: {fault!r}") from fault
+            raise NoResponse(f"{address}: {fault!r}") from fault
         return bytes(content)
 
     def _credential(self, node_id: str, address: str, raw: bytes) -> dict[str, str]:
@@ -117,7 +122,7 @@ class PeersFile:
         self.kept = self._load()
         """The file's content at start-up."""
 
-    def _load(self) -> Kept:
+    def _load(self) -> SavedPeers:
         """Read the file. It is only a hint, so a missing or damaged file counts as empty."""
         try:
             if self._path.stat().st_size > PEERS_BYTES_MAX:
@@ -139,7 +144,7 @@ class PeersFile:
             return {}
         return dict(list(kept.items())[:NODES_MAX])
 
-    async def store(self, kept: Kept) -> None:
+    async def store(self, kept: SavedPeers) -> None:
         """Replace the file durably."""
         raw = json.dumps(dict(list(kept.items())[:NODES_MAX]), separators=(",", ":")).encode()
         try:
@@ -148,17 +153,17 @@ class PeersFile:
             log.warning("cannot write the peers file action=peers_not_kept path=%s fault=%s", self._path, fault)
 
 
-def bootstrap_addresses(join: Sequence[str], kept: Kept) -> Sequence[str]:
+def bootstrap_addresses(join: Sequence[str], kept: SavedPeers) -> Sequence[str]:
     """Return the bootstrap addresses: those in ``join``, then the last known addresses of the voters."""
     met = [address for peer in kept.values() if peer["votes"] for address in peer["addresses"]]
     return list(dict.fromkeys((*join, *met))) if join else join
 
 
-def open_book(clock: Clock, advertised: tuple[str, ...], kept: Kept) -> Book:
+def open_book(clock: Clock, advertised: tuple[str, ...], kept: SavedPeers) -> AddressBook:
     """Return the address book, filled with the saved peers. Tailnet addresses are used if this machine has one."""
     local = [one.address for found in psutil.net_if_addrs().values() for one in found]
     here = [*advertised, *(f"[{ip}]:1" if ":" in ip else f"{ip}:1" for ip in local if _is_ip(ip))]
-    book = Book(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))
+    book = AddressBook(clock.monotonic_s, has_tailnet=any(is_tailnet(address) for address in here))
     for node_id, peer in kept.items():
         book.learn(node_id, peer["addresses"])
     return book
@@ -198,7 +203,7 @@ def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dic
         clock=network.clock,
         members=network.membership.members,
         voters=network.voter_addresses,
-        say=own_state,
+        publish=own_state,
         cluster_id=lambda: network.identity().cluster_id,
         keep=peers.store,
         is_guest=whole.auth.secret is None and whole.auth.token is not None,

@@ -14,13 +14,13 @@ from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity, StartRefused
 from ringraft.consensus.base import Consensus
 from ringraft.membership.base import Membership, MemberState
-from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered
+from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.http import HttpTransport
-from ringraft.membership.swim import Swim, SwimPlace, SwimRefused, SwimTimers, swim_key
+from ringraft.membership.swim import Swim, SwimEndpoint, SwimRefused, SwimTimers, swim_key
 from ringraft.membership.table import Report, Timers
+from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from ringraft.settings.derive import SWIM_PORT_OFFSET
 from ringraft.settings.tree import NodeEntry, Settings
 from ringraft.telemetry.metrics import Metrics
@@ -40,7 +40,7 @@ class MembershipContext:
     identity: Identity
     voters: Mapping[str, str]
     client: aiohttp.ClientSession
-    book: Book
+    book: AddressBook
     join: Sequence[str]
     """Bootstrap addresses."""
     clock: Clock
@@ -56,7 +56,7 @@ class MembershipContext:
     on_id_in_use: Callable[[str], None] = lambda reason: None
 
 
-def build_membership(at: MembershipContext) -> HeartbeatMembership | GuestMembership:
+def build_membership(at: MembershipContext) -> VoterMembership | WorkerMembership:
     """Build the heartbeat service, which every mode uses. Does not start it. Raises StartRefused."""
     settings = at.settings.membership
     if settings.trace:
@@ -67,7 +67,7 @@ def build_membership(at: MembershipContext) -> HeartbeatMembership | GuestMember
     transport = HttpTransport(at.client, token, at.book, at.channel)
     consensus = at.consensus
     if consensus is None:
-        return GuestMembership(
+        return WorkerMembership(
             own=at.own,
             cluster_id=at.identity.cluster_id,
             founding_id=at.identity.founding_id,
@@ -82,7 +82,7 @@ def build_membership(at: MembershipContext) -> HeartbeatMembership | GuestMember
             on_id_in_use=at.on_id_in_use,
         )
     assert at.identity.cluster_id is not None
-    return HeartbeatMembership(
+    return VoterMembership(
         own=at.own,
         cluster_id=at.identity.cluster_id,
         voters=at.voters,
@@ -98,7 +98,7 @@ def build_membership(at: MembershipContext) -> HeartbeatMembership | GuestMember
 
 
 def build_detection(
-    at: MembershipContext, membership: HeartbeatMembership | GuestMembership, *, on_failure: Callable[[str], None]
+    at: MembershipContext, membership: VoterMembership | WorkerMembership, *, on_failure: Callable[[str], None]
 ) -> Detection:
     """Build the failure detection, with no mode set yet. Raises StartRefused if the timers are inconsistent."""
     timers = _timers(at.settings)
@@ -153,7 +153,7 @@ def _presumed_seeds(voters: Mapping[str, str], entries: Mapping[str, NodeEntry])
     }
 
 
-def _place(settings: Settings, address: str) -> SwimPlace | None:
+def _place(settings: Settings, address: str) -> SwimEndpoint | None:
     """Return SWIM's addresses and keys, or None on a node that has a token and not the secret. Raises SwimRefused."""
     member, secret = settings.membership, settings.auth.secret
     bind = member.swim_bind
@@ -169,7 +169,7 @@ def _place(settings: Settings, address: str) -> SwimPlace | None:
     advertise = member.swim_advertise
     if advertise is None and host in ANY_HOSTS:
         advertise = f"{split_address(address)[0]}:{port}"
-    return SwimPlace(bind, advertise, tuple(map(swim_key, secret.keys())) if secret is not None else ())
+    return SwimEndpoint(bind, advertise, tuple(map(swim_key, secret.keys())) if secret is not None else ())
 
 
 async def count_suspicions(membership: Membership, metrics: Metrics) -> None:

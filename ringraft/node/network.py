@@ -11,10 +11,10 @@ import aiohttp
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity
 from ringraft.consensus.base import Consensus
-from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader
-from ringraft.reach.book import Book
-from ringraft.relay.way import Way
+from ringraft.membership.heartbeat import Leader, VoterMembership
+from ringraft.membership.worker import WorkerMembership
+from ringraft.reach.address_book import AddressBook
+from ringraft.relay.route import NodeRoute
 from ringraft.settings.tree import Settings
 from ringraft.tls.channel import Channel
 
@@ -31,9 +31,9 @@ class Network:
     """A worker's identity changes when it learns its cluster, so this is read anew each time."""
     url: str
     channel: Channel
-    book: Book
+    book: AddressBook
     client: aiohttp.ClientSession
-    membership: HeartbeatMembership | GuestMembership
+    membership: VoterMembership | WorkerMembership
     consensus: Consensus | None
     """None unless this node is a voter."""
     voter_addresses: Callable[[], Mapping[str, str]]
@@ -45,7 +45,7 @@ class Network:
     def leader(self) -> Leader:
         """Return the current leader. A worker knows it from a voter's last heartbeat response."""
         if self.consensus is None:
-            assert isinstance(self.membership, GuestMembership)
+            assert isinstance(self.membership, WorkerMembership)
             return self.membership.leader()
         status = self.consensus.status()
         leader_id = status.acting_leader_id
@@ -62,13 +62,13 @@ class Network:
         member = self.membership.members().get(node_id)
         return self.channel.url(member.addresses[0]) if member is not None and member.addresses else None
 
-    def way_to(self, node_id: str) -> Way | None:
+    def route_to(self, node_id: str) -> NodeRoute | None:
         """Return the route to a node, which may lead through a relaying voter. None if it is unknown."""
         member = self.membership.members().get(node_id)
         relay = member.relay if member is not None and node_id != self.node_id else ""
         first_hop = relay or node_id
         url = self.peer_url(first_hop)
-        return Way(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "") if url is not None else None
+        return NodeRoute(first_hop, url, f"{RELAY_PREFIX}{node_id}" if relay else "") if url is not None else None
 
     def cluster_addresses(self) -> Sequence[str]:
         """Return the URLs of other nodes that can answer for the cluster, best first."""

@@ -10,24 +10,24 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from ringraft.base.address import ANY_HOSTS, split_address
 from ringraft.membership.base import MemberState
-from ringraft.membership.guest import GuestMembership
+from ringraft.membership.worker import WorkerMembership
 from ringraft.node.network import Network
-from ringraft.reach.book import bare
-from ringraft.relay.answering import Answering
-from ringraft.relay.outgoing import Door, Outgoing
+from ringraft.reach.address_book import bare
+from ringraft.relay.responder import Responder
+from ringraft.relay.tunnel import RelayVoter, Tunnel
 from ringraft.relay.wire import Head
 from ringraft.settings.choices import RelayMode
 
 LOCALHOST = "127.0.0.1"
 
 
-def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Outgoing | None:
+def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Tunnel | None:
     """Build the relay connection. Return None on a voter, or if relaying is off.
 
     ``signer`` is the signer of this node's HTTP server, and ``listens_at`` is that server's ``host:port``.
     """
     settings, membership = network.settings, network.membership
-    if settings.relay.mode is RelayMode.NEVER or not isinstance(membership, GuestMembership):
+    if settings.relay.mode is RelayMode.NEVER or not isinstance(membership, WorkerMembership):
         return None
     own_id, config = network.node_id, settings.relay
     secret, token = settings.auth.secret, settings.auth.token
@@ -39,12 +39,12 @@ def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Out
         )
         return {SIGNATURE_HEADER: value}
 
-    def credential(door: Door, target: str) -> Mapping[str, str]:
+    def credential(voter: RelayVoter, target: str) -> Mapping[str, str]:
         if token is not None and secret is None:
             return {"Authorization": f"Bearer {token.reveal()}"}
-        return sign(Principal(own_id, Role.PEER, own_id), door.node_id, "GET", target, b"")
+        return sign(Principal(own_id, Role.PEER, own_id), voter.node_id, "GET", target, b"")
 
-    def vouch(head: Head, body: bytes) -> Mapping[str, str]:
+    def sign_caller(head: Head, body: bytes) -> Mapping[str, str]:
         # This node's own server checks the relaying voter's signature. Without the cluster secret it cannot, so it
         # trusts the connection that it opened to that voter and signs the request itself.
         if secret is not None:
@@ -52,34 +52,34 @@ def build_outgoing(network: Network, signer: NodeSigner, listens_at: str) -> Out
         name, role, node_id = head["principal"]
         return sign(Principal(name, Role(role), node_id), own_id, head["method"], head["target"], body)
 
-    def doors() -> Sequence[Door]:
+    def voters() -> Sequence[RelayVoter]:
         leader_id = network.leader().node_id
         found = [
             (name, network.peer_url(name))
             for name, member in membership.members().items()
             if "voter" in member.roles and member.state in (MemberState.ALIVE, MemberState.SUSPECT)
         ]
-        return [Door(name, bare(url), name == leader_id) for name, url in found if url is not None]
+        return [RelayVoter(name, bare(url), name == leader_id) for name, url in found if url is not None]
 
     def query() -> Mapping[str, str]:
         always = {"always": "true"} if config.mode is RelayMode.ALWAYS else {}
         return {"node_id": own_id, "incarnation": str(membership.own().incarnation), **always}
 
-    return Outgoing(
+    return Tunnel(
         network.client,
-        doors=doors,
+        voters=voters,
         query=query,
         credential=credential,
-        serve=Answering(
+        serve=Responder(
             network.client,
             own_url=network.channel.url(listens_at),
             options=lambda: network.channel.towards(own_id),
-            vouch=vouch,
+            sign_caller=sign_caller,
             body_bytes_max=settings.http.batch_body_bytes_max,
             idle_s=config.idle_s,
             request_s=config.request_s,
         ).serve,
-        told=membership.announce_relay,
+        on_change=membership.announce_relay,
         book=network.book,
         channel=network.channel,
         # Used only for reconnect jitter, so it need not be secret.

@@ -12,7 +12,7 @@ from ringraft.base.loops import Loops
 from ringraft.data.transfer import Transfers
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.base import UNWELL, MemberState, unwell
-from ringraft.membership.guest import GuestMembership
+from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.node.load import Load
 from ringraft.node.network import Network
@@ -75,7 +75,7 @@ def status_fields(node: NodeParts) -> dict[str, Any]:
             "scanning": node.voter.backlog.is_scanning,
         }
         fields["waiting_requests"] = node.voter.replica.waiting
-    if isinstance(node.network.membership, GuestMembership):
+    if isinstance(node.network.membership, WorkerMembership):
         leader = node.network.membership.leader()
         fields |= {"leader_id": leader.node_id, "has_quorum": leader.node_id is not None, "term": leader.term}
     if node.worker is not None:
@@ -132,7 +132,7 @@ def unpromoted_s(tables: Tables) -> float:
         order, newest_wall_ms = campaign.order, tables.tallies[name].newest_wall_ms
         if order.games is None or campaign.state != ACTIVE or newest_wall_ms is None:
             continue
-        # A campaign with ``judge: null`` never promotes.
+        # A campaign with ``detector: null`` never promotes.
         if unpacked(order.config).get("judge", {}) is not None:
             config = tables.configs.get(order.class_key)
             promoted_wall_ms = 0 if config is None else config.promoted_wall_ms or 0

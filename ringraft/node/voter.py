@@ -34,10 +34,10 @@ from ringraft.duties.leader import Duties
 from ringraft.duties.populator import Populator
 from ringraft.duties.scheduler import LOOK_S, Scheduler
 from ringraft.membership.base import Member
-from ringraft.membership.heartbeat import HeartbeatMembership
+from ringraft.membership.heartbeat import VoterMembership
 from ringraft.node.joining import differing_mode
 from ringraft.node.modes import modes, times_of
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from ringraft.replica.elections import Elections
 from ringraft.replica.events import EventRing
 from ringraft.replica.offline_adds import LocalAdds
@@ -98,12 +98,12 @@ class Voter:
         on_removed: Callable[[], None],
         on_refused: Callable[[str], None],
         channel: Channel,
-        book: Book,
+        book: AddressBook,
     ) -> None:
         """``founders`` are the configured voters. A node that joins has none, and uses ``contacts`` instead."""
         self._founders, self._contacts = dict(founders), dict(contacts)
         self._table: VoterTable | None = None
-        self._membership: HeartbeatMembership | None = None
+        self._membership: VoterMembership | None = None
         self._node_id = settings.node.node_id
         self._channel = channel
         self._book = book
@@ -297,7 +297,7 @@ class Voter:
             await self.archive.close()
             raise
 
-    def begin(self, membership: HeartbeatMembership) -> None:
+    def begin(self, membership: VoterMembership) -> None:
         """Start the background loops."""
         self._membership = membership
         self._follow_voters()

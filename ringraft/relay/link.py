@@ -31,7 +31,7 @@ class Socket(Protocol):
     async def close(self, *, code: int = 1000, message: bytes = b"") -> Any: ...
 
 
-class Slow(Exception):
+class StreamTimeout(Exception):
     """The peer made no progress within the timeout."""
 
 
@@ -43,31 +43,31 @@ class Stream:
         self._number = number
 
     async def head(self, *, within_s: float) -> Head:
-        """Wait for the peer's head. Raises Reset, Slow."""
+        """Wait for the peer's head. Raises Reset, StreamTimeout."""
         end_s = _after(within_s)
         while (head := self._link.mux.head(self._number)) is None:
             await self._link.moved(end_s)
         return head
 
     async def read(self, *, within_s: float) -> bytes | None:
-        """Return the next bytes, or None at the end. Raises Reset, or Slow after ``within_s``."""
+        """Return the next bytes, or None at the end. Raises Reset, or StreamTimeout after ``within_s``."""
         mux, end_s = self._link.mux, _after(within_s)
         while True:
             data = mux.take(self._number)
             if data is not None:
                 self._link.wake()  # A window update may be due.
                 return data
-            if mux.is_heard_out(self._number):
+            if mux.is_peer_done(self._number):
                 return None
             await self._link.moved(end_s)
 
     async def chunks(self, *, within_s: float) -> AsyncGenerator[bytes]:
-        """Yield the body's chunks. Raises Reset, Slow."""
+        """Yield the body's chunks. Raises Reset, StreamTimeout."""
         while (data := await self.read(within_s=within_s)) is not None:
             yield data
 
     async def whole(self, bytes_max: int, *, within_s: float) -> bytes:
-        """Read the whole body. Raises Reset, Slow, or ValueError if it exceeds ``bytes_max``."""
+        """Read the whole body. Raises Reset, StreamTimeout, or ValueError if it exceeds ``bytes_max``."""
         found = bytearray()
         async with aclosing(self.chunks(within_s=within_s)) as chunks:
             async for data in chunks:
@@ -82,7 +82,7 @@ class Stream:
         self._link.wake()
 
     async def write(self, data: bytes, *, within_s: float) -> None:
-        """Send bytes, waiting for flow control. Raises Reset, Slow."""
+        """Send bytes, waiting for flow control. Raises Reset, StreamTimeout."""
         mux = self._link.mux
         for first in range(0, len(data), CHUNK_BYTES):
             part = data[first : first + CHUNK_BYTES]
@@ -140,7 +140,7 @@ class Link:
         self._something.set()
 
     async def moved(self, end_s: float) -> None:
-        """Wait for any activity on the connection. Raises Slow at ``end_s``, or Reset if it is closed."""
+        """Wait for any activity on the connection. Raises StreamTimeout at ``end_s``, or Reset if it is closed."""
         if self._is_over:
             raise Reset("the connection is gone")
         if self._moves is None or self._moves.done():
@@ -149,7 +149,7 @@ class Link:
             async with asyncio.timeout_at(end_s):
                 await asyncio.shield(self._moves)
         except TimeoutError:
-            raise Slow("the other end made no progress in time") from None
+            raise StreamTimeout("the other end made no progress in time") from None
 
     async def run(self) -> str:
         """Send and receive frames until the connection ends. Return the reason."""
@@ -204,7 +204,7 @@ class Link:
         stream = Stream(self, number)
         try:
             await serve(stream)
-        except (Reset, Slow, ValueError) as fault:
+        except (Reset, StreamTimeout, ValueError) as fault:
             self.mux.reset(number, str(fault))
         finally:
             stream.close()

@@ -32,7 +32,7 @@ class _Stream:
     """Bytes consumed here for which no credit has been sent yet."""
     open_window: int = WINDOW_BYTES
     """Bytes that the peer may still send."""
-    is_heard_out: bool = False
+    is_peer_done: bool = False
     outgoing: deque[bytes] = field(default_factory=deque)
     credit: int = WINDOW_BYTES
     """Bytes that may still be sent."""
@@ -116,25 +116,25 @@ class Mux:
             return None
         data = stream.incoming.popleft()
         stream.owed += len(data)
-        if stream.owed >= WINDOW_BYTES // 2 and not stream.is_heard_out:
+        if stream.owed >= WINDOW_BYTES // 2 and not stream.is_peer_done:
             self._urgent.append(Frame(number, Kind.CREDIT, stream.owed))
             stream.open_window += stream.owed
             stream.owed = 0
         return data
 
-    def is_heard_out(self, number: int) -> bool:
+    def is_peer_done(self, number: int) -> bool:
         """Return True if the peer has ended the stream and all bytes were read. Raises Reset."""
         stream = self._usable(number)
-        return stream.is_heard_out and not stream.incoming
+        return stream.is_peer_done and not stream.incoming
 
     def forget(self, number: int) -> None:
         """Release a stream. Queued data is still sent if the peer waits for it."""
         stream = self._streams.get(number)
         if stream is None:
             return
-        if stream.fault is not None or (stream.is_heard_out and stream.has_ended):
+        if stream.fault is not None or (stream.is_peer_done and stream.has_ended):
             del self._streams[number]
-        elif not self._opens and stream.is_heard_out and stream.wants_end:
+        elif not self._opens and stream.is_peer_done and stream.wants_end:
             stream.is_forgotten = True
         else:
             # After a complete response, the rest of the request is not needed.
@@ -188,13 +188,13 @@ class Mux:
                 stream.head = frame.body
             case Kind.DATA:
                 stream.open_window -= len(frame.body)
-                if stream.open_window < 0 or stream.is_heard_out or stream.head is None:
+                if stream.open_window < 0 or stream.is_peer_done or stream.head is None:
                     raise BadFrame(f"stream {number} sent data outside its window")
                 stream.incoming.append(frame.body)
             case Kind.END:
-                if stream.is_heard_out or stream.head is None:
+                if stream.is_peer_done or stream.head is None:
                     raise BadFrame(f"stream {number} ended unexpectedly")
-                stream.is_heard_out = True
+                stream.is_peer_done = True
             case Kind.CREDIT:
                 stream.credit += frame.body
                 if stream.credit > WINDOW_BYTES:

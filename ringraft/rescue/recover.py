@@ -23,7 +23,7 @@ from ringraft.consensus.storage.recovery import WalDamaged, oldest_index
 from ringraft.consensus.storage.recovery import recover as read_journal
 from ringraft.consensus.storage.snapshot_store import SnapshotStore
 from ringraft.consensus.storage.voter_status import read_voter_status
-from ringraft.rescue.founding import RescueRefused, lay, refound
+from ringraft.rescue.generation import RescueRefused, start_generation, write_log
 from ringraft.state.commands import refounded
 from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.encoding.fields import CodecError
@@ -37,7 +37,7 @@ KEPT_SUFFIX: Final = ".before-recover-"
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class DirectoryContent:
     """The content of a stopped node's data directory."""
 
     data_dir: Path
@@ -68,7 +68,7 @@ class Found:
 class Recovered:
     """The result of a recovery."""
 
-    found: Found
+    found: DirectoryContent
     kept: Path
     """The directory that holds the old log."""
     index: int
@@ -76,7 +76,7 @@ class Recovered:
     formation_id: str
 
 
-class Stopped:
+class StoppedNode:
     """A stopped node's data directory, locked until ``close``."""
 
     def __init__(self, data_dir: Path) -> None:
@@ -107,13 +107,13 @@ class Stopped:
         formation_id = refounded(self.machine.tables.formation_id, secrets.token_hex(15))
         own = VoterRecord(identity.node_id, address, identity.data_id, identity.incarnation, True, COMMAND_VERSION)
         rows = [own, *(VoterRecord(name, where) for name, where in sorted(learners.items()))]
-        refound(self.machine, gap=gap, voters=rows, formation_id=formation_id)
+        start_generation(self.machine, gap=gap, voters=rows, formation_id=formation_id)
         stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
         prepared = data_dir.with_name(f"{data_dir.name}.recovering-{stamp}")
         kept = data_dir.with_name(f"{data_dir.name}{KEPT_SUFFIX}{stamp}")
         prepared.mkdir(mode=0o700)
         try:
-            lay(prepared, self.machine, term=max(1, found.term))
+            write_log(prepared, self.machine, term=max(1, found.term))
             kept.mkdir(mode=0o700)
         except BaseException:
             shutil.rmtree(prepared)
@@ -142,7 +142,7 @@ class Stopped:
         prepared.rmdir()
         disk.sync_directory(data_dir.parent)
 
-    def _read(self, data_dir: Path) -> Found:
+    def _read(self, data_dir: Path) -> DirectoryContent:
         identity = self._directory.identity()
         if identity is None or identity.cluster_id is None:
             raise RescueRefused(f"{data_dir} has no cluster id, so it never stored an acknowledged write")
@@ -172,7 +172,7 @@ class Stopped:
         tables = self.machine.tables
         snapshot_term = snapshot.term if snapshot is not None else 0
         last_index = max(snapshot_index, journal.last_index)
-        return Found(
+        return DirectoryContent(
             data_dir=data_dir,
             identity=identity,
             cluster_id=identity.cluster_id,

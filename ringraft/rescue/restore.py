@@ -12,8 +12,8 @@ from pathlib import Path
 from ringraft.archive.store import ARCHIVE_FILE, fill
 from ringraft.base.datadir import LOCK_FILE, DataDirectory, Identity
 from ringraft.consensus.storage.disk import LOCAL_DISK
-from ringraft.rescue.file import Whole, archived_rows, check, state_chunks
-from ringraft.rescue.founding import RescueRefused, lay, refound
+from ringraft.rescue.backup import VerifiedBackup, archived_rows, check, state_chunks
+from ringraft.rescue.generation import RescueRefused, start_generation, write_log
 from ringraft.state.commands import refounded
 from ringraft.state.encoding.fields import CodecError
 from ringraft.state.machine import StateMachine
@@ -61,7 +61,7 @@ def restore(
     machine = machine_of(path)
     formation_id = refounded(machine.tables.formation_id, _life(whole, voters, gap))
     founders = [VoterRecord(name, address, is_voter=True) for name, address in sorted(voters.items())]
-    refound(machine, gap=gap, voters=founders, formation_id=formation_id)
+    start_generation(machine, gap=gap, voters=founders, formation_id=formation_id)
     known = machine.nodes().get(node_id)
     identity = Identity(
         cluster_id or whole.head.cluster_id, node_id, secrets.token_hex(16), known.incarnation + 1 if known else 1
@@ -70,7 +70,7 @@ def restore(
     with tempfile.TemporaryDirectory(prefix=f".{data_dir.name}-restoring-", dir=data_dir.parent) as scratch:
         unfinished = Path(scratch) / "data"
         directory = DataDirectory.open(unfinished)
-        lay(unfinished, machine, term=max(1, whole.head.term))
+        write_log(unfinished, machine, term=max(1, whole.head.term))
         archived = fill(unfinished / ARCHIVE_FILE, archived_rows(path))
         directory.save(identity)
         directory.close()
@@ -98,7 +98,7 @@ def _refuse_used(data_dir: Path) -> None:
         )
 
 
-def _life(whole: Whole, voters: Mapping[str, str], gap: int) -> str:
+def _life(whole: VerifiedBackup, voters: Mapping[str, str], gap: int) -> str:
     """Return an id for the restored cluster. It is the same on all its voters, and differs for other inputs."""
     text = "\n".join(
         [whole.sha256, str(whole.head.generation), str(gap), *(f"{n}={a}" for n, a in sorted(voters.items()))]

@@ -41,19 +41,19 @@ _KEY_USE: Final = dict.fromkeys(
 )  # fmt: skip
 
 
-class NoAuthority(Exception):
+class InvalidAuthority(Exception):
     """The authority's files cannot be used. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
-class Signed:
+class KeyPair:
     """A certificate and its private key, both as PEM."""
 
     certificate: bytes
     key: bytes
 
 
-def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> Signed:
+def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> KeyPair:
     """Create an authority with the common name ``name``."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -69,18 +69,18 @@ def make_authority(name: str, *, days: float = AUTHORITY_DAYS) -> Signed:
 class Authority:
     """An authority that can issue certificates."""
 
-    def __init__(self, made: Signed) -> None:
-        """Raises NoAuthority."""
+    def __init__(self, made: KeyPair) -> None:
+        """Raises InvalidAuthority."""
         try:
             self._certificate = x509.load_pem_x509_certificate(made.certificate)
             key = load_pem_private_key(made.key, None)
         except (ValueError, TypeError) as fault:
-            raise NoAuthority(f"not a certificate and an unencrypted key: {fault}") from fault
+            raise InvalidAuthority(f"not a certificate and an unencrypted key: {fault}") from fault
         if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != self._certificate.public_key():
-            raise NoAuthority("the key does not belong to the certificate")
+            raise InvalidAuthority("the key does not belong to the certificate")
         self._key = key
 
-    def issue(self, node_id: str, hosts: Iterable[str], *, is_voter: bool, days: float = NODE_DAYS) -> Signed:
+    def issue(self, node_id: str, hosts: Iterable[str], *, is_voter: bool, days: float = NODE_DAYS) -> KeyPair:
         """Issue a node's certificate. Its id and ``hosts`` become subject alternative names, and its role the OU."""
         key = ec.generate_private_key(ec.SECP256R1())
         unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, VOTER if is_voter else WORKER)
@@ -144,8 +144,8 @@ def _begun(
 
 def _signed(
     unsigned: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey, by: ec.EllipticCurvePrivateKey
-) -> Signed:
-    return Signed(
+) -> KeyPair:
+    return KeyPair(
         unsigned.sign(by, hashes.SHA256()).public_bytes(Encoding.PEM),
         key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
     )

@@ -11,7 +11,7 @@ from ringraft.tls.contexts import Contexts
 from ringraft.tls.names import party, server_name
 
 
-class NoVoter(Exception):
+class NotAVoter(Exception):
     """The peer has not presented a voter's certificate. The message says what it presented."""
 
 
@@ -37,7 +37,7 @@ class Channel:
         return None
 
     def voter(self, certificate: Mapping[str, Any] | None) -> str | None:
-        """Return the voter id in a connection's ``peercert``, or None for plain HTTP. Raises NoVoter."""
+        """Return the voter id in a connection's ``peercert``, or None for plain HTTP. Raises NotAVoter."""
         return None
 
 
@@ -62,9 +62,9 @@ class TlsChannel(Channel):
     def voter(self, certificate: Mapping[str, Any] | None) -> str:
         shown = party(certificate)
         if shown is None:
-            raise NoVoter("the peer presented no node certificate")
+            raise NotAVoter("the peer presented no node certificate")
         if not shown.is_voter:
-            raise NoVoter(f"the peer presented the certificate of {shown.node_id}, which is not a voter certificate")
+            raise NotAVoter(f"the peer presented the certificate of {shown.node_id}, which is not a voter certificate")
         return shown.node_id
 
 

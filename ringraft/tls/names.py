@@ -18,7 +18,7 @@ NOBODY: Final = f"nobody{SUFFIX}.invalid"
 
 
 @dataclass(frozen=True, slots=True)
-class Party:
+class PeerIdentity:
     """The holder of a certificate from the cluster's authority."""
 
     node_id: str
@@ -35,11 +35,11 @@ def server_name(node_id: str) -> str:
     return node_id + SUFFIX if is_nameable(node_id) else NOBODY
 
 
-def party(certificate: Mapping[str, Any] | None) -> Party | None:
+def party(certificate: Mapping[str, Any] | None) -> PeerIdentity | None:
     """Return the holder of a verified ``peercert``, or None if it is missing or not a node's."""
     said = (certificate or {}).get("subjectAltName", ())
     names = [text for kind, text in said if kind == "DNS" and text.endswith(SUFFIX)]
     if len(names) != 1:
         return None
     subject = [pair for part in (certificate or {}).get("subject", ()) for pair in part]
-    return Party(names[0].removesuffix(SUFFIX), ("organizationalUnitName", VOTER) in subject)
+    return PeerIdentity(names[0].removesuffix(SUFFIX), ("organizationalUnitName", VOTER) in subject)

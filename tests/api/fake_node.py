@@ -45,12 +45,12 @@ from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.core import Gossip
-from ringraft.gossip.driver import Gossiper, Kept, Unanswered
+from ringraft.gossip.driver import Gossiper, NoResponse, SavedPeers
 from ringraft.membership.base import Member, MemberState
 from ringraft.membership.heartbeat import Leader
 from ringraft.membership.wire import parse_heartbeat
-from ringraft.reach.book import Book
-from ringraft.relay.way import Way
+from ringraft.reach.address_book import AddressBook
+from ringraft.relay.route import NodeRoute
 from ringraft.replica.events import EventRing
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.replica.replica import Replica
@@ -243,11 +243,11 @@ class FakeArchive:
 def fake_gossip(node: FakeNode) -> Gossiper:
     """The real core, whose ticks nobody turns."""
 
-    async def keep(kept: Kept) -> None: ...
+    async def keep(kept: SavedPeers) -> None: ...
 
     class Nowhere:
         async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-            raise Unanswered("nobody is asked in these tests")
+            raise NoResponse("nobody is asked in these tests")
 
     gossip = Gossiper(
         Gossip(node.settings.node.node_id, 1, random.Random(1)),
@@ -290,7 +290,7 @@ class FakeNode:
     history: Any = None
     files: Any = None
     transfers: Any = None
-    book: Book = field(default_factory=lambda: Book(time.monotonic))
+    book: AddressBook = field(default_factory=lambda: AddressBook(time.monotonic))
     gossip: Any = None
     channel: Channel = CLEAR
     url: str = ""
@@ -326,9 +326,9 @@ class FakeNode:
     def voter_addresses(self) -> dict[str, str]:
         return {node_id: node.url.removeprefix("http://") for node_id, node in self.cluster.nodes.items()}
 
-    def way_to(self, node_id: str) -> Way | None:
+    def route_to(self, node_id: str) -> NodeRoute | None:
         url = self.peer_url(node_id)
-        return Way(node_id, url) if url is not None else None
+        return NodeRoute(node_id, url) if url is not None else None
 
     async def reset_at_start(self) -> None:
         self.resets += 1

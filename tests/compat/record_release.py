@@ -21,8 +21,8 @@ from public_names import metric_names, public_names
 
 from ringraft.base.clock import SystemClock
 from ringraft.replica.offline_adds import LocalAdd, LocalAdds
-from ringraft.rescue.file import state_chunks
-from ringraft.rescue.recover import Stopped
+from ringraft.rescue.backup import state_chunks
+from ringraft.rescue.recover import StoppedNode
 from ringraft.state.encoding.codec import KINDS
 from ringraft.state.machine import StateMachine
 from ringraft.state.snapshot import FrozenState
@@ -204,7 +204,7 @@ def record(scratch):
     finally:
         cluster.close()
     asyncio.run(spool_local_add(scratch / "n1" / "spool" / "local"))
-    stopped = Stopped(scratch / "n1")
+    stopped = StoppedNode(scratch / "n1")
     stopped.close()
     backed_up = StateMachine.restore(state_chunks(scratch / "queue.backup"))
     assert kinds_in(backed_up) == sorted(KINDS), set(KINDS) - set(kinds_in(backed_up))

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ringraft.rescue.file import check, state_chunks
-from ringraft.rescue.recover import Stopped
+from ringraft.rescue.backup import check, state_chunks
+from ringraft.rescue.recover import StoppedNode
 from ringraft.state.machine import StateMachine
 from tests.compat.public_names import REQUIRED, metric_names, public_names
 from tests.integration.cluster import Cluster, eventually
@@ -80,7 +80,7 @@ def test_a_removal_or_a_new_required_argument_would_be_noticed():
 
 
 def test_the_log_and_the_backup_give_the_state_that_the_release_read(tmp_path):
-    stopped = Stopped(unpacked(tmp_path) / "n1")
+    stopped = StoppedNode(unpacked(tmp_path) / "n1")
     stopped.close()
     assert stopped.machine.digest() == EXPECTED["directory_digest"]
     assert check(tmp_path / "queue.backup").archived > 0

@@ -40,7 +40,7 @@ class Network:
         self.down.discard(node_id)
         self.nodes[node_id] = Gossip(node_id, self.incarnations[node_id], random.Random(self.rng.random()))
         self._at(self.now_s + self.rng.uniform(0, TICK_S), lambda: self._tick(node_id, self.nodes[node_id]))
-        self.nodes[node_id].say({"resources": {"cpu_percent": 0.0}}, self.now_s)
+        self.nodes[node_id].publish({"resources": {"cpu_percent": 0.0}}, self.now_s)
 
     def restart(self, node_id: str) -> None:
         """A node goes and comes back in its next incarnation."""

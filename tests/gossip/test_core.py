@@ -32,7 +32,7 @@ def core(node_id: str = "n1", *others: str, incarnation: int = 1) -> Gossip:
     """One node that knows itself and ``others``, all in incarnation 1."""
     gossip = Gossip(node_id, incarnation, random.Random(1))
     gossip.meet({node_id: incarnation, **dict.fromkeys(others, 1)}, 0.0)
-    gossip.say({"addresses": [f"{node_id}:1"]}, 0.0)
+    gossip.publish({"addresses": [f"{node_id}:1"]}, 0.0)
     return gossip
 
 
@@ -45,7 +45,7 @@ def said(node_id: str, incarnation: int, sequence: int, **content: Any) -> Messa
 def test_news_reaches_every_node_within_moments() -> None:
     network = Network(20)
     network.run(60)
-    network.nodes["n3"].say({"models": {"hex8": "v2"}}, network.now_s)
+    network.nodes["n3"].publish({"models": {"hex8": "v2"}}, network.now_s)
     took_s = network.run(30, lambda: all(c.get("models") == {"hex8": "v2"} for c in network.contents("n3").values()))
     assert took_s < 2.0
 
@@ -54,7 +54,7 @@ def test_news_reaches_every_node_within_moments() -> None:
 def test_one_change_spreads_to_200_nodes_in_seconds() -> None:
     network = Network(200, seed=0)
     network.run(5)
-    network.nodes["n7"].say({"models": {"hex8": "v2"}}, network.now_s)
+    network.nodes["n7"].publish({"models": {"hex8": "v2"}}, network.now_s)
     took_s = network.run(30, lambda: all(c.get("models") == {"hex8": "v2"} for c in network.contents("n7").values()))
     assert took_s < 5.0
 
@@ -65,7 +65,7 @@ def test_load_reaches_everybody_before_the_next_refresh() -> None:
     for number in range(600):
         if number % 10 == 0:
             for node in network.nodes.values():
-                node.say({"resources": {"cpu_percent": float(number)}}, network.now_s)
+                node.publish({"resources": {"cpu_percent": float(number)}}, network.now_s)
         network.run(1.0)
     stale = max(node.staleness_s(network.now_s) for node in network.nodes.values())
     assert stale < 2 * next(iter(network.nodes.values())).period_s
@@ -74,7 +74,7 @@ def test_load_reaches_everybody_before_the_next_refresh() -> None:
 NAMES = ("n0", "n1", "n2", "n3", "n4")
 STEPS = st.lists(
     st.one_of(
-        st.tuples(st.just("say"), st.sampled_from(NAMES), st.integers(1, 9)),
+        st.tuples(st.just("publish"), st.sampled_from(NAMES), st.integers(1, 9)),
         st.tuples(st.just("restart"), st.sampled_from(NAMES), st.just(0)),
         st.tuples(st.just("down"), st.sampled_from(NAMES), st.just(0)),
         st.tuples(st.just("cut"), st.sampled_from(NAMES), st.sampled_from(NAMES).map(lambda n: int(n[1:]))),
@@ -95,8 +95,8 @@ def test_everybody_ends_with_what_each_said_last(
     last: dict[str, dict[str, Any]] = {}  # The naive model: what each node said last in its present life.
     for verb, node_id, number in steps:
         match verb:
-            case "say":
-                network.nodes[node_id].say({"models": {"m": str(number)}}, network.now_s)
+            case "publish":
+                network.nodes[node_id].publish({"models": {"m": str(number)}}, network.now_s)
                 last[node_id] = {"models": {"m": str(number)}}
             case "restart":
                 network.restart(node_id)
@@ -197,7 +197,7 @@ def test_a_worker_does_not_use_up_the_versions_of_another_node() -> None:
 
 def test_a_higher_incarnation_of_ones_own_starts_its_sequence_anew() -> None:
     gossip = core("n1")
-    gossip.say({"addresses": ["n1:2"]}, 1.0)
+    gossip.publish({"addresses": ["n1:2"]}, 1.0)
     gossip.raise_incarnation(5, 2.0)
     assert gossip.entries()["n1"].entry.version == Version(5, 1)
 
@@ -241,7 +241,7 @@ def test_a_message_stays_within_its_limit_and_the_rest_follows() -> None:
 
 def test_what_a_node_says_of_itself_is_bounded() -> None:
     gossip = core("n1")
-    gossip.say({"addresses": ["n1:1"], "files": {f"{n:064x}": 1 for n in range(1000)}}, 1.0)
+    gossip.publish({"addresses": ["n1:1"], "files": {f"{n:064x}": 1 for n in range(1000)}}, 1.0)
     assert gossip.content("n1") == {"addresses": ["n1:1"]}
     assert content_bytes(gossip.content("n1")) <= ENTRY_BYTES_MAX
 

@@ -16,11 +16,11 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.base.clock import ManualClock
 from ringraft.gossip.core import Gossip
-from ringraft.gossip.driver import Gossiper, Kept, Unanswered
+from ringraft.gossip.driver import Gossiper, NoResponse, SavedPeers
 from ringraft.gossip.wire import parse
 from ringraft.membership.base import Member, MemberState
 from ringraft.node.gossip import PEERS_FILE, PeersFile, bootstrap_addresses
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 
 OWN = {"sender": "n2", "incarnation": 1}
@@ -57,7 +57,7 @@ async def test_what_is_said_is_kept_and_listed() -> None:
 
 async def test_peers_show_the_load_that_the_membership_lacks() -> None:
     async with one_node() as node, Asker(node) as asker:
-        node.gossip._core.say({"resources": {"cpu_percent": 42.0}}, 0.0)
+        node.gossip._core.publish({"resources": {"cpu_percent": 42.0}}, 0.0)
         _, peers, _ = await asker.get("/peers")
         assert peers[0]["resources"] == {"cpu_percent": 42.0}
 
@@ -180,7 +180,7 @@ async def test_poisoned_gossip_changes_neither_voters_nor_leader_nor_members_nor
         assert "evil" not in {row["node_id"] for row in node.gossip.peers()}
 
 
-async def keep(kept: Kept) -> None:
+async def keep(kept: SavedPeers) -> None:
     """Nothing is kept."""
 
 
@@ -200,9 +200,9 @@ async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters
 
     roles = {"n2": "voter", "w2": "worker", "w3": "worker"}
     gossip = Gossiper(
-        Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=Book(lambda: 0.0), clock=ManualClock(),
+        Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=AddressBook(lambda: 0.0), clock=ManualClock(),
         members=lambda: {node_id: member(node_id, role) for node_id, role in roles.items()},
-        voters=lambda: {"n2": "n2.example:1"}, say=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
+        voters=lambda: {"n2": "n2.example:1"}, publish=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
     )  # fmt: skip
     await gossip.step()
     await asyncio.gather(*gossip._asks)
@@ -215,14 +215,14 @@ def test_where_a_voter_is_nobody_else_says() -> None:
 
     class Nowhere:
         async def ask(self, node_id: str, address: str, raw: bytes) -> bytes:
-            raise Unanswered("nobody is asked here")
+            raise NoResponse("nobody is asked here")
 
     members = {"w1": member("w1", "worker"), "n2": member("n2", "voter"), "n3": member("n3", "voter")}
     members["w1"] = replace(members["w1"], addresses=("w1.example:1", "n3.example:1"))
-    clock, book = ManualClock(), Book(lambda: 0.0)
+    clock, book = ManualClock(), AddressBook(lambda: 0.0)
     gossip = Gossiper(
         Gossip("n1", 1, random.Random(1)), transport=Nowhere(), book=book, clock=clock, members=lambda: members,
-        voters=lambda: {"n2": "n2.example:1"}, say=dict, cluster_id=lambda: "c-test", keep=keep,
+        voters=lambda: {"n2": "n2.example:1"}, publish=dict, cluster_id=lambda: "c-test", keep=keep,
     )  # fmt: skip
     gossip.look(0.0)
     entries = [{**ENTRY, "node_id": name, "addresses": ["203.0.113.9:1"]} for name in members]

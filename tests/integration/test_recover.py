@@ -133,7 +133,7 @@ def test_a_directory_that_is_in_use_or_no_voters_is_refused(cluster: Cluster, tm
     assert "in use by another process" in in_use.stderr
     (tmp_path / "empty").mkdir()
     empty = ringraft("recover", "--data-dir", str(tmp_path / "empty"), *flags, code=1)
-    assert "no voter's data directory" in empty.stderr
+    assert "not a voter's data directory" in empty.stderr
     assert list((tmp_path / "empty").iterdir()) == []
 
 

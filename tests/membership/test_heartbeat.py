@@ -7,10 +7,10 @@ import pytest
 
 from ringraft.base.clock import ManualClock, SystemClock
 from ringraft.membership.base import MemberState
-from ringraft.membership.guest import GuestMembership
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Registered, Unreachable
+from ringraft.membership.heartbeat import Leader, Registered, Unreachable, VoterMembership
 from ringraft.membership.table import Report, Timers
 from ringraft.membership.wire import BadHeartbeat, heartbeat_body
+from ringraft.membership.worker import WorkerMembership
 from tests.node.fakes import eventually
 
 TIMERS = Timers.derive(heartbeat_s=0.01, peer_timeout_s=0.2, startup_grace_s=0.2)
@@ -47,7 +47,7 @@ def report(node_id, address, incarnation=1, roles=("voter",)):
 
 
 def voter(net, node_id, **fields):
-    membership = HeartbeatMembership(
+    membership = VoterMembership(
         own=report(node_id, VOTERS[node_id], **fields),
         cluster_id="c",
         voters=VOTERS,
@@ -66,7 +66,7 @@ def guest(net, incarnations=None, learned=None, cluster_id="c", **fields):
     async def learn(cluster_id, founding_id):
         learned.append((cluster_id, founding_id))
 
-    return GuestMembership(
+    return WorkerMembership(
         own=report("w1", "h:9", roles=("worker",), **fields),
         cluster_id=cluster_id,
         join=("h:2", "h:3"),
@@ -293,7 +293,7 @@ async def test_heartbeats_follow_the_voters():
 
 def test_a_restarted_voter_gives_the_worker_with_leases_time_to_be_heard():
     clock = ManualClock()
-    n1 = HeartbeatMembership(
+    n1 = VoterMembership(
         own=report("n1", "h:1"),
         cluster_id="c",
         voters=VOTERS,

@@ -10,7 +10,7 @@ from aiohttp.test_utils import TestServer
 from ringraft.base.clock import SystemClock
 from ringraft.membership import http
 from ringraft.membership.heartbeat import Unreachable
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 
 
 @pytest.mark.parametrize(
@@ -29,6 +29,6 @@ async def test_an_answer_without_end_or_sense_is_left(monkeypatch: pytest.Monkey
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)
     async with TestServer(app) as server, aiohttp.ClientSession() as session:
-        transport = http.HttpTransport(session, lambda: None, Book(SystemClock().monotonic_s))
+        transport = http.HttpTransport(session, lambda: None, AddressBook(SystemClock().monotonic_s))
         with pytest.raises(Unreachable, match=told):
             await transport.send(f"127.0.0.1:{server.port}", {}, timeout_s=5)

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from ringraft.base.address import by_preference, is_tailnet, unreachable_reason
+from ringraft.reach.address_book import ADDRESSES_MAX, AddressBook, bare
 from ringraft.reach.backoff import CAP_S, LEAST_S, pause_s, retry_after_s
-from ringraft.reach.book import ADDRESSES_MAX, Book, bare
 from ringraft.reach.breaker import FAILURES_MAX, OPEN_MAX_S, OPEN_S, PROBE_S, Breaker, Circuit
 from ringraft.reach.reputation import HALF_LIFE_S, NEUTRAL, Reputation, quality
 from tests.breadth import examples
@@ -33,11 +33,11 @@ def clock() -> Turned:
 
 
 @pytest.fixture
-def book(clock: Turned) -> Book:
-    return Book(clock, random.Random(1))
+def book(clock: Turned) -> AddressBook:
+    return AddressBook(clock, random.Random(1))
 
 
-def fail(book: Book, address: str, times: int = FAILURES_MAX) -> None:
+def fail(book: AddressBook, address: str, times: int = FAILURES_MAX) -> None:
     for _ in range(times):
         book.failed(address)
 
@@ -75,7 +75,7 @@ def test_a_failed_probe_doubles_the_time_up_to_its_limit() -> None:
     assert max(lengths) == OPEN_MAX_S
 
 
-def test_a_success_closes_an_open_circuit_at_once(book: Book) -> None:
+def test_a_success_closes_an_open_circuit_at_once(book: AddressBook) -> None:
     fail(book, "a:1")
     assert book.circuit("a:1") is Circuit.OPEN
     assert not book.admits("a:1")
@@ -164,13 +164,13 @@ def test_retry_after_is_read_with_care(header: str, seconds: float) -> None:
     assert retry_after_s({}, {"retry_after_s": header}) == seconds
 
 
-def test_nobody_is_left_out_and_the_silent_go_last(book: Book) -> None:
+def test_nobody_is_left_out_and_the_silent_go_last(book: AddressBook) -> None:
     fail(book, "a:1")
     assert book.order(["a:1", "b:1", "c:1"]) == ["b:1", "c:1", "a:1"]
     assert book.order(["a:1"]) == ["a:1"], "whoever has one address to ask may ask it"
 
 
-def test_the_leader_goes_first_whatever_its_name_is_worth(book: Book) -> None:
+def test_the_leader_goes_first_whatever_its_name_is_worth(book: AddressBook) -> None:
     for _ in range(10):
         book.succeeded("b:1", 0.001)
     book.failed("a:1")
@@ -180,21 +180,21 @@ def test_the_leader_goes_first_whatever_its_name_is_worth(book: Book) -> None:
     assert book.order(["a:1", "b:1"], first="a:1") == ["b:1", "a:1"], "it is asked still, when the others do not answer"
 
 
-def test_one_caller_has_the_probe_of_a_half_open_circuit(book: Book, clock: Turned) -> None:
+def test_one_caller_has_the_probe_of_a_half_open_circuit(book: AddressBook, clock: Turned) -> None:
     fail(book, "a:1")
     clock.now_s += OPEN_S
     assert book.order(["a:1", "b:1"], first="a:1")[0] == "a:1"
     assert book.order(["a:1", "b:1"], first="a:1")[0] == "b:1", "the others do not wait behind a probe"
 
 
-def test_what_answers_is_asked_before_what_does_not_or_is_unknown(book: Book) -> None:
+def test_what_answers_is_asked_before_what_does_not_or_is_unknown(book: AddressBook) -> None:
     book.failed("a:1")
     book.succeeded("c:1")
     assert book.order(["a:1", "b:1", "c:1"]) == ["c:1", "b:1", "a:1"]
     assert book.order(["x:1", "y:1"]) == ["x:1", "y:1"], "equals keep the order given"
 
 
-def test_the_address_of_a_node_that_works_is_remembered(book: Book) -> None:
+def test_the_address_of_a_node_that_works_is_remembered(book: AddressBook) -> None:
     book.learn("n1", ["10.0.0.1:8770", "192.0.2.1:8770"])
     assert book.best("192.0.2.1:8770") == "10.0.0.1:8770"
     book.failed("10.0.0.1:8770")
@@ -209,7 +209,7 @@ def test_the_address_of_a_node_that_works_is_remembered(book: Book) -> None:
     assert book.best("10.0.0.1:8770") == "10.0.0.1:8770"
 
 
-def test_nobody_takes_over_a_node_by_naming_its_address(book: Book) -> None:
+def test_nobody_takes_over_a_node_by_naming_its_address(book: AddressBook) -> None:
     book.learn("n1", ["10.0.0.1:8770"])
     book.learn("evil", ["203.0.113.9:1", "10.0.0.1:8770"])
     assert book.best("10.0.0.1:8770") == "10.0.0.1:8770"
@@ -219,7 +219,7 @@ def test_nobody_takes_over_a_node_by_naming_its_address(book: Book) -> None:
 
 def test_a_tailnet_address_is_preferred_when_both_sides_have_one(clock: Turned) -> None:
     addresses = ["192.0.2.1:8770", "100.100.1.2:8770", "[fd7a:115c:a1e0::5]:8770"]
-    outside, inside = Book(clock), Book(clock, has_tailnet=True)
+    outside, inside = AddressBook(clock), AddressBook(clock, has_tailnet=True)
     outside.learn("n1", addresses)
     inside.learn("n1", addresses)
     assert outside.addresses_of("n1")[0] == "192.0.2.1:8770"
@@ -270,8 +270,8 @@ def test_an_address_that_others_may_use_is_taken(address: str) -> None:
     assert unreachable_reason(address) is None
 
 
-def test_the_book_is_bounded(book: Book, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringraft.reach.book.ADDRESSES_MAX", 3)
+def test_the_book_is_bounded(book: AddressBook, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringraft.reach.address_book.ADDRESSES_MAX", 3)
     assert ADDRESSES_MAX > 3
     fail(book, "a:1")
     for number in range(5):

@@ -60,13 +60,13 @@ def test_a_request_and_its_answer() -> None:
     pair.asks.end(one)
     assert pair.carry() == ">1:open >1:data4 >1:end"
     assert pair.answers.head(one) == ASKED
-    assert (pair.answers.take(one), pair.answers.is_heard_out(one)) == (b"body", True)
+    assert (pair.answers.take(one), pair.answers.is_peer_done(one)) == (b"body", True)
     pair.answers.answer(one, ANSWERED)
     pair.answers.put(one, b"fine")
     pair.answers.end(one)
     pair.answers.forget(one)
     assert pair.carry() == "<1:head <1:data4 <1:end"
-    assert (pair.asks.head(one), pair.asks.take(one), pair.asks.is_heard_out(one)) == (ANSWERED, b"fine", True)
+    assert (pair.asks.head(one), pair.asks.take(one), pair.asks.is_peer_done(one)) == (ANSWERED, b"fine", True)
     pair.asks.forget(one)
     assert (len(pair.asks), len(pair.answers), pair.carry()) == (0, 0, "")
 
@@ -123,7 +123,7 @@ def test_who_gives_up_is_heard_of_by_the_other() -> None:
     pair.carry()
     pair.asks.forget(one)
     assert pair.carry() == ">1:reset"
-    with pytest.raises(Reset, match="nobody waits"):
+    with pytest.raises(Reset, match="was cancelled"):
         pair.answers.take(one)
     pair.answers.forget(one)
     assert len(pair.answers) == 0
@@ -144,7 +144,7 @@ def test_an_answer_before_the_end_of_the_request_ends_it() -> None:
     pair.answers.answer(one, ANSWERED)
     pair.answers.end(one)
     pair.carry()
-    assert pair.asks.is_heard_out(one)
+    assert pair.asks.is_peer_done(one)
     pair.asks.forget(one)
     assert pair.carry() == ">1:reset"
     pair.answers.forget(one)
@@ -165,7 +165,7 @@ def test_no_more_streams_than_may_be() -> None:
     strange.asks.open(ASKED)
     second = strange.asks.open(ASKED)
     strange.carry()
-    with pytest.raises(Reset, match="1 requests are under way"):
+    with pytest.raises(Reset, match="1 requests are in flight"):
         strange.asks.head(second)
 
 
@@ -268,7 +268,7 @@ def test_whatever_the_order_every_body_arrives_whole_and_nothing_stays(seed: int
                     pair.asks.receive(parse(frame.raw()))
             case 3:
                 got[number] += pair.asks.take(number) or b""
-                if pair.asks.is_heard_out(number):
+                if pair.asks.is_peer_done(number):
                     pair.asks.forget(number)
                     assert got[number] == wanted.pop(number)
         while (frame := pair.asks.next_frame()) is not None:

@@ -126,8 +126,8 @@ class Home:
 
     async def refused(self) -> int:
         """Packets that the router's wall dropped."""
-        told = await self.hosts["router"].call("nft", "list", "counter", "ip", "wall", "refused")
-        return int(told.partition("packets ")[2].split()[0])
+        on_change = await self.hosts["router"].call("nft", "list", "counter", "ip", "wall", "refused")
+        return int(on_change.partition("packets ")[2].split()[0])
 
 
 class Client:

@@ -17,13 +17,13 @@ from ringraft.api.server.relay import RELAY
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Credentials, Principal, Role
 from ringraft.membership.base import Member, MemberState
-from ringraft.reach.book import Book
-from ringraft.relay.answering import Answering
-from ringraft.relay.dial import Dial, NotDialled
-from ringraft.relay.holder import Holder, Refused
+from ringraft.reach.address_book import AddressBook
+from ringraft.relay.address_guard import AddressGuard, AddressRefused
+from ringraft.relay.headers import pattern_fits, segments
 from ringraft.relay.link import Link, Serve, Stream
-from ringraft.relay.outgoing import Door, Outgoing, Via
-from ringraft.relay.passing import pattern_fits, segments
+from ringraft.relay.registry import Refused, TunnelRegistry
+from ringraft.relay.responder import Responder
+from ringraft.relay.tunnel import RelayVoter, Tunnel, Via
 from tests.api.fake_node import SECRET, Asker, FakeCluster, FakeNode, until
 
 READER = Principal("r", Role.READER)
@@ -48,7 +48,7 @@ def worker(node_id: str, address: str, relay: str = "") -> Member:
 @asynccontextmanager
 async def pair(
     serve: Serve | None = None, **overrides: Any
-) -> AsyncIterator[tuple[FakeNode, FakeNode, FakeNode, Outgoing]]:
+) -> AsyncIterator[tuple[FakeNode, FakeNode, FakeNode, Tunnel]]:
     """Voters n1 and n2, and w1, whose connection n1 holds; ``serve`` answers over it instead of w1."""
     cluster = FakeCluster()
     credentials = Credentials(SECRET, TOKENS)
@@ -58,7 +58,7 @@ async def pair(
     cluster.lead("n1")
     for node, holder in ((n1, "n1"), (n2, "n1")):
         node.membership = Members(node, worker("w1", "203.0.113.7:1", relay=holder))
-    outgoing = dialler(w1, lambda: [Door("n1", n1.url.removeprefix("http://"))], serve)
+    outgoing = dialler(w1, lambda: [RelayVoter("n1", n1.url.removeprefix("http://"))], serve)
     running = asyncio.create_task(outgoing.run())
     try:
         await until(lambda: len(n1.app[RELAY].holder) == 1)
@@ -69,23 +69,23 @@ async def pair(
         await cluster.close()
 
 
-def dialler(node: FakeNode, doors: Callable[[], list[Door]], serve: Serve | None = None) -> Outgoing:
-    answering = Answering(
+def dialler(node: FakeNode, voters: Callable[[], list[RelayVoter]], serve: Serve | None = None) -> Tunnel:
+    answering = Responder(
         node.client,
         own_url=node.url,
-        vouch=lambda head, body: {SIGNATURE_HEADER: head["headers"][SIGNATURE_HEADER]},
+        sign_caller=lambda head, body: {SIGNATURE_HEADER: head["headers"][SIGNATURE_HEADER]},
         body_bytes_max=8 * 1024 * 1024,
         idle_s=5.0,
         request_s=20.0,
     )
-    return Outgoing(
+    return Tunnel(
         node.client,
-        doors=doors,
+        voters=voters,
         query=lambda: {"node_id": "w1", "incarnation": "1", "always": "true"},
-        credential=lambda door, target: {"Authorization": f"Bearer {SECRET}"},
+        credential=lambda voter, target: {"Authorization": f"Bearer {SECRET}"},
         serve=serve or answering.serve,
-        told=lambda holder: None,
-        book=Book(lambda: 0.0),
+        on_change=lambda holder: None,
+        book=AddressBook(lambda: 0.0),
         rng=random.Random(1),
         streams_max=4,
         ping_s=5.0,
@@ -273,7 +273,7 @@ async def test_a_newer_life_of_a_node_takes_the_place_of_the_older() -> None:
         async def close(self, *, code: int = 1000, message: bytes = b"") -> None:
             self.closed.set()
 
-    holder = Holder(connections_max=1)
+    holder = TunnelRegistry(connections_max=1)
     links = [Link(Quiet(), streams_max=4) for _ in range(2)]
     first = asyncio.create_task(holder.hold("w1", 1, links[0]))
     await until(lambda: holder.link("w1") is links[0])
@@ -290,20 +290,20 @@ async def test_a_newer_life_of_a_node_takes_the_place_of_the_older() -> None:
 
 
 async def test_the_voter_that_leads_is_asked_last_and_a_silent_one_after_it() -> None:
-    book = Book(lambda: 0.0)
-    doors = [Door("n1", "a:1", leads=True), Door("n2", "b:1"), Door("n3", "c:1")]
+    book = AddressBook(lambda: 0.0)
+    voters = [RelayVoter("n1", "a:1", leads=True), RelayVoter("n2", "b:1"), RelayVoter("n3", "c:1")]
     async with aiohttp.ClientSession() as session:
-        outgoing = Outgoing(
-            session, doors=lambda: doors, query=dict, credential=lambda door, target: {}, serve=_never,
-            told=lambda holder: None, book=book, rng=random.Random(1), streams_max=1, ping_s=1, look_s=1,
+        outgoing = Tunnel(
+            session, voters=lambda: voters, query=dict, credential=lambda voter, target: {}, serve=_never,
+            on_change=lambda holder: None, book=book, rng=random.Random(1), streams_max=1, ping_s=1, look_s=1,
         )  # fmt: skip
-        assert {door.node_id for _ in range(50) if (door := outgoing.choose(doors))} == {"n2", "n3"}
+        assert {voter.node_id for _ in range(50) if (voter := outgoing.choose(voters))} == {"n2", "n3"}
         for _ in range(3):
             book.failed("b:1")
-        assert {door.node_id for _ in range(50) if (door := outgoing.choose(doors))} == {"n3"}
+        assert {voter.node_id for _ in range(50) if (voter := outgoing.choose(voters))} == {"n3"}
         for _ in range(3):
             book.failed("c:1")
-        assert {door.node_id for _ in range(50) if (door := outgoing.choose(doors))} == {"n1"}
+        assert {voter.node_id for _ in range(50) if (voter := outgoing.choose(voters))} == {"n1"}
         assert outgoing.choose([]) is None
 
 
@@ -313,11 +313,12 @@ async def _never(stream: Stream) -> None:
 
 async def test_pauses_grow_while_nobody_answers_and_are_drawn_at_random() -> None:
     async with aiohttp.ClientSession() as session:
-        outgoing = Outgoing(
-            session, doors=list, query=dict, credential=lambda door, target: {}, serve=_never,
-            told=lambda holder: None, book=Book(lambda: 0.0), rng=random.Random(1), streams_max=1, ping_s=1, look_s=1,
+        outgoing = Tunnel(
+            session, voters=list, query=dict, credential=lambda voter, target: {}, serve=_never,
+            on_change=lambda holder: None, book=AddressBook(lambda: 0.0), rng=random.Random(1), streams_max=1, ping_s=1,
+        look_s=1,
         )  # fmt: skip
-        pauses = [await outgoing.once(Door("n1", "127.0.0.1:1")) for _ in range(30)]
+        pauses = [await outgoing.once(RelayVoter("n1", "127.0.0.1:1")) for _ in range(30)]
         assert max(pauses[:2]) <= 0.2 and 1.0 < max(pauses) <= 2.0
         assert len(set(pauses)) > 25
         assert outgoing.status()["last_fault"].startswith("n1 at 127.0.0.1:1")
@@ -328,7 +329,7 @@ async def test_a_node_that_a_voter_reaches_keeps_no_connection() -> None:
         n1.membership.others["w1"] = worker("w1", w1.url.removeprefix("http://"))
         outgoing = dialler(w1, list)
         outgoing._query = lambda: {"node_id": "w1", "incarnation": "1"}
-        pause_s = await outgoing.once(Door("n1", n1.url.removeprefix("http://")))
+        pause_s = await outgoing.once(RelayVoter("n1", n1.url.removeprefix("http://")))
         assert 30 <= pause_s <= 90
         assert outgoing.status()["reachable_via"] == Via.DIRECT
 
@@ -345,17 +346,17 @@ async def test_a_node_that_a_voter_reaches_keeps_no_connection() -> None:
     ],
 )  # fmt: skip
 async def test_a_voter_with_a_public_address_connects_to_no_hidden_ones(address: str) -> None:
-    with pytest.raises(NotDialled):
-        await Dial(["8.8.8.8:8770"], ()).checked(address)
+    with pytest.raises(AddressRefused):
+        await AddressGuard(["8.8.8.8:8770"], ()).checked(address)
 
 
 async def test_which_addresses_are_connected_to() -> None:
-    assert await Dial(["8.8.8.8:1"], ()).checked("9.9.9.9:8770") == "9.9.9.9:8770"
-    assert await Dial(["8.8.8.8:1"], ["10.0.0.0/8"]).checked("10.0.0.7:1") == "10.0.0.7:1"
-    assert await Dial(["10.0.0.1:1"], ()).checked("192.168.0.7:1") == "192.168.0.7:1"
-    assert await Dial(["127.0.0.1:1"], ()).checked("localhost:1") in ("127.0.0.1:1", "[::1]:1")
-    with pytest.raises(NotDialled, match="this machine itself"):
-        await Dial(["10.0.0.1:1"], ()).checked("127.0.0.1:1")
+    assert await AddressGuard(["8.8.8.8:1"], ()).checked("9.9.9.9:8770") == "9.9.9.9:8770"
+    assert await AddressGuard(["8.8.8.8:1"], ["10.0.0.0/8"]).checked("10.0.0.7:1") == "10.0.0.7:1"
+    assert await AddressGuard(["10.0.0.1:1"], ()).checked("192.168.0.7:1") == "192.168.0.7:1"
+    assert await AddressGuard(["127.0.0.1:1"], ()).checked("localhost:1") in ("127.0.0.1:1", "[::1]:1")
+    with pytest.raises(AddressRefused, match="this machine itself"):
+        await AddressGuard(["10.0.0.1:1"], ()).checked("127.0.0.1:1")
 
 
 async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:

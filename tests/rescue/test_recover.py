@@ -12,15 +12,15 @@ from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.snapshot_store import SnapshotStore
 from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status
-from ringraft.rescue.founding import RescueRefused
-from ringraft.rescue.recover import Found, Stopped
+from ringraft.rescue.generation import RescueRefused
+from ringraft.rescue.recover import DirectoryContent, StoppedNode
 from ringraft.state.commands import founding_id
 from ringraft.state.machine import StateMachine
 from tests.rescue.deaths import dying_after
 
 
-def found_in(data_dir: Path) -> Found:
-    stopped = Stopped(data_dir)
+def found_in(data_dir: Path) -> DirectoryContent:
+    stopped = StoppedNode(data_dir)
     stopped.close()
     return stopped.found
 
@@ -34,7 +34,7 @@ def test_it_says_what_is_there_and_what_is_uncertain(data_dir: Path) -> None:
 
 
 def test_everything_on_the_disk_is_kept_and_the_node_is_alone(data_dir: Path) -> None:
-    stopped = Stopped(data_dir)
+    stopped = StoppedNode(data_dir)
     found_before = stopped.found
     done = stopped.recover(address="10.0.0.1:1", learners={"n2": "10.0.0.2:1"}, gap=1000)
     stopped.close()
@@ -59,7 +59,7 @@ def test_everything_on_the_disk_is_kept_and_the_node_is_alone(data_dir: Path) ->
 @pytest.mark.parametrize("deaths_at", range(1, 6))
 def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_at: int) -> None:
     before = {path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
-    stopped = Stopped(data_dir)
+    stopped = StoppedNode(data_dir)
     with dying_after(deaths_at):
         stopped.recover(address="10.0.0.1:1", learners={}, gap=1000)
     stopped.close()
@@ -68,7 +68,7 @@ def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_a
         directory.identify(node_id="n1", cluster_id=None)
     directory.close()
     with pytest.raises(RescueRefused, match="cut short"):
-        Stopped(data_dir)
+        StoppedNode(data_dir)
     (kept,) = data_dir.parent.glob("n1.before-recover-*")
     left = {path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     aside = {path.relative_to(kept): path.read_bytes() for path in kept.rglob("*") if path.is_file()}
@@ -77,7 +77,7 @@ def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_a
 
 def test_a_disk_that_is_full_changes_nothing(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     before = {path: path.read_bytes() for path in data_dir.parent.rglob("*") if path.is_file()}
-    stopped = Stopped(data_dir)
+    stopped = StoppedNode(data_dir)
 
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")

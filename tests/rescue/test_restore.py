@@ -11,8 +11,8 @@ import pytest
 from ringraft.consensus.opening import LOG_DIRECTORY, SNAPSHOT_DIRECTORY
 from ringraft.consensus.storage.snapshot_store import SnapshotStore
 from ringraft.consensus.storage.wal import WriteAheadLog
-from ringraft.rescue.file import FORMAT_VERSION, BackupDamaged, Head, Writer
-from ringraft.rescue.founding import INDEX_MAX, RescueRefused, refound
+from ringraft.rescue.backup import FORMAT_VERSION, BackupDamaged, Head, Writer
+from ringraft.rescue.generation import INDEX_MAX, RescueRefused, start_generation
 from ringraft.rescue.restore import Restored, restore
 from ringraft.state import invariants
 from ringraft.state.commands import Add, Begin, Claim, Complete, RegisterNode
@@ -148,4 +148,4 @@ def test_what_cannot_be_is_refused_in_words(tmp_path: Path) -> None:
         restored(path, tmp_path / "n1", gap=INDEX_MAX)
     machine = worked()
     with pytest.raises(RescueRefused, match="at least one voter"):
-        refound(machine, gap=1, voters=[VoterRecord("n1", "a:1")], formation_id="f")
+        start_generation(machine, gap=1, voters=[VoterRecord("n1", "a:1")], formation_id="f")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ringraft.tls.authority import Authority, Signed, make_authority, write
+from ringraft.tls.authority import Authority, KeyPair, make_authority, write
 
 
 class Vault:
@@ -23,7 +23,7 @@ class Vault:
         write(self.ca_file, self.made.certificate + keep, is_secret=False)
         return self.made.certificate
 
-    def issue(self, node_id: str, *, is_voter: bool = True, days: float = 1.0, as_file: str = "") -> Signed:
+    def issue(self, node_id: str, *, is_voter: bool = True, days: float = 1.0, as_file: str = "") -> KeyPair:
         """Put a new certificate and key in place."""
         made = self.authority.issue(node_id, (), is_voter=is_voter, days=days)
         certificate, key = self.paths(as_file or node_id)

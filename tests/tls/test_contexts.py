@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringraft.tls.contexts import FLIGHTS_MAX, Contexts, Files, TlsFault
-from ringraft.tls.names import Party, party, server_name
+from ringraft.tls.names import PeerIdentity, party, server_name
 from tests.tls.kit import Vault
 
 
@@ -41,8 +41,8 @@ def test_both_sides_learn_who_the_other_is_and_what_it_may(vault: Vault) -> None
     voter = Contexts(files(vault))
     worker = Contexts(Files(*vault.paths("w"), vault.ca_file, "W.1_a-b", False, ()))
     theirs, ours = shown(voter.server, worker.client, server_name("N1"))
-    assert party(theirs) == Party("n1", is_voter=True)
-    assert party(ours) == Party("W.1_a-b", is_voter=False)
+    assert party(theirs) == PeerIdentity("n1", is_voter=True)
+    assert party(ours) == PeerIdentity("W.1_a-b", is_voter=False)
     assert party(None) is None
 
 
@@ -79,7 +79,7 @@ def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vau
     other = Vault(tmp_path / "other")
     with pytest.raises(TlsFault, match="unable to get local issuer certificate"):
         Contexts(Files(*vault.paths("n1"), other.ca_file, "n1", True, ()))
-    with pytest.raises(TlsFault, match="the key that belongs to it"):
+    with pytest.raises(TlsFault, match="not a certificate and its key"):
         Contexts(Files(vault.paths("n1")[0], vault.paths("n2")[1], vault.ca_file, "n1", True, ()))
     with pytest.raises(TlsFault, match=r"ca_file .*: No such file"):
         Contexts(Files(*vault.paths("n1"), tmp_path / "nothing", "n1", True, ()))

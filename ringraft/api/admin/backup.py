@@ -19,7 +19,7 @@ from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import Boolean, Choice, Field
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.rescue.file import FORMAT_VERSION, Head, Writer
+from ringraft.rescue.backup import FORMAT_VERSION, Head, Writer
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from ringraft.state.commands import Add
 from ringraft.state.encoding.versions import TAGS
 from ringraft.state.model import Command
 from ringraft.state.view import rfc3339
-from ringraft.tls.channel import NoVoter
+from ringraft.tls.channel import NotAVoter
 
 log = logging.getLogger(__name__)
 
@@ -85,7 +85,7 @@ async def connect(call: Call) -> web.StreamResponse:
         raise Problem("not_found", "this node keeps no log")
     try:
         response: web.StreamResponse = await call.node.consensus.accept_peer(call.request)
-    except NoVoter as fault:
+    except NotAVoter as fault:
         # Abort without a response. None of the peer's Raft messages were read.
         log.warning(
             "rejected a Raft connection from a non-voter action=peer_refused from=%s: %s", call.request.remote, fault

@@ -19,10 +19,10 @@ from ringraft.api.server.stream_proxy import StreamProxy, ask_node
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Boolean, Field, Integer, String
-from ringraft.relay.answering import METHODS
-from ringraft.relay.holder import Refused
+from ringraft.relay.headers import REQUEST_HEADERS, only
 from ringraft.relay.link import Link
-from ringraft.relay.passing import REQUEST_HEADERS, only
+from ringraft.relay.registry import Refused
+from ringraft.relay.responder import METHODS
 from ringraft.relay.wire import FRAME_BYTES_MAX
 
 CONNECT_PATH: Final = "/relay/connect"

@@ -15,9 +15,9 @@ from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader
-from ringraft.reach.book import Book
-from ringraft.relay.outgoing import Outgoing
-from ringraft.relay.way import Way
+from ringraft.reach.address_book import AddressBook
+from ringraft.relay.route import NodeRoute
+from ringraft.relay.tunnel import Tunnel
 from ringraft.replica.offline_adds import LocalAdds
 from ringraft.settings.tree import Settings
 from ringraft.state.commands import founding_id
@@ -88,7 +88,7 @@ class ServedNode(Protocol):
     def gossip(self) -> Gossiper: ...
 
     @property
-    def book(self) -> Book:
+    def book(self) -> AddressBook:
         """Records which addresses of other nodes respond."""
         ...
 
@@ -161,7 +161,7 @@ class ServedNode(Protocol):
     def last_elections(self) -> list[dict[str, Any]]: ...
 
     @property
-    def outgoing(self) -> Outgoing | None:
+    def outgoing(self) -> Tunnel | None:
         """The outbound relay connection through which others reach this node; None on a node with a log."""
         ...
 
@@ -169,7 +169,7 @@ class ServedNode(Protocol):
         """The ``host:port`` of each node with a log."""
         ...
 
-    def way_to(self, node_id: str) -> Way | None:
+    def route_to(self, node_id: str) -> NodeRoute | None:
         """How to reach a node, through a relay if necessary; None if unknown."""
         ...
 

@@ -19,7 +19,7 @@ from ringraft.api.server.read_your_writes import MIN_INDEX_HEADER
 from ringraft.api.server.route import JSON_TYPE, Call, Reply
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import PROBLEM_TYPE
-from ringraft.reach.book import bare
+from ringraft.reach.address_book import bare
 from ringraft.telemetry.trace import passed_on
 
 log = logging.getLogger(__name__)

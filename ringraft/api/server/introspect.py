@@ -13,7 +13,7 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem
 from ringraft.base.credentials import CREDENTIAL_CHARS_MAX
 from ringraft.client.tokens import digest_of
-from ringraft.reach.book import bare
+from ringraft.reach.address_book import bare
 
 log = logging.getLogger(__name__)
 

@@ -13,10 +13,10 @@ from ringraft.api.server.route import Route
 from ringraft.api.server.service import Service
 from ringraft.auth.problems import Problem
 from ringraft.membership.base import Member, MemberState
-from ringraft.reach.book import bare
-from ringraft.relay.dial import Dial, NotDialled
-from ringraft.relay.holder import Holder
-from ringraft.relay.passing import pattern_fits, segments
+from ringraft.reach.address_book import bare
+from ringraft.relay.address_guard import AddressGuard, AddressRefused
+from ringraft.relay.headers import pattern_fits, segments
+from ringraft.relay.registry import TunnelRegistry
 
 PREFIX: Final = "/relay/to/"
 
@@ -32,9 +32,9 @@ class Relay:
         self._service = service
         self._routes = [route for route in table if not route.is_proxy]
         self.config = settings.relay
-        self.holder = Holder(connections_max=settings.relay.connections_max)
+        self.holder = TunnelRegistry(connections_max=settings.relay.connections_max)
         own = [settings.node.advertise or settings.node.bind, *settings.node.advertise_also]
-        self._dial = Dial(own, settings.relay.networks)
+        self._dial = AddressGuard(own, settings.relay.networks)
 
     def route(self, method: str, path: str) -> Route:
         """The route that a relayed request addresses. Raises Problem if it cannot be relayed."""
@@ -66,7 +66,7 @@ class Relay:
                 ):
                     if answer.headers.get("X-Ringraft-Node") == member.node_id:
                         return True
-            except (aiohttp.ClientError, OSError, TimeoutError, NotDialled):
+            except (aiohttp.ClientError, OSError, TimeoutError, AddressRefused):
                 continue
         return False
 
@@ -94,7 +94,7 @@ class Relay:
         url = service.node.peer_url(node_id)
         try:
             return node_id, await self._dial.checked(bare(url) if url else member.addresses[0]), ""
-        except NotDialled as fault:
+        except AddressRefused as fault:
             raise Problem("forbidden", f"this node does not connect to {node_id}: {fault}") from None
 
 

@@ -17,11 +17,11 @@ from ringraft.api.server.relay import RELAY
 from ringraft.api.server.route import Call
 from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.problems import Problem
-from ringraft.reach.book import bare
-from ringraft.relay.answering import ask
-from ringraft.relay.link import Link, Slow
+from ringraft.reach.address_book import bare
+from ringraft.relay.headers import ANSWER_HEADERS, REQUEST_HEADERS, only
+from ringraft.relay.link import Link, StreamTimeout
 from ringraft.relay.mux import Full, Reset
-from ringraft.relay.passing import ANSWER_HEADERS, REQUEST_HEADERS, only
+from ringraft.relay.responder import ask
 from ringraft.relay.wire import CHUNK_BYTES, Head
 from ringraft.telemetry.trace import passed_on
 
@@ -108,7 +108,7 @@ async def _via_link(
         raise Problem("unreachable", f"{node_id} cannot be reached: {fault}") from None
     try:
         await ask(stream, body, idle_s=idle_s, send=proxy.begin, take=proxy.take)
-    except (Reset, Slow) as fault:
+    except (Reset, StreamTimeout) as fault:
         raise proxy.broken(f"{node_id}: {fault}") from None
     return await proxy.end()
 

@@ -29,7 +29,7 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER
 from ringraft.auth.principals import ADMIN, Principal
 from ringraft.auth.problems import Problem, document, mark_unknown, of_rejected, with_unknown_outcome
 from ringraft.consensus.base import Indeterminate, NotLeader, Unavailable
-from ringraft.reach.book import bare
+from ringraft.reach.address_book import bare
 from ringraft.replica.replica import WaitersFull, may_wait
 from ringraft.state.model import Command, Done, Outcome, Rejected
 from ringraft.telemetry import trace

@@ -18,8 +18,8 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import byte_progress, echo_err, plural, print_json, with_output_options
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
-from ringraft.rescue.file import BackupDamaged, Whole, check
-from ringraft.rescue.founding import DIRECTORY_FAULTS, INDEX_GAP, RescueRefused
+from ringraft.rescue.backup import BackupDamaged, VerifiedBackup, check
+from ringraft.rescue.generation import DIRECTORY_FAULTS, INDEX_GAP, RescueRefused
 from ringraft.rescue.restore import machine_of
 from ringraft.rescue.restore import restore as write_directory
 from ringraft.settings.convert import Fault, convert
@@ -88,7 +88,7 @@ async def create(target: Target, file: Path, force: bool, stale: bool, no_archiv
         echo_err(f"{file}: {plural(whole.head.items, 'item')} at index {whole.head.index}, verified")
 
 
-async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Whole:
+async def _fetch(target: Target, file: Path, params: dict[str, str]) -> VerifiedBackup:
     unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
     descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
@@ -187,7 +187,7 @@ def restore(
     echo_err(f"next: ringraft-voter {arguments}")
 
 
-def _view(file: Path, whole: Whole) -> dict[str, Any]:
+def _view(file: Path, whole: VerifiedBackup) -> dict[str, Any]:
     head = whole.head
     return {
         "file": str(file),

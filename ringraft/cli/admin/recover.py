@@ -12,8 +12,8 @@ from ringraft.cli.admin.backup import GAP, sentences, voters_of
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, print_json, with_output_options
 from ringraft.cli.support.tables import print_table
-from ringraft.rescue.emptying import empty_log, find_damage
-from ringraft.rescue.recover import Found, Stopped
+from ringraft.rescue.empty_log import empty_log, find_damage
+from ringraft.rescue.recover import DirectoryContent, StoppedNode
 
 
 @click.command()
@@ -33,7 +33,7 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
     address = voters_of("--bind", f"x={bind}")["x"]
     others = voters_of("--learners", learners) if learners else {}
     with sentences():
-        stopped = Stopped(data_dir.absolute())
+        stopped = StoppedNode(data_dir.absolute())
         try:
             found = stopped.found
             if confirm is None:
@@ -59,7 +59,7 @@ def recover(data_dir: Path, bind: str, learners: str | None, confirm: str | None
     return ExitCode.OK
 
 
-def _show(found: Found, as_json: bool) -> None:
+def _show(found: DirectoryContent, as_json: bool) -> None:
     if as_json:
         print_json(_view(found))
         return
@@ -78,7 +78,7 @@ def _show(found: Found, as_json: bool) -> None:
     echo_err(f"Nothing was changed. To do it: the same command with --confirm {found.cluster_id}")
 
 
-def _view(found: Found) -> dict[str, Any]:
+def _view(found: DirectoryContent) -> dict[str, Any]:
     newest = datetime.fromtimestamp(found.newest_wall_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return {
         "data_dir": str(found.data_dir),

@@ -18,8 +18,8 @@ from ringraft.tls.authority import (
     HERE,
     NODE_DAYS,
     Authority,
-    NoAuthority,
-    Signed,
+    InvalidAuthority,
+    KeyPair,
     check_host,
     describe,
     make_authority,
@@ -116,13 +116,13 @@ def show(files: tuple[Path, ...], as_json: bool) -> int:
 def read_authority(directory: Path) -> Authority:
     """The authority in ``directory``. Raises CommandFailed."""
     try:
-        found = Signed((directory / CA_FILE).read_bytes(), (directory / CA_KEY_FILE).read_bytes())
+        found = KeyPair((directory / CA_FILE).read_bytes(), (directory / CA_KEY_FILE).read_bytes())
         return Authority(found)
     except FileNotFoundError as fault:
         raise CommandFailed(
             ExitCode.USAGE, f"{fault.filename} is not there; make an authority with: ringraft tls ca"
         ) from None
-    except (OSError, NoAuthority) as fault:
+    except (OSError, InvalidAuthority) as fault:
         raise CommandFailed(ExitCode.USAGE, f"the authority in {directory} cannot be used: {fault}") from None
 
 

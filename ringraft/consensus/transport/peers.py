@@ -36,7 +36,7 @@ from ringraft.consensus.transport.handshake import (
     receive_fields,
 )
 from ringraft.consensus.transport.outgoing import Addresses, NoAddresses, Outgoing
-from ringraft.tls.channel import CLEAR, Channel, NoVoter
+from ringraft.tls.channel import CLEAR, Channel, NotAVoter
 
 logger = logging.getLogger(__name__)
 
@@ -234,7 +234,7 @@ class PeerLinks:
             try:
                 await self._dial(link)
                 pause_s = REDIAL_FIRST_S
-            except (HandshakeError, NoVoter, aiohttp.ClientConnectorCertificateError) as error:
+            except (HandshakeError, NotAVoter, aiohttp.ClientConnectorCertificateError) as error:
                 if str(error) != link.refused:
                     link.refused = str(error)
                     logger.warning(
@@ -306,7 +306,7 @@ class PeerLinks:
     # Accepting
 
     async def accept_peer(self, request: web.Request) -> web.StreamResponse:
-        """Serve a peer's incoming connection until it closes. Raises NoVoter."""
+        """Serve a peer's incoming connection until it closes. Raises NotAVoter."""
         certified = self._channel.voter(request.get_extra_info("peercert"))
         socket = web.WebSocketResponse(compress=False, heartbeat=PING_S, max_msg_size=FRAME_BYTES_MAX)
         try:

@@ -26,7 +26,7 @@ from ringraft.consensus.transport import peers as transport
 from ringraft.consensus.transport.handshake import SUPPORTED_VERSIONS, HandshakeLimiter, VersionRange
 from ringraft.consensus.transport.peers import HandshakeError, PeerLinks
 from ringraft.consensus.voters import LocalNode
-from ringraft.reach.book import Book
+from ringraft.reach.address_book import AddressBook
 from ringraft.state.model import Done
 from tests.consensus.raft_kit import Notes, note
 from tests.node.processes import free_ports
@@ -97,7 +97,7 @@ def links(
     also: tuple[str, ...] = (),
     cluster: str = "c",
     versions: VersionRange = SUPPORTED_VERSIONS,
-    book: Book | None = None,
+    book: AddressBook | None = None,
 ) -> Served:
     addresses = {f"n{number}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
     own = int(name[1:]) - 1
@@ -412,8 +412,8 @@ async def test_a_peer_is_dialled_where_it_says_it_is() -> None:
     await two.stop()
 
 
-def book_of(**known: list[int]) -> Book:
-    book = Book(time.monotonic)
+def book_of(**known: list[int]) -> AddressBook:
+    book = AddressBook(time.monotonic)
     for peer, ports in known.items():
         book.learn(peer, [f"127.0.0.1:{port}" for port in ports])
     return book

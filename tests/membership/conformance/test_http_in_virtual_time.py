@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.config import load_settings
 from ringraft.membership.base import MemberState
-from ringraft.membership.heartbeat import HeartbeatMembership, Leader, Unreachable
+from ringraft.membership.heartbeat import Leader, Unreachable, VoterMembership
 from ringraft.membership.table import Report, Timers
 from tests.consensus.raft_kit import LoopClock, run
 
@@ -21,7 +21,7 @@ class Line:
     to another in ``closed`` nobody can connect."""
 
     def __init__(self, *, way_s: float = 0.001, jitter_s: float = 0.0, loss: float = 0.0) -> None:
-        self.nodes: dict[str, HeartbeatMembership] = {}
+        self.nodes: dict[str, VoterMembership] = {}
         self.stopped: set[str] = set()
         self.closed: set[tuple[str, str]] = set()
         self.lost = 0
@@ -40,7 +40,7 @@ class Line:
         return self.nodes[address].heartbeat(body)
 
 
-def voters(line: Line, profile: str) -> list[HeartbeatMembership]:
+def voters(line: Line, profile: str) -> list[VoterMembership]:
     member = load_settings({"membership.profile": profile}, env={}).membership
     timers = Timers.derive(
         heartbeat_s=member.heartbeat_s, peer_timeout_s=member.peer_timeout_s, startup_grace_s=member.startup_grace_s
@@ -50,7 +50,7 @@ def voters(line: Line, profile: str) -> list[HeartbeatMembership]:
         return known + 1
 
     for node_id, address in VOTERS.items():
-        line.nodes[address] = HeartbeatMembership(
+        line.nodes[address] = VoterMembership(
             own=Report(node_id, f"d-{node_id}", 1, ("voter",), (address,), "0"),
             cluster_id="c",
             voters=VOTERS,
@@ -64,7 +64,7 @@ def voters(line: Line, profile: str) -> list[HeartbeatMembership]:
     return list(line.nodes.values())
 
 
-async def told_of(membership: HeartbeatMembership, told: list[tuple[str, MemberState]]) -> None:
+async def told_of(membership: VoterMembership, told: list[tuple[str, MemberState]]) -> None:
     async for change in membership.watch():
         told.append((change.member.node_id, change.member.state))
 

@@ -25,8 +25,8 @@ from ringraft.consensus.storage.voter_status import (
     read_voter_status,
     write_voter_status,
 )
-from ringraft.rescue.founding import RescueRefused
-from ringraft.rescue.recover import Stopped
+from ringraft.rescue.generation import RescueRefused
+from ringraft.rescue.recover import StoppedNode
 
 KEPT_PREFIX: Final = "damaged-"
 """Name prefix of the subdirectory that keeps the old log. A timestamp follows."""
@@ -47,7 +47,7 @@ def find_damage(data_dir: Path) -> Damage:
     Raises RescueRefused if nothing is damaged, and the errors in ``DIRECTORY_FAULTS``.
     """
     try:
-        Stopped(data_dir).close()
+        StoppedNode(data_dir).close()
         read_grant(LOCAL_DISK, data_dir / LOG_DIRECTORY)
         read_voter_status(LOCAL_DISK, data_dir / LOG_DIRECTORY)
     except (WalDamaged, SnapshotDamaged) as fault:

@@ -62,7 +62,7 @@ class Head:
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class VerifiedBackup:
     """A backup that has been verified."""
 
     head: Head
@@ -107,7 +107,7 @@ class Writer:
         return FRAME.pack(kind, len(payload), self._crc) + payload
 
 
-def check(path: Path) -> Whole:
+def check(path: Path) -> VerifiedBackup:
     """Verify a whole backup. Raises BackupDamaged, OSError."""
     head: Head | None = None
     counts: tuple[int, int, int, bytes] = (0, 0, 0, b"")
@@ -120,7 +120,7 @@ def check(path: Path) -> Whole:
             counts = END.unpack(payload)
     assert head is not None, "the frames begin with the head"
     chunks, state_bytes, archived, digest = counts
-    return Whole(head, chunks, state_bytes, archived, digest.hex(), offset)
+    return VerifiedBackup(head, chunks, state_bytes, archived, digest.hex(), offset)
 
 
 def state_chunks(path: Path) -> Iterator[bytes]:

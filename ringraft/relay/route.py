@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class NodeRoute:
     """Send to ``node_id`` at ``url``, with the path prefix ``before``. The prefix is empty for a direct route."""
 
     node_id: str

@@ -16,11 +16,11 @@ from ringraft.base.address import TAILNETS, ip_of, split_address
 Ip = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
-class NotDialled(Exception):
+class AddressRefused(Exception):
     """This node refuses to connect to an address. The message gives the reason."""
 
 
-class Dial:
+class AddressGuard:
     """Resolves and checks an address. The caller connects to the checked IP, which prevents DNS rebinding."""
 
     def __init__(self, own: Sequence[str], networks: Iterable[str]) -> None:
@@ -32,17 +32,17 @@ class Dial:
         self._is_private = self._is_local or any(ip.is_private or _is_tailnet(ip) for ip in ips) or not ips
 
     async def checked(self, address: str) -> str:
-        """Return ``address`` with its host replaced by an allowed IP. Raises NotDialled."""
+        """Return ``address`` with its host replaced by an allowed IP. Raises AddressRefused."""
         try:
             host, port = split_address(address)
             found = ip_of(address)
         except ValueError as fault:
-            raise NotDialled(f"{address!r} is not an address: {fault}") from None
+            raise AddressRefused(f"{address!r} is not an address: {fault}") from None
         ips = [found] if found is not None else await _resolved(host, port)
         for ip in ips:
             if self.why_not(ip) is None:
                 return f"[{ip}]:{port}" if ip.version == 6 else f"{ip}:{port}"
-        raise NotDialled(f"{address}: {self.why_not(ips[0]) if ips else 'the name has no address'}")
+        raise AddressRefused(f"{address}: {self.why_not(ips[0]) if ips else 'the name has no address'}")
 
     def why_not(self, ip: Ip) -> str | None:
         """Return the reason why ``ip`` is not allowed, or None if it is."""
@@ -66,5 +66,5 @@ async def _resolved(host: str, port: int) -> list[Ip]:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as fault:
-        raise NotDialled(f"{host} cannot be resolved: {fault.strerror}") from None
+        raise AddressRefused(f"{host} cannot be resolved: {fault.strerror}") from None
     return [ipaddress.ip_address(str(one[4][0]).partition("%")[0]) for one in found]

@@ -43,7 +43,7 @@ class RescueRefused(Exception):
     """The operation was refused and changed nothing. The message gives the reason and the next step."""
 
 
-def refound(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
+def start_generation(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], formation_id: str) -> None:
     """Start a new generation in ``machine``, ``gap`` entries ahead. Raises RescueRefused."""
     index = machine.index + gap
     if not 1 <= gap or index >= INDEX_MAX:
@@ -55,7 +55,7 @@ def refound(machine: StateMachine, *, gap: int, voters: Sequence[VoterRecord], f
         raise RescueRefused(outcome.detail)
 
 
-def lay(directory: Path, machine: StateMachine, *, term: int) -> int:
+def write_log(directory: Path, machine: StateMachine, *, term: int) -> int:
     """Write ``log/`` and ``snapshot/`` so that they start at this state. Return the snapshot's size.
 
     ``term`` is the newest term that the old cluster is known to have reached. Raises DiskFailed.

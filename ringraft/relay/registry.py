@@ -24,7 +24,7 @@ class _Held:
     incarnation: int
 
 
-class Holder:
+class TunnelRegistry:
     """The connections by node id. A newer incarnation replaces an older one."""
 
     def __init__(self, *, connections_max: int) -> None:

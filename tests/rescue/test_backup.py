@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ringraft.archive.row import ArchiveRow
-from ringraft.rescue.file import BackupDamaged, Head, Writer, archived_rows, check, state_chunks
+from ringraft.rescue.backup import BackupDamaged, Head, Writer, archived_rows, check, state_chunks
 
 HEAD = Head(1, "0.1.0", "c-1", "n1", 45, 1200, 1_700_000_000_000, 1_700_000_000_500, 0, 3, "ab" * 32, 2, True)
 ROWS = [
@@ -69,7 +69,7 @@ def test_frames_of_another_backup_do_not_pass(tmp_path: Path) -> None:
 
 
 def test_a_file_of_something_else_or_a_later_format_says_so(tmp_path: Path) -> None:
-    with pytest.raises(BackupDamaged, match="no backup of ringraft"):
+    with pytest.raises(BackupDamaged, match="not a ringraft backup"):
         check(put(tmp_path, b"PK\x03\x04 something else"))
     with pytest.raises(BackupDamaged, match="format 2, and this program reads 1"):
         check(put(tmp_path, written(replace(HEAD, format_version=2))))

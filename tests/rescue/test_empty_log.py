@@ -11,8 +11,8 @@ from ringraft.consensus.opening import LOG_DIRECTORY
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.voter_status import PersistedStatus, VoterState, read_voter_status
 from ringraft.consensus.storage.wal import WriteAheadLog
-from ringraft.rescue.emptying import empty_log, find_damage
-from ringraft.rescue.founding import RescueRefused
+from ringraft.rescue.empty_log import empty_log, find_damage
+from ringraft.rescue.generation import RescueRefused
 from tests.rescue.deaths import dying_after
 
 

@@ -3,9 +3,16 @@
 import pytest
 
 from ringraft.membership.base import MemberState
-from ringraft.membership.detector import Seen
-from ringraft.membership.hybrid import ByBoth
-from ringraft.membership.sightings import BySwim, NotOurs, Sightings, member_name, metadata, read_member
+from ringraft.membership.detector import HeartbeatHistory
+from ringraft.membership.sightings import (
+    ForeignMember,
+    HybridDetector,
+    Sightings,
+    SwimDetector,
+    member_name,
+    metadata,
+    read_member,
+)
 from ringraft.membership.swim import SwimTimers, swim_key
 from ringraft.membership.table import FORGET_S, MemberTable, Report, Timers
 
@@ -18,7 +25,7 @@ def report(node_id="w1", incarnation=1, data_id="d", **fields):
 
 
 def seen(by_silence=ALIVE, heard_s=0.0, incarnation=1, first_s=0.0):
-    return Seen("w1", incarnation, first_s, heard_s, by_silence)
+    return HeartbeatHistory("w1", incarnation, first_s, heard_s, by_silence)
 
 
 def test_what_a_member_says_survives_its_name_and_metadata():
@@ -35,7 +42,7 @@ def test_what_a_member_says_survives_its_name_and_metadata():
      ("w1~" + "9" * 16, {"incarnation": "9" * 16}), ("w1~²", {"incarnation": "²"})],
 )  # fmt: skip
 def test_a_member_that_is_no_node_of_ours_is_refused(name, changes):
-    with pytest.raises(NotOurs):
+    with pytest.raises(ForeignMember):
         read_member(name, "h:2", metadata(report()) | changes)
 
 
@@ -55,34 +62,34 @@ def test_the_newest_run_counts_and_an_older_one_never_again():
 
 def test_in_swim_an_unmet_node_is_believed_for_the_grace_and_then_dead():
     sightings = Sightings("n1")
-    judge = BySwim(sightings, begun_s=100, grace_s=10)
-    assert judge.verdict(seen(first_s=104), 113) is ALIVE
-    assert judge.verdict(seen(SUSPECT, first_s=104), 113) is SUSPECT
-    assert judge.verdict(seen(first_s=104), 114) is DEAD
+    detector = SwimDetector(sightings, begun_s=100, grace_s=10)
+    assert detector.verdict(seen(first_s=104), 113) is ALIVE
+    assert detector.verdict(seen(SUSPECT, first_s=104), 113) is SUSPECT
+    assert detector.verdict(seen(first_s=104), 114) is DEAD
     sightings.see(report(), ALIVE, 114)
-    assert judge.verdict(seen(DEAD, first_s=104), 500) is ALIVE, "heartbeats have no say"
+    assert detector.verdict(seen(DEAD, first_s=104), 500) is ALIVE, "heartbeats have no say"
 
 
 def test_in_hybrid_each_node_has_one_detector_at_a_time():
     sightings = Sightings("n1")
-    judge = ByBoth(sightings)
-    assert judge.verdict(seen(DEAD), 1) is DEAD, "SWIM never met it"
+    detector = HybridDetector(sightings)
+    assert detector.verdict(seen(DEAD), 1) is DEAD, "SWIM never met it"
     sightings.see(report(), ALIVE, 10)
-    assert judge.verdict(seen(DEAD, 2), 20) is ALIVE, "SWIM reaches it, so silence says nothing"
+    assert detector.verdict(seen(DEAD, 2), 20) is ALIVE, "SWIM reaches it, so silence says nothing"
     sightings.see(report(), SUSPECT, 30)
     sightings.see(report(), DEAD, 33)
-    assert judge.verdict(seen(ALIVE, 29.5), 33) is DEAD, "no heartbeat since the suspicion began"
-    assert judge.verdict(seen(ALIVE, 31), 33) is ALIVE, "only its datagrams are lost"
-    assert judge.verdict(seen(DEAD, 31), 40) is DEAD, "and then its heartbeats stopped"
-    assert judge.verdict(seen(ALIVE, 50, incarnation=2), 50) is ALIVE, "a run that SWIM has not met"
+    assert detector.verdict(seen(ALIVE, 29.5), 33) is DEAD, "no heartbeat since the suspicion began"
+    assert detector.verdict(seen(ALIVE, 31), 33) is ALIVE, "only its datagrams are lost"
+    assert detector.verdict(seen(DEAD, 31), 40) is DEAD, "and then its heartbeats stopped"
+    assert detector.verdict(seen(ALIVE, 50, incarnation=2), 50) is ALIVE, "a run that SWIM has not met"
     sightings.see(report(), ALIVE, 60)
-    assert judge.verdict(seen(DEAD, 31), 60) is ALIVE, "SWIM met it again"
+    assert detector.verdict(seen(DEAD, 31), 60) is ALIVE, "SWIM met it again"
 
 
 def test_the_table_takes_what_swim_was_told_and_keeps_what_heartbeats_say_more():
     sightings = Sightings("n1")
     table = MemberTable(own=report("n1"), voters={"n1": "h:1", "n2": "h:2"}, timers=TIMERS, now_s=0)
-    table.judge = BySwim(sightings, begun_s=0, grace_s=10)
+    table.detector = SwimDetector(sightings, begun_s=0, grace_s=10)
     sightings.see(report("n2"), ALIVE, 1)
     assert [c.member.node_id for c in table.take_reports(1)] == ["n2"]
     table.hear(report("w1", resources={"cpu_percent": 5.0}), now_s=2)

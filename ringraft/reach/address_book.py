@@ -34,7 +34,7 @@ class _Known:
         self.reputation = Reputation(now_s)
 
 
-class Book:
+class AddressBook:
     """Callers report their attempts here by ``host:port``, and ask which address to try first."""
 
     def __init__(

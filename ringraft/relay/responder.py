@@ -14,19 +14,19 @@ from typing import Any, Final
 import aiohttp
 from yarl import URL
 
+from ringraft.relay.headers import ANSWER_HEADERS, REQUEST_HEADERS, only
 from ringraft.relay.link import Stream
-from ringraft.relay.passing import ANSWER_HEADERS, REQUEST_HEADERS, only
 from ringraft.relay.wire import CHUNK_BYTES, Head
 
 log = logging.getLogger(__name__)
 
 METHODS: Final = frozenset({"GET", "POST", "PUT", "DELETE"})
 
-Vouch = Callable[[Head, bytes], Mapping[str, str]]
+SignCaller = Callable[[Head, bytes], Mapping[str, str]]
 """Maps (request head, body) to the header that authenticates the caller at this node's own port."""
 
 
-class Answering:
+class Responder:
     """Serves the streams of one relay connection."""
 
     def __init__(
@@ -35,7 +35,7 @@ class Answering:
         *,
         own_url: str,
         options: Callable[[], Mapping[str, Any]] = dict,
-        vouch: Vouch,
+        sign_caller: SignCaller,
         body_bytes_max: int,
         idle_s: float,
         request_s: float,
@@ -44,13 +44,13 @@ class Answering:
         self._session = session
         self._own_url = own_url.rstrip("/")
         self._options = options
-        self._vouch = vouch
+        self._sign_caller = sign_caller
         self._body_bytes_max = body_bytes_max
         self._idle_s = idle_s
         self._request_s = request_s
 
     async def serve(self, stream: Stream) -> None:
-        """Serve one request. Raises Reset, Slow or ValueError, after which the stream is reset."""
+        """Serve one request. Raises Reset, StreamTimeout or ValueError, after which the stream is reset."""
         try:
             async with asyncio.timeout(self._request_s):
                 await self._serve(stream)
@@ -62,7 +62,7 @@ class Answering:
         if head["method"] not in METHODS:
             raise ValueError(f"{head['method']} is not relayed")
         body = await stream.whole(self._body_bytes_max, within_s=self._idle_s)
-        headers: dict[str, Any] = {**only(head["headers"], REQUEST_HEADERS), **self._vouch(head, body)}
+        headers: dict[str, Any] = {**only(head["headers"], REQUEST_HEADERS), **self._sign_caller(head, body)}
         if "Content-Type" not in headers:
             headers["Content-Type"] = ""
         try:
@@ -90,7 +90,7 @@ async def ask(
 ) -> None:
     """Send a request's body and stream the response: ``send`` receives its head, and ``take`` its chunks.
 
-    Both callbacks are awaited. Raises Reset, Slow.
+    Both callbacks are awaited. Raises Reset, StreamTimeout.
     """
     sending = asyncio.create_task(_send(stream, body, idle_s), name="relay-request")
     try:

@@ -10,10 +10,10 @@ from typing import Any
 
 from ringraft.base.clock import Clock
 from ringraft.membership.base import Member, MemberChange, MemberState
-from ringraft.membership.detector import BySilence, Judge, Seen
+from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 from ringraft.membership.heartbeat import Leader, Transport, Unreachable
-from ringraft.membership.once import Once
 from ringraft.membership.table import Holder, Report, Timers
+from ringraft.membership.warnings import DedupedWarnings
 from ringraft.membership.watchers import Watchers
 from ringraft.membership.wire import Answer, BadHeartbeat, heartbeat_body, parse_answer
 
@@ -32,7 +32,7 @@ QUICK_SHARE = 0.05
 """Until a voter accepts it, a node sends its first 8 heartbeats at this fraction of the usual interval."""
 
 
-class GuestMembership:
+class WorkerMembership:
     """A worker's membership. It takes each node's status from its voter, unless its own SWIM knows that node."""
 
     def __init__(
@@ -69,8 +69,8 @@ class GuestMembership:
         """Set once the voters have accepted this node under its id. Until then it must not act under that id."""
         self._acceptances = 0
         self._in_use_since_s: float | None = None
-        self._judge: Judge = BySilence()
-        self._told: dict[str, tuple[MemberState, int]] = {}
+        self._detector: FailureDetector = HeartbeatDetector()
+        self._notified: dict[str, tuple[MemberState, int]] = {}
         self._turn = 0
         self._beats = 0
         self._target: str | None = None
@@ -81,7 +81,7 @@ class GuestMembership:
         self._members: dict[str, Member] = {}
         self._members_at_s = clock.monotonic_s()
         self._watchers = Watchers()
-        self._refusals = Once()
+        self._refusals = DedupedWarnings()
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -107,7 +107,7 @@ class GuestMembership:
         now_s = self._clock.monotonic_s()
         age_s = now_s - self._members_at_s
         seen = dict(self._members)
-        for report in self._judge.reports():
+        for report in self._detector.reports():
             known = seen.get(report.node_id)
             is_newer = known is None or known.incarnation < report.incarnation
             if is_newer and not report.left and report.node_id != self._own.node_id:
@@ -124,10 +124,10 @@ class GuestMembership:
         """Return this node's own report."""
         return self._own
 
-    def judge_by(self, judge: Judge, *, mode: str) -> None:
+    def set_detector(self, detector: FailureDetector, *, mode: str) -> None:
         """Set the failure detector."""
         del mode
-        self._judge = judge
+        self._detector = detector
         self.look()
 
     def announce_swim(self, address: str) -> None:
@@ -147,10 +147,10 @@ class GuestMembership:
         changes = []
         members = self.members()
         for node_id, member in members.items():
-            before = self._told.get(node_id)
+            before = self._notified.get(node_id)
             if node_id != self._own.node_id and before != (member.state, member.incarnation):
                 changes.append(MemberChange(member, before[0] if before else None))
-        self._told = {node_id: (member.state, member.incarnation) for node_id, member in members.items()}
+        self._notified = {node_id: (member.state, member.incarnation) for node_id, member in members.items()}
         self._watchers.tell(changes)
 
     def watch(self) -> AsyncIterator[MemberChange]:
@@ -216,7 +216,9 @@ class GuestMembership:
             return member.state
         heard_s = None if silent_s is None else now_s - silent_s
         # Count the node as new, so that the voter's status applies until the local detector has seen it.
-        return self._judge.verdict(Seen(member.node_id, member.incarnation, now_s, heard_s, member.state), now_s)
+        return self._detector.verdict(
+            HeartbeatHistory(member.node_id, member.incarnation, now_s, heard_s, member.state), now_s
+        )
 
     def _own_member(self) -> Member:
         return Member(

@@ -2,11 +2,11 @@
 
 import logging
 
-from ringraft.membership.once import SUBJECTS_MAX, Once
+from ringraft.membership.warnings import SUBJECTS_MAX, DedupedWarnings
 
 
 def test_only_news_is_a_warning(caplog):
-    once, log = Once(), logging.getLogger("once")
+    once, log = DedupedWarnings(), logging.getLogger("once")
     with caplog.at_level(logging.DEBUG):
         for reason in ("stale", "stale", "foreign"):
             once.log(log, "w1", "refused reason=%s", reason)
@@ -21,7 +21,7 @@ def test_only_news_is_a_warning(caplog):
 
 
 def test_subjects_are_bounded():
-    once, log = Once(), logging.getLogger("once")
+    once, log = DedupedWarnings(), logging.getLogger("once")
     for number in range(SUBJECTS_MAX + 10):
         once.log(log, f"w{number}", "refused")
-    assert len(once._said) <= SUBJECTS_MAX
+    assert len(once._logged) <= SUBJECTS_MAX

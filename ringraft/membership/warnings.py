@@ -8,19 +8,19 @@ from typing import Any
 SUBJECTS_MAX = 4096
 
 
-class Once:
+class DedupedWarnings:
     """Logs a warning when a subject's message changes, and logs repeats at DEBUG."""
 
     def __init__(self) -> None:
-        self._said: dict[str, tuple[Any, ...]] = {}
+        self._logged: dict[str, tuple[Any, ...]] = {}
 
     def log(self, logger: logging.Logger, subject: str, text: str, *arguments: Any) -> None:
-        is_new = self._said.get(subject) != arguments
-        if len(self._said) >= SUBJECTS_MAX:
-            self._said.clear()
-        self._said[subject] = arguments
+        is_new = self._logged.get(subject) != arguments
+        if len(self._logged) >= SUBJECTS_MAX:
+            self._logged.clear()
+        self._logged[subject] = arguments
         logger.log(logging.WARNING if is_new else logging.DEBUG, text, *arguments)
 
     def forget(self, subject: str) -> None:
         """Forget a subject, so that its next message is a warning again."""
-        self._said.pop(subject, None)
+        self._logged.pop(subject, None)

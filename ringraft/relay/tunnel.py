@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import aiohttp
 
+from ringraft.reach.address_book import AddressBook
 from ringraft.reach.backoff import pause_s
-from ringraft.reach.book import Book
 from ringraft.relay.link import Link, Serve
 from ringraft.relay.wire import FRAME_BYTES_MAX
 from ringraft.tls.channel import CLEAR, Channel
@@ -43,7 +43,7 @@ class Via(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Door:
+class RelayVoter:
     """A voter that could hold the relay connection."""
 
     node_id: str
@@ -55,36 +55,36 @@ class _Reachable(Exception):
     """The voter reaches this node without a relay."""
 
 
-class Outgoing:
+class Tunnel:
     """The connection of this node, if it needs one."""
 
     def __init__(
         self,
         session: aiohttp.ClientSession,
         *,
-        doors: Callable[[], Sequence[Door]],
+        voters: Callable[[], Sequence[RelayVoter]],
         query: Callable[[], Mapping[str, str]],
-        credential: Callable[[Door, str], Mapping[str, str]],
+        credential: Callable[[RelayVoter, str], Mapping[str, str]],
         serve: Serve,
-        told: Callable[[str], None],
-        book: Book,
+        on_change: Callable[[str], None],
+        book: AddressBook,
         rng: random.Random,
         streams_max: int,
         ping_s: float,
         look_s: float,
         channel: Channel = CLEAR,
     ) -> None:
-        """``doors`` returns the live voters. ``credential`` returns the headers for a (voter, path and query).
+        """``voters`` returns the live voters. ``credential`` returns the headers for a (voter, path and query).
 
-        ``told`` is called with the voter's id when a connection opens, and with an empty string when a voter reaches
+        ``on_change`` gets the voter's id when a connection opens, and an empty string when a voter reaches
         this node directly. Between connections the node still counts as relayed.
         """
         self._session = session
-        self._doors = doors
+        self._voters = voters
         self._query = query
         self._credential = credential
         self._serve = serve
-        self._told = told
+        self._on_change = on_change
         self._book = book
         self._rng = rng
         self._streams_max = streams_max
@@ -93,7 +93,7 @@ class Outgoing:
         self._channel = channel
         self._failures = 0
         self._via = Via.UNKNOWN
-        self._holder: Door | None = None
+        self._holder: RelayVoter | None = None
         self._link: Link | None = None
         self._fault: str | None = None
 
@@ -110,65 +110,65 @@ class Outgoing:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            door = self.choose(self._doors())
-            if door is None:
+            voter = self.choose(self._voters())
+            if voter is None:
                 await asyncio.sleep(UNMET_S)
                 continue
-            await asyncio.sleep(await self.once(door))
+            await asyncio.sleep(await self.once(voter))
 
-    def choose(self, doors: Sequence[Door]) -> Door | None:
+    def choose(self, voters: Sequence[RelayVoter]) -> RelayVoter | None:
         """Choose a random responsive voter. The leader is the last choice, because it is the busiest."""
-        shuffled = self._rng.sample(list(doors), len(doors))
+        shuffled = self._rng.sample(list(voters), len(voters))
         return min(
-            shuffled, key=lambda door: (not self._book.would_admit(door.address), door.leads, self._rng.random()),
+            shuffled, key=lambda voter: (not self._book.would_admit(voter.address), voter.leads, self._rng.random()),
             default=None,
         )  # fmt: skip
 
-    async def once(self, door: Door) -> float:
+    async def once(self, voter: RelayVoter) -> float:
         """Connect to one voter and serve until the connection ends. Return the delay before the next attempt."""
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
         try:
-            reason = await self._connect(door)
+            reason = await self._connect(voter)
         except _Reachable:
-            self._book.succeeded(door.address, loop.time() - begun_s)
+            self._book.succeeded(voter.address, loop.time() - begun_s)
             self._failures, self._fault, self._via = 0, None, Via.DIRECT
-            self._told("")
+            self._on_change("")
             # Jitter, so that machines started together do not test together.
             return self._look_s * (0.5 + self._rng.random())
         except (aiohttp.ClientError, OSError, TimeoutError) as fault:
             if not isinstance(fault, aiohttp.WSServerHandshakeError):
-                self._book.failed(door.address)
-            reason = f"{door.node_id} at {door.address}: {fault or type(fault).__name__}"
-            log.debug("relay not connected action=relay_not_connected holder=%s fault=%r", door.node_id, fault)
+                self._book.failed(voter.address)
+            reason = f"{voter.node_id} at {voter.address}: {fault or type(fault).__name__}"
+            log.debug("relay not connected action=relay_not_connected holder=%s fault=%r", voter.node_id, fault)
         else:
-            log.info("relay connection ended action=relay_ended holder=%s reason=%s", door.node_id, reason)
+            log.info("relay connection ended action=relay_ended holder=%s reason=%s", voter.node_id, reason)
         self._fault = reason[:200]
         self._failures = 1 if loop.time() - begun_s >= STEADY_S else self._failures + 1
         return pause_s(self._failures, self._rng.random())
 
-    async def _connect(self, door: Door) -> str:
+    async def _connect(self, voter: RelayVoter) -> str:
         query = "&".join(f"{name}={value}" for name, value in self._query().items())
         target = f"{PATH}?{query}"
         try:
             async with asyncio.timeout(CONNECT_S):
                 socket = await self._session.ws_connect(
-                    self._channel.url(door.address) + target,
-                    headers=self._credential(door, target),
+                    self._channel.url(voter.address) + target,
+                    headers=self._credential(voter, target),
                     max_msg_size=FRAME_BYTES_MAX,
                     heartbeat=self._ping_s,
                     compress=0,
-                    **self._channel.towards(door.node_id),
+                    **self._channel.towards(voter.node_id),
                 )
         except aiohttp.WSServerHandshakeError as fault:
             if fault.status == 200:
                 raise _Reachable from None
             raise
-        self._book.succeeded(door.address)
+        self._book.succeeded(voter.address)
         self._link = Link(socket, streams_max=self._streams_max, serve=self._serve)
-        self._holder, self._via, self._fault = door, Via.RELAY, None
-        self._told(door.node_id)
-        log.info("relay connection opened action=relay_began holder=%s address=%s", door.node_id, door.address)
+        self._holder, self._via, self._fault = voter, Via.RELAY, None
+        self._on_change(voter.node_id)
+        log.info("relay connection opened action=relay_began holder=%s address=%s", voter.node_id, voter.address)
         try:
             return await self._link.run()
         finally:
