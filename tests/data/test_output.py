@@ -1,0 +1,123 @@
+"""Output and metrics on their way from a worker's capture into the voters' stores."""
+
+import json
+import random
+import time
+
+import pytest
+
+from ringraft.data import curve
+from ringraft.data.output import HEAD_BYTES, METRICS_BYTES_MAX, TAIL_BYTES, Point, Position, Update
+from ringraft.data.output_store import CURVE_POINTS_MAX, OutputStore
+from ringraft.worker.capture import Capture, Uploader
+from ringraft.worker.metrics import MetricsReader
+from ringraft.worker.redaction import Redactor
+
+
+@pytest.fixture
+def open_store(tmp_path):
+    opened = []
+
+    def open_one(bytes_max=1 << 30):
+        path = tmp_path / f"{len(opened)}.db"
+        opened.append(OutputStore(path, bytes_max=bytes_max, retention_s=3600, free_bytes_min=0))
+        return opened[-1]
+
+    yield open_one
+    for store in opened:
+        store.close()
+
+
+def send(store, update, at_s=None):
+    sent = Update.from_json(json.loads(json.dumps(update.as_json())))
+    return store.apply([(sent, "created", at_s or time.time())])[0]
+
+
+def read_metrics(tmp_path, data):
+    (tmp_path / "metrics").write_bytes(data)
+    reader = MetricsReader(tmp_path / "metrics", None, Redactor(["hunter22"]))
+    reader.read(is_last=True)
+    return reader
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_stores_agree_whichever_updates_reach_them(open_store, tmp_path, seed):
+    rng, stores, printed = random.Random(seed), [open_store(), open_store()], b""
+    capture, reader = Capture(Uploader("w1", None), "a", 1, 0), MetricsReader(tmp_path / "m", None, Redactor())
+    capture.follow_metrics(reader, print)
+    capture.stop_following()
+    for _ in range(15):
+        data = rng.randbytes(rng.choice([1, 1000, 100_000, 900_000]))
+        printed += data
+        capture.write(data)
+        with (tmp_path / "m").open("a") as file:
+            file.write('{"loss": 1}\n' * rng.choice([1, 900]) + '{"elo": 2}\n')
+        reader.read(is_last=False)
+        if rng.random() < 0.8:  # Else the upload is lost.
+            stored = send(rng.choice(stores), capture.update("w1"))
+            capture.stored = stored if rng.random() < 0.8 else capture.stored
+    while capture.stored.lacks(capture.position) or stores[0].stream("a", 1).position.lacks(capture.position):
+        capture.stored = send(stores[0], capture.update("w1"))
+    behind = stores[1].stream("a", 1)
+    send(stores[1], stores[0].read("a", 1, behind.position if behind else Position())[1])
+    for store in stores:
+        _, whole = store.read("a", 1, Position())
+        assert whole.data == printed[:HEAD_BYTES] + printed[HEAD_BYTES:][-TAIL_BYTES:]
+        assert tuple(whole.points) == reader.sample.points
+
+
+def test_the_oldest_output_is_deleted_beyond_the_limit_and_the_retention(open_store, tmp_path):
+    store, size = open_store(bytes_max=4 << 20), 200_000
+    for token in range(1, 101):
+        send(store, Update("a", token, "w1", 0, Position(), Position(size, 0, True), bytes(size), [], []))
+    tokens = [stream.token for stream in store.streams("a", "created")]
+    assert len(tokens) > 15
+    assert tokens == list(range(101 - len(tokens), 101))
+    send(store, Update("old", 1, "w1", 0, Position(), Position(1), b"x", [], []), at_s=time.time() - 7200)
+    assert store.stream("old", 1) is None
+    assert store.streams("a", "another item with this id") == []
+    store.close()
+    assert (tmp_path / "0.db").stat().st_size < 4.2 * 2**20
+
+
+def test_reading_an_unused_store_creates_no_file(open_store, tmp_path):
+    store = open_store()
+    store.evict()
+    assert (store.streams("a", ""), store.cursor(), list(tmp_path.iterdir())) == ([], ("", 0), [])
+
+
+def test_bad_lines_of_metrics_are_skipped_with_a_reason(tmp_path):
+    lines = [b'\xef\xbb\xbf{"a": 1}\r', b"", b"[1]", b"{cut", b"[" * 5000, b" " + b"x" * 200_000, b'{"a": 1e999}']
+    reader = read_metrics(tmp_path, b"\n".join([*lines, b'{"a": "hunter22"}']))
+    assert [point.text for point in reader.sample.points] == ['{"a":1}', '{"a":"Infinity"}', '{"a":"***"}']
+    assert reader.first_error == "it is not a JSON object"
+
+
+def test_wide_points_and_ever_new_fields_stay_within_the_limit(tmp_path):
+    lines = (json.dumps({f"field{n % 100}": "x" * 4000, "step": n}) for n in range(2000))
+    points = read_metrics(tmp_path, "\n".join(lines).encode()).sample.points
+    assert sum(len(point.text) for point in points) < 1.2 * METRICS_BYTES_MAX
+    assert [json.loads(points[n].text)["step"] for n in (0, -1)] == [0, 1999]
+
+
+@pytest.mark.long
+def test_a_million_points_are_thinned_evenly(tmp_path):
+    points = read_metrics(tmp_path, b"".join(b'{"step":%d}\n' % n for n in range(1_000_000))).sample.points
+    assert [json.loads(point.text)["step"] for point in points] == [*range(0, 1_000_000, 512), 999_999]
+
+
+def test_a_curve_over_many_attempts_is_bounded(open_store):
+    store = open_store()
+    for token in range(5):
+        points = [Point(n, 0, n, json.dumps({"step": 2000 * token + n})) for n in range(2000)]
+        send(store, Update("a", token, "w1", 0, Position(), Position(0, 2000), b"", points, [1]))
+    steps = [point["step"] for point in curve.join(store.points(store.streams("a", "created")))]
+    assert (steps[0], steps[-1], steps == sorted(set(steps))) == (0, 9999, True)
+    assert CURVE_POINTS_MAX / 2 < len(steps) < CURVE_POINTS_MAX
+
+
+def test_a_resumed_attempt_replaces_the_steps_that_it_repeats_series_by_series():
+    first = [{"step": 1, "loss": 9}, {"step": 2, "loss": 8}, {"step": 3, "loss": 7}, {"note": "a"}]
+    second = [{"step": 0, "elo": 1}, {"step": 3, "loss": 6}, {"note": "b"}]
+    joined = curve.join([[Point(0, 0, 0, json.dumps(point)) for point in one] for one in (first, second)])
+    assert joined == [*first[:2], first[3], *second]

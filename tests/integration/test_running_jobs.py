@@ -1,0 +1,277 @@
+"""Stopping, checkpoints, output and metrics on a real cluster with a secret and worker tokens."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+import yaml
+
+from ringraft.client import SyncQueue
+from ringraft.data.output import HEAD_BYTES, SERIES_POINTS_MAX, TAIL_BYTES
+from tests import forking
+from tests.integration.cluster import Cluster, eventually, fresh
+
+pytestmark = pytest.mark.timeout(300)
+SECRET = "s" * 32
+PROGRAM = [sys.executable, "-S", str(Path(__file__).parents[1] / "worker" / "resumable.py")]
+SCRIPT = [sys.executable, "-S", "-c", "import json, os, sys, time; exec(json.load(sys.stdin)['code'])"]
+VOTERS = ("n1", "n2", "n3")
+
+
+class Jobs(Cluster):
+    def __init__(self, directory):
+        secret = self.private(directory / "secret", SECRET)
+        settings = (f"auth.secret_file={secret}", "queue.preempt_margin=20", "data.free_bytes_min=0")
+        super().__init__(directory, *(word for one in settings for word in ("--set", one)))
+        self.headers = {"Authorization": f"Bearer {SECRET}"}
+
+    @staticmethod
+    def private(path, text):
+        path.write_text(text)
+        path.chmod(0o600)
+        return path
+
+    def token(self, role, **fields):
+        return self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
+
+    def hire(self, executors, **settings):
+        name = fresh("w")
+        token = self.private(self.directory / f"{name}.token", self.token("worker", node_id=name))
+        worker = {"slots": 2, "lease_s": 5, "executors": executors, "work_types": list(executors), **settings}
+        worker = {"memory_percent_max": None, **worker}
+        (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": worker}))
+        join = ",".join(f"127.0.0.1:{port}" for port in self.ports)
+        return self.worker(
+            name, "--join", join, "--token-file", str(token), "--config", f"{self.directory / name}.yaml"
+        )
+
+    def log(self, work_id, query="", node="n1"):
+        answer = self.get(node, f"/work/item/{work_id}/log{query}")
+        return answer.raw.decode() if answer.status == 200 else ""
+
+    def printed(self, work_id, text):
+        """Wait until the voters have ``text`` of the newest attempt."""
+        eventually(lambda: text in self.get("n1", f"/work/item/{work_id}/output").ok()["text"])
+
+    def final(self, work_id, timeout_s=60):
+        return eventually(lambda: (item := self.item(work_id))["finished_at"] and item, timeout_s)
+
+    def cli(self, *words):
+        environment = forking.clean_environment() | {"RINGRAFT_ADDR": self.nodes["n2"].url, "RINGRAFT_TOKEN": SECRET}
+        return forking.run("ringraft", *words, environment=environment)
+
+    def checkpoint_files(self, node, work_id):
+        store = self.nodes[node].data_dir / "files"
+        found = set()
+        for marker in store.glob("checkpoints/*"):
+            with (store / marker.name[:2] / marker.name).open("rb") as file:
+                if work_id.encode() in file.readline():
+                    found.add(marker.name)
+        return found
+
+
+@pytest.fixture(scope="module")
+def jobs(tmp_path_factory):
+    cluster = Jobs(tmp_path_factory.mktemp("jobs"))
+    try:
+        cluster.start()
+        cluster.hire({"train": {"command": PROGRAM}, "script": {"command": SCRIPT}}, checkpoint_s=0.2)
+        yield cluster
+    finally:
+        cluster.close()
+
+
+@pytest.fixture
+def queue(jobs):
+    with SyncQueue([jobs.nodes["n3"].url], token=SECRET) as opened:
+        yield opened
+
+
+def test_a_training_survives_a_stopped_worker(jobs, queue):
+    executors = {(kind := fresh()): {"command": PROGRAM}}
+    first = jobs.hire(executors, drain_s=600)
+    work_id = queue.add(kind, {"save_s": 2.5}, grace_s=60).work_id
+    jobs.printed(work_id, "waiting")
+    assert first.terminate() == 0
+    item = jobs.item(work_id)
+    assert (item["state"], item["attempt"], item["progress"], item["grace_s"]) == ("PENDING", 0, {"step": 5}, 60)
+    shutil.rmtree(first.data_dir)
+
+    second = jobs.hire(executors)
+    assert jobs.final(work_id)["result"] == {"resumed_at": 5}
+    assert second.terminate() == 0
+    assert [(one["attempt"], one["node_id"], one["outcome"]) for one in queue.attempts(work_id)] == [
+        (1, first.node_id, "released"),
+        (2, second.node_id, "completed"),
+    ]
+    assert jobs.cli("work", "logs", work_id, "--attempt", "1").stdout == "starting at 0\nwaiting\ngot SIGTERM\nsaved\n"
+    assert queue.logs(work_id) == "starting at 5\n"
+    assert "has no attempt 3; it has had 2" in jobs.cli("work", "logs", work_id, "--attempt", "3").stderr
+    points = json.loads(jobs.cli("work", "metrics", work_id, "--json").stdout)["items"]
+    assert points == queue.metrics(work_id) == [{"step": step, "loss": 1 / step} for step in range(1, 11)]
+    plot = jobs.cli("work", "metrics", work_id).stdout.splitlines()
+    assert plot[0] == "loss: last 0.1, min 0.1, max 1"
+    assert plot[-2].split() == ["1", "step", "10"]
+
+
+def test_a_training_survives_the_loss_of_its_worker_and_a_voter(jobs, queue):
+    executors = {(kind := fresh()): {"command": PROGRAM}}
+    first = jobs.hire(executors, checkpoint_s=0.2)
+    work_id = jobs.add(work_type=kind, config={"save_at": 3, "pause_at": 7})
+    jobs.printed(work_id, "waiting")
+    eventually(lambda: "checkpoint" in jobs.item(work_id) and len(queue.metrics(work_id)) == 7)
+    token = jobs.item(work_id)["lease"]["token"]
+    first.kill()
+    shutil.rmtree(first.data_dir)
+    second = jobs.hire(executors)
+    item = jobs.final(work_id)
+    assert (item["result"], "checkpoint" in item) == ({"resumed_at": 3}, False)
+    late = {"work_id": work_id, "token": token, "checkpoint": {"serial": 9, "files": ["0" * 64], "bytes": 1}}
+    jobs.post("n1", "/work/checkpoint", late).refused(409, "already_final")
+
+    second.kill()
+    jobs.nodes["n1"].kill()
+    try:
+        assert queue.logs(work_id, 1) == "starting at 0\nwaiting\n"
+        assert jobs.log(work_id, node="n2") == "starting at 3\n"
+        assert [point["step"] for point in queue.metrics(work_id)] == list(range(1, 11))
+        assert [point["step"] for point in queue.metrics(work_id, 1)] == list(range(1, 8))
+        for path in jobs.nodes["n1"].data_dir.glob("output.db*"):
+            path.write_bytes(b"damaged" * 1000)
+    finally:
+        jobs.nodes["n1"].start().wait_ready()
+        jobs.leader(list(VOTERS))
+    eventually(lambda: jobs.log(work_id, "?attempt=1") == "starting at 0\nwaiting\n")
+
+
+def test_a_cancelled_program_saves_and_a_retry_resumes(jobs, queue):
+    work_id = jobs.add(work_type="train", config={"exit": 143}, grace_s=30)
+    texts = queue.follow_logs(work_id)
+    seen = ""
+    while "waiting" not in seen:
+        seen += next(texts)
+    queue.cancel(work_id)
+    assert seen + "".join(texts) == "starting at 0\nwaiting\ngot SIGTERM\nsaved\n"
+    assert jobs.item(work_id)["progress"] == {"step": 5}
+    queue.retry(work_id)
+    assert jobs.final(work_id)["result"] == {"resumed_at": 5}
+
+
+def test_after_a_time_out_the_next_attempt_waits_for_the_save(jobs):
+    work_id = jobs.cli("work", "add", "train", "save_s=2", "--timeout-s", "4", "--grace-s", "30").stdout.strip()
+    followed = jobs.cli("work", "logs", work_id, "--follow")
+    assert followed.stdout.endswith("waiting\ngot SIGTERM\nsaved\nstarting at 5\n")
+    item = jobs.final(work_id)
+    assert ([one["outcome"] for one in item["history"]], item["result"]) == (
+        ["timeout", "completed"],
+        {"resumed_at": 5},
+    )
+
+
+@pytest.mark.long
+def test_a_preempted_program_saves_before_it_runs_again(jobs):
+    executors = {(kind := fresh()): {"command": PROGRAM}}
+    worker = jobs.hire(executors, checkpoint_s=0.2, capabilities={"cpus": 1})
+    needs = {"work_type": kind, "requirements": {"cpus": 1}}
+    low = jobs.add(**needs, config={"save_at": 2, "save_s": 2}, priority=10, grace_s=30)
+    eventually(lambda: "checkpoint" in jobs.item(low))
+    high = jobs.add(**needs, priority=90)
+    jobs.printed(high, "waiting")
+    jobs.post("n1", "/work/cancel", {"work_id": high}).ok()
+    item = jobs.final(low)
+    assert ([one["outcome"] for one in item["history"]], item["result"]) == (
+        ["preempted", "completed"],
+        {"resumed_at": 5},
+    )
+    worker.kill()
+
+
+def test_endless_output_and_metrics_keep_their_beginning_and_end(jobs, queue):
+    code = """
+sys.stdout.write("first\\n" + "é-----\\n" * 1_000_000 + "last\\n")
+with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as file:
+    for step in range(50_000):
+        file.write('{"step": %d, "loss": NaN}\\n' % step + '{"step": %d, "elo": 1}\\n' % step * (step % 1000 == 7))
+"""
+    work_id = jobs.add(work_type="script", config={"code": code})
+    jobs.final(work_id)
+    for node in VOTERS:
+        text = jobs.get(node, f"/work/item/{work_id}/log").raw
+        assert text.startswith(b"first\n")
+        assert text.endswith(b"-\nlast\n")
+        assert f"[... {8_000_011 - HEAD_BYTES - TAIL_BYTES} bytes of output were dropped ...]".encode() in text
+        assert len(text) < HEAD_BYTES + TAIL_BYTES + 100
+    assert "".join(queue.follow_logs(work_id)) == queue.logs(work_id)
+    answer = jobs.get("n2", f"/work/item/{work_id}/metrics").ok()
+    steps = [point["step"] for point in answer["items"] if point.get("loss") == "NaN"]
+    assert (answer["total"], answer["x"], steps) == (50_050, "step", [*range(0, 50_000, 32), 49_999])
+    assert len(steps) <= SERIES_POINTS_MAX
+    assert sum("elo" in point for point in answer["items"]) == 50, "a rare series is not thinned with a frequent one"
+    assert not any("é-----\né".encode() in path.read_bytes() for path in jobs.nodes["n1"].data_dir.glob("log/*"))
+
+
+def test_only_the_worker_of_an_attempt_can_write_its_output(jobs):
+    work_id = jobs.add(work_type="script", config={"code": "print('true')"})
+    [grant] = jobs.final(work_id)["history"]
+    start, end = {"size": 5, "points": 0, "is_closed": False}, {"size": 8, "points": 0, "is_closed": True}
+    update = {"work_id": work_id, "token": grant["token"], "rank": 0, "start": start, "end": end, "data": "b2sK"}
+    other = {"Authorization": f"Bearer {jobs.token('worker', node_id='other')}"}
+
+    def upload(headers, **fields):
+        return jobs.post(
+            "n1", "/work/output", {"updates": [update | {"points": "", "strides": []} | fields]}, headers=headers
+        )
+
+    upload(other, node_id=grant["node_id"]).refused(403, "forbidden")
+    assert upload(other, node_id="other").ok() == {"items": [None]}
+    upload({}, node_id=grant["node_id"], data="").refused(422, "invalid_field")
+    assert jobs.log(work_id) == "true\n"
+
+
+GROWING = """
+directory = os.environ["RINGRAFT_CHECKPOINT_DIR"]
+if os.listdir(directory):
+    print(os.path.getsize(f"{directory}/model"), open(f"{directory}/step").read())
+    sys.exit()
+with open(f"{directory}/model", "wb") as file:
+    for _ in range(MEGABYTES):
+        file.write(os.urandom(1024) * 1024)
+for step in range(3):
+    with open(f"{directory}/step", "w") as file:
+        file.write(str(step))
+    while not os.path.exists(f"GATE/{step}"):
+        time.sleep(0.05)
+sys.exit(1)
+"""
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("megabytes", [6, pytest.param(2048, marks=pytest.mark.long)])
+def test_a_large_checkpoint_is_sent_once_in_constant_memory_and_old_ones_are_deleted(jobs, tmp_path, megabytes):
+    nodes = [psutil.Process(node.ready["pid"]) for node in jobs.nodes.values() if node.alive]
+    memory, term = [node.memory_info().rss for node in nodes], jobs.get("n1", "/status").ok()["term"]
+    code = GROWING.replace("MEGABYTES", str(megabytes)).replace("GATE", str(tmp_path))
+    work_id = jobs.add(work_type="script", config={"code": code})
+    saves = [{"serial": 0}]
+
+    def next_save():
+        for node, before in zip(nodes, memory, strict=True):
+            assert node.memory_info().rss - before < 128 << 20
+        found = jobs.item(work_id).get("checkpoint")
+        return found if found and found["serial"] > saves[-1]["serial"] else None
+
+    for step in range(3):
+        saves.append(eventually(next_save, 600))
+        if step == 2:
+            for name in VOTERS:
+                eventually(lambda name=name: jobs.checkpoint_files(name, work_id) == set(saves[-1]["files"]))
+        (tmp_path / str(step)).touch()
+    assert len({save["files"][0] for save in saves[1:]}) == 3
+    assert len({save["files"][1] for save in saves[1:]}) == 1, "the model has not changed"
+    assert jobs.final(work_id, 300)["state"] == "COMPLETED"
+    assert jobs.log(work_id) == f"{megabytes << 20} 2\n"
+    assert jobs.get("n1", "/status").ok()["term"] == term
+    eventually(lambda: not any(jobs.checkpoint_files(name, work_id) for name in jobs.nodes), 120)
