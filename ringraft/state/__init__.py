@@ -1,1 +1,30 @@
-"""The replicated state machine: pure, deterministic, no I/O, clock, chance or exception."""
+"""The replicated state machine: work items, leases, nodes, locks, campaigns and cluster settings.
+
+The state is a pure function of the Raft log. Applying an entry does no I/O, reads no clock, draws no random numbers,
+does not depend on hash order and raises no exception.
+
+Layers, each importing only those below it:
+
+- ``machine`` applies entries; ``invariants`` checks the result in tests.
+- ``decide`` has one function per command; ``snapshot`` and ``digest`` serialize and hash the state.
+- ``scheduling`` decides which item goes to which node; ``view`` renders items for the API.
+- ``tables``, ``indexes`` and ``items`` hold the state.
+- ``encoding`` defines the stored form.
+- ``commands``, ``records``, ``model``, ``matching`` and ``containers`` define values and data structures.
+
+Terms used throughout:
+
+- Log time (``log_ms``) is the clock of leases and timers. The leader stamps each entry with the log time at which its
+  epoch began plus its monotonic time since. Unlike wall time it never jumps, and it stops while there is no leader.
+- A fencing token is derived from the log index of a grant. Only the result with the item's newest token counts. A
+  partitioned worker may still be running the item, so execution is at least once.
+- A live item is one that is not final. A final item is retired (removed) after the retention period.
+- A config is a game with its number of players, such as ``hex8_2p``; ``class_key`` holds it.
+- A class is (work type, config, submitter), the unit of fair-share scheduling. A shape is the set of items in a class
+  that can run on the same nodes.
+- A campaign mints (creates) its items when workers claim them.
+
+Voters of two releases apply the same log and compare digests. Every value that reaches a record, including error texts
+and the limits named ``*_MAX``, is therefore part of the protocol. Changing one needs a new version
+(``encoding.versions``).
+"""

@@ -1,7 +1,7 @@
-"""What can be asked of the state machine. One class a verb; ``decide/`` has one function for each.
+"""The commands of the state machine. ``decide/`` has one function for each.
 
-``holder`` limits a command to one node's own leases (a worker's credential is bound to its node
-id); None means the caller may speak for any node.
+``Done:`` in a docstring gives the value of a successful outcome. ``holder`` restricts a command to the leases of one
+node, because a worker's API token is bound to its node id. None lets the caller act for any node.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ringraft.state.model import Limits, NewItem, Since, record
 from ringraft.state.records import CampaignOrder, ScheduleOrder, StageDefaults, VoterRecord
 
 GROUP_WEIGHT = 500
-"""What a group counts for: it may have ten times as many items, so it travels alone."""
+"""Weight of a command on a whole group. A group may have thousands of items, so the command gets its own entry."""
 
 
 @record
@@ -21,9 +21,9 @@ class Add:
 
     item: NewItem
     by: Annotated[str, Since(5, is_hint=True)] = ""
-    """Whose shares and quota it counts against; empty: the cluster's own."""
+    """The submitter whose share and quota the item counts against; empty for the cluster itself."""
     trace: Annotated[str, Since(5, is_hint=True)] = ""
-    """The place of the request that asks for it, where that belongs to a trace: ``TRACE-SPAN-FLAGS``."""
+    """Trace context of the request, as ``TRACE-SPAN-FLAGS``; empty if the request is not traced."""
 
 
 @record
@@ -33,12 +33,12 @@ class AddBatch:
     items: tuple[NewItem, ...]
     by: Annotated[str, Since(5, is_hint=True)] = ""
     trace: Annotated[str, Since(5, is_hint=True)] = ""
-    """Both as of ``Add``."""
+    """``by`` and ``trace`` are as in ``Add``."""
 
 
 @record
 class Record:
-    """Add an item that tells of something done elsewhere: COMPLETED from the start, all it tells is in its config.
+    """Add an item that is COMPLETED from the start. Its config describes work that was done elsewhere.
 
     Done: ``{status: added|exists, work_id, state?, index?, warnings?}``.
     """
@@ -55,11 +55,11 @@ class Claim:
     max_items: int
     lease_ms: int | None
     capabilities: bytes | None
-    """Packed capabilities; None: the node's registered ones, else only items without requirements."""
+    """Packed capabilities. None uses the registered ones; an unregistered node gets only items without requirements."""
     paces: tuple[tuple[str, str, int], ...] = ()
-    """(work_type, class_key, microseconds a unit) as the node knows them; of others the log's measure counts."""
+    """(work_type, class_key, microseconds per unit) as measured by the node. Other classes use ``PaceRecord``."""
     games: Annotated[bytes | None, Since(6, is_hint=True)] = None
-    """The games that it plays (``games.offer_of``); None: those it registered with, else any."""
+    """The games that the node plays (``games.offer_of``). None uses the registered list, or any game without one."""
 
 
 @record
@@ -73,7 +73,7 @@ class Start:
 
 @record
 class LeaseRef:
-    """One lease to renew, with what the worker has to report."""
+    """One lease to renew, with the worker's progress report."""
 
     work_id: str
     token: int
@@ -82,7 +82,7 @@ class LeaseRef:
 
 @record
 class Renew:
-    """Extend leases, each by itself. Done: ``{leases: [{work_id, ok, …}]}``."""
+    """Extend leases; each succeeds or fails independently. Done: ``{leases: [{work_id, ok, …}]}``."""
 
     node_id: str
     leases: tuple[LeaseRef, ...]
@@ -90,7 +90,7 @@ class Renew:
 
 @record
 class Complete:
-    """Finish an item and add what follows from it. Done: ``{status: completed, spawned, then}``."""
+    """Complete an item and add its follow-up items. Done: ``{status: completed, spawned, then}``."""
 
     work_id: str
     token: int
@@ -103,14 +103,14 @@ class Complete:
 
 @record
 class CompleteBatch:
-    """Finish many, each by itself. Done: ``{items: [{status: completed}|{status: refused, code}]}``."""
+    """Complete several items independently. Done: ``{items: [{status: completed}|{status: refused, code}]}``."""
 
     items: tuple[Complete, ...]
 
 
 @record
 class Fail:
-    """Done: ``{status: retry|failed, state, not_before_wall_ms}``. Always spends the attempt."""
+    """Fail the current attempt, which counts as used. Done: ``{status: retry|failed, state, not_before_wall_ms}``."""
 
     work_id: str
     token: int
@@ -121,7 +121,7 @@ class Fail:
 
 @record
 class Release:
-    """Hand back without spending an attempt. Done: ``{status: released}``."""
+    """Return an item to the queue without using an attempt. Done: ``{status: released}``."""
 
     work_id: str
     token: int
@@ -146,7 +146,7 @@ class SaveCheckpoint:
 
 @record
 class Cancel:
-    """Cancel one item or a group: exactly one is set. Done: ``{status: cancelled, count}``."""
+    """Cancel one item or a group; exactly one field is set. Done: ``{status: cancelled, count}``."""
 
     work_id: str | None = None
     group: str | None = None
@@ -154,7 +154,7 @@ class Cancel:
 
 @record
 class Retry:
-    """Take FAILED or CANCELLED back. Done: ``{status: retried, count}``."""
+    """Requeue a FAILED or CANCELLED item, or those of a group. Done: ``{status: retried, count}``."""
 
     work_id: str | None = None
     group: str | None = None
@@ -162,9 +162,9 @@ class Retry:
 
 @record
 class SetPriority:
-    """Give PENDING and BLOCKED items another priority: one, or a group's; exactly one is set.
+    """Change the priority of a PENDING or BLOCKED item, or of those in a group.
 
-    Done: ``{status: set, count}``, the number of those that had another one.
+    Done: ``{status: set, count}``, the number of items that changed.
     """
 
     priority: int
@@ -174,7 +174,7 @@ class SetPriority:
 
 @record
 class PauseType:
-    """Hold a work type back: nothing of it is granted until it is resumed. Done: ``{status: paused, work_type}``."""
+    """Stop granting items of a work type until it is resumed. Done: ``{status: paused, work_type}``."""
 
     work_type: str
 
@@ -188,7 +188,7 @@ class ResumeType:
 
 @record
 class SetWeights:
-    """What share a work type, or a config, has of the grants; None: the usual one. Done: ``{status: set, count}``."""
+    """Set the fair-share weights of work types and configs; None resets one. Done: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int | None], ...] = ()
     configs: tuple[tuple[str, int | None], ...] = ()
@@ -196,19 +196,19 @@ class SetWeights:
 
 @record
 class SetShares:
-    """What submitters may have. Done: ``{status: set, count}``."""
+    """Set the weights and quotas of submitters. Done: ``{status: set, count}``."""
 
     changes: tuple[tuple[str, str, int | None], ...]
-    """(submitter or ``*``, ``weight``, ``items`` or ``leases``, value or None for the usual); the rest stays."""
+    """(submitter or ``*``; ``weight``, ``items`` or ``leases``; the value, or None for the default)."""
 
 
 @record
 class DrainNode:
-    """Grant a node nothing until it is undrained; what it holds goes on. Done: ``{status: drained, node_id}``."""
+    """Stop granting work to a node. Its current leases continue. Done: ``{status: drained, node_id}``."""
 
     node_id: str
     by: str = ""
-    """Who asks for it; for people only."""
+    """The requester, for display only."""
 
 
 @record
@@ -220,7 +220,7 @@ class UndrainNode:
 
 @record
 class SetNodeLimits:
-    """How many items of a type a node holds at most at once: (node id or ``*``, work type, limit; None for none).
+    """Limit how many items of a type a node may hold: (node id or ``*``, work type, limit or None to remove it).
 
     Done: ``{status: set, count}``.
     """
@@ -230,7 +230,7 @@ class SetNodeLimits:
 
 @record
 class LiftQuarantine:
-    """Grant a config again that failed fast. Done: ``{status: lifted, work_type, config}``."""
+    """Release a config from quarantine. Done: ``{status: lifted, work_type, config}``."""
 
     work_type: str
     class_key: str
@@ -238,7 +238,7 @@ class LiftQuarantine:
 
 @record
 class CreateToken:
-    """A credential is valid from now on. Done: ``{token_id, sha256, expires_at_wall_ms}``."""
+    """Create an API token. Done: ``{token_id, sha256, expires_at_wall_ms}``."""
 
     token_id: str
     sha256: bytes
@@ -251,7 +251,7 @@ class CreateToken:
 
 @record
 class RevokeToken:
-    """A credential is valid no more. Done: ``{status: revoked, token_id}``."""
+    """Revoke an API token. Done: ``{status: revoked, token_id}``."""
 
     token_id: str
     by: str = ""
@@ -259,7 +259,7 @@ class RevokeToken:
 
 @record
 class Audit:
-    """An administrator asks for something. Done: ``{number}``."""
+    """Record an administrator's request in the audit trail. Done: ``{number}``."""
 
     by: str
     action: str
@@ -270,14 +270,14 @@ class Audit:
 
 @record
 class ResetQueue:
-    """Cancel what is not final, a stretch of the queue. Done: ``{count, after_seq}``, the latter None at its end."""
+    """Cancel the next page of live items. Done: ``{count, after_seq}``; ``after_seq`` is None after the last page."""
 
     after_seq: int = -1
 
 
 @record
 class PinFile:
-    """A file by content stays until it is unpinned, whatever its age. Done: ``{status: pinned, sha256}``."""
+    """Protect a file from garbage collection until it is unpinned. Done: ``{status: pinned, sha256}``."""
 
     sha256: bytes
     note: str = ""
@@ -286,25 +286,25 @@ class PinFile:
 
 @record
 class UnpinFile:
-    """A file goes when nothing else keeps it. Done: ``{status: unpinned, sha256}``."""
+    """Let a file be collected once nothing else refers to it. Done: ``{status: unpinned, sha256}``."""
 
     sha256: bytes
 
 
 @record
 class LockRequest:
-    """Hold a named lock. Done: ``{granted, name, holder, token, expires_in_ms}``; held by another: ``lease_held``."""
+    """Acquire a named lock, or fail with ``lease_held``. Done: ``{granted, name, holder, token, expires_in_ms}``."""
 
     name: str
     holder: str
     ttl_ms: int
     lease_id: str | None = None
-    """The caller's own name of this grant: the same again gets the grant again while it lives."""
+    """The caller's name for this grant. A request with the same name returns the same grant while it is held."""
 
 
 @record
 class LockRenew:
-    """Hold on to a lock, for as long as it was asked for or for ``ttl_ms``, from now. Done: as LockRequest."""
+    """Extend a lock from now by ``ttl_ms``, or by its original TTL. Done: as ``LockRequest``."""
 
     name: str
     token: int
@@ -315,7 +315,7 @@ class LockRenew:
 
 @record
 class LockRelease:
-    """Let a lock go. Done: ``{status: released, name, holder, token, expires_in_ms}``."""
+    """Release a lock. Done: ``{status: released, name, holder, token, expires_in_ms}``."""
 
     name: str
     token: int
@@ -325,12 +325,12 @@ class LockRelease:
 
 @record
 class Tick:
-    """Nothing but time: lets due timers fire."""
+    """Advance log time so that due timers fire."""
 
 
 @record
 class RegisterNode:
-    """A node presents itself; a higher incarnation frees its older self's leases.
+    """Register a node. A higher incarnation releases the leases of the previous one.
 
     Done: ``{status: registered, freed}``.
     """
@@ -343,12 +343,12 @@ class RegisterNode:
     addresses: tuple[str, ...]
     version: str
     games: Annotated[bytes, Since(6, is_hint=True)] = b""
-    """The games that it plays (``games.offer_of``); empty: any."""
+    """The games that the node plays (``games.offer_of``); empty for any."""
 
 
 @record
 class NodeStatus:
-    """Membership's verdict, for information: it never ends a lease. Done: ``{}``."""
+    """Record the failure detector's status for a node. It never ends a lease. Done: ``{}``."""
 
     node_id: str
     incarnation: int
@@ -357,7 +357,7 @@ class NodeStatus:
 
 @record
 class LocalRefused:
-    """What a node kept for an absent majority was refused when it was handed in: told to everybody. Done: ``{}``."""
+    """Emit an event for an offline add that was rejected when it reached the leader. Done: ``{}``."""
 
     node_id: str
     verb: str
@@ -368,7 +368,7 @@ class LocalRefused:
 
 @record
 class Begin:
-    """A leader's first command: its epoch begins here. Done: ``{}``."""
+    """Begin a leader's epoch; its first command. Done: ``{}``."""
 
     leader_id: str
 
@@ -382,60 +382,60 @@ class Configure:
 
 @record
 class ChangeLimits:
-    """Other values for some limits, by their name in ``Limits``. Done: ``{status: set, count}``."""
+    """Change some limits, named as in ``Limits``. Done: ``{status: set, count}``."""
 
     changes: tuple[tuple[str, int], ...]
 
 
 @record
 class SetMode:
-    """Who leads from now on: ``raft``, ``bully`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
+    """Set the consensus mode: ``raft``, ``bully`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
 
-    The first one says by which mode the cluster began. Each later one that changes it raises the generation:
-    epochs are counted in another way from then on, and no entry of the old way is heard any more.
+    The first command records the initial mode. Each later change raises the generation, because the modes number their
+    epochs differently and entries from the previous mode must be rejected.
     """
 
     mode: str
     before: str
-    """The mode that this was decided on; empty: none yet."""
+    """The mode that the proposer saw; empty if none was set."""
 
 
 @record
 class SetMembership:
-    """How it is judged who is alive: ``http``, ``swim`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
+    """Set the failure detector: ``http``, ``swim`` or ``hybrid``. Done: ``{status: set|exists, mode}``.
 
-    The first one says by which mode the cluster began. Verdicts are advice, so no generation begins with another.
+    The first command records the initial mode. Node status is only advisory, so a change starts no new generation.
     """
 
     mode: str
     before: str
-    """The mode that this was decided on; empty: none yet."""
+    """The mode that the proposer saw; empty if none was set."""
 
 
 @record
 class FormVoters:
-    """The first leader's: who founds the cluster, with what is known of each. Done: ``{status: formed}``."""
+    """Bootstrap the voter configuration; proposed by the first leader. Done: ``{status: formed}``."""
 
     formation_id: str
-    """Random: tells this cluster from another one of the same names."""
+    """A random id that distinguishes this cluster from another one with the same node names."""
     founders: tuple[VoterRecord, ...]
 
 
 @record
 class AnnounceVoter:
-    """A node that keeps the log says who it is. Done: ``{status: announced|exists}``."""
+    """Record a voter's or learner's identity and version. Done: ``{status: announced|exists}``."""
 
     node_id: str
     data_id: str
     incarnation: int
     command_version: int
-    """The newest version of commands that its program knows."""
+    """The newest command version that the node supports."""
     address: str
 
 
 @record
 class AdmitVoter:
-    """A learner that has caught up votes from now on, and its copy counts. Done: ``{status: admitted|exists}``."""
+    """Promote a learner that has caught up to a voter. Done: ``{status: admitted|exists}``."""
 
     node_id: str
     data_id: str
@@ -443,12 +443,15 @@ class AdmitVoter:
     command_version: int
     address: str
     basis: int
-    """Which entry changed the voters last when this was decided."""
+    """Log index of the voter configuration that this change was based on."""
 
 
 @record
 class AddLearner:
-    """A node is sent the log, to be admitted once it has caught up. Done: ``{status: added|exists}``."""
+    """Start replicating the log to a node, which is admitted once it has caught up.
+
+    Done: ``{status: added|exists}``.
+    """
 
     node_id: str
     address: str
@@ -457,7 +460,7 @@ class AddLearner:
 
 @record
 class RemoveVoter:
-    """A voter or learner no longer keeps the log. Done: ``{status: removed}``."""
+    """Remove a voter or learner. Done: ``{status: removed}``."""
 
     node_id: str
     basis: int
@@ -465,9 +468,9 @@ class RemoveVoter:
 
 @record
 class Refound:
-    """Another life of this state, in a new generation: who keeps its log. Done: ``{status: refounded}``.
+    """Start a new generation of this state with new voters. Done: ``{status: refounded}``.
 
-    Never in a log: what restores a backup or recovers a directory applies it to the image it begins with.
+    This command is never in a log. Restore and recovery apply it to the snapshot that the new cluster starts from.
     """
 
     voters: tuple[VoterRecord, ...]
@@ -475,18 +478,18 @@ class Refound:
 
 
 def refounded(formation_id: str, name: str) -> str:
-    """The formation id of another life of a formed state, ``name`` being its own part."""
+    """The formation id of a restored or recovered cluster: ``name``, followed by the original id."""
     return f"r-{name}.{founding_id(formation_id)}"
 
 
 def founding_id(formation_id: str) -> str:
-    """What the first life of this state was called: the same for all of them, and no other cluster's."""
+    """The original cluster's formation id, which all of its restored and recovered generations share."""
     return formation_id.rpartition(".")[2]
 
 
 @record
 class CreateCampaign:
-    """Have something done, however many items that takes. Done: ``{status: created|exists, campaign_id}``."""
+    """Create a campaign. Done: ``{status: created|exists, campaign_id}``."""
 
     order: CampaignOrder
     campaign_id: str | None = None
@@ -494,21 +497,21 @@ class CreateCampaign:
 
 @record
 class PauseCampaign:
-    """Mint nothing until it is resumed; what is leased goes on. Done: ``{status: paused, campaign_id}``."""
+    """Stop minting items until resumed. Current leases continue. Done: ``{status: paused, campaign_id}``."""
 
     campaign_id: str
 
 
 @record
 class ResumeCampaign:
-    """Mint again. Done: ``{status: resumed, campaign_id}``."""
+    """Resume a paused campaign. Done: ``{status: resumed, campaign_id}``."""
 
     campaign_id: str
 
 
 @record
 class SetTarget:
-    """Want more, less or no end. Done: ``{status: set, campaign_id}``; it ends when as much is done already."""
+    """Change or remove a campaign's target; one already reached ends it. Done: ``{status: set, campaign_id}``."""
 
     campaign_id: str
     target: int | None
@@ -516,9 +519,9 @@ class SetTarget:
 
 @record
 class EndCampaign:
-    """End it and cancel its live items. Done: ``{status: cancelled|done, campaign_id, count}``.
+    """End a campaign and cancel its live items. Done: ``{status: cancelled|done, campaign_id, count}``.
 
-    ``born`` is set by a duty that found its stop rule met: it ends the very campaign that was looked at.
+    The leader sets ``born`` when the stop rule is met, so that a newer campaign of the same name is not ended.
     """
 
     campaign_id: str
@@ -528,7 +531,7 @@ class EndCampaign:
 
 @record
 class HoldCampaigns:
-    """Let campaigns mint nothing, or mint again. Done: ``{}``."""
+    """Hold or release all campaigns (see ``HeldRecord``). Done: ``{}``."""
 
     is_held: bool
     pending: int = 0
@@ -536,7 +539,7 @@ class HoldCampaigns:
 
 @record
 class SetFactors:
-    """The computed weights of all types and configs, in place of those before. Done: ``{status: set, count}``."""
+    """Replace the computed weights of all types and configs. Done: ``{status: set, count}``."""
 
     types: tuple[tuple[str, int], ...] = ()
     configs: tuple[tuple[str, int, tuple[tuple[str, int], ...]], ...] = ()
@@ -544,16 +547,16 @@ class SetFactors:
 
 @record
 class SetCurriculum:
-    """Where configs stand in the curriculum, 0 to 1000; None: as if nothing was said. Done: ``{status, count}``."""
+    """Set the curriculum weights of configs, 0 to 1000; None removes one. Done: ``{status, count}``."""
 
     configs: tuple[tuple[str, int | None], ...]
 
 
 @record
 class PromoteModel:
-    """Let campaigns of a config play with this model and go on from it. Done: ``{status: promoted, config}``.
+    """Make a model the one that a config's campaigns play with and train from. Done: ``{status: promoted, config}``.
 
-    Empty: with none, as before the first.
+    An empty ``model`` clears it.
     """
 
     class_key: str
@@ -575,7 +578,7 @@ class AddGame:
 
 @record
 class RemoveGame:
-    """Forget a game; its items keep their bundle. Done: ``{status: removed, name}``."""
+    """Unregister a game. Its existing items keep their bundle. Done: ``{status: removed, name}``."""
 
     name: str
     by: str = ""
@@ -583,7 +586,7 @@ class RemoveGame:
 
 @record
 class CreateSchedule:
-    """Add an item again and again. Done: ``{status: created|exists, schedule_id}``."""
+    """Create a schedule that adds an item repeatedly. Done: ``{status: created|exists, schedule_id}``."""
 
     order: ScheduleOrder
     due_wall_ms: int | None
@@ -592,14 +595,14 @@ class CreateSchedule:
 
 @record
 class PauseSchedule:
-    """Fire nothing until it is resumed. Done: ``{status: paused, schedule_id}``."""
+    """Stop a schedule from firing until it is resumed. Done: ``{status: paused, schedule_id}``."""
 
     schedule_id: str
 
 
 @record
 class ResumeSchedule:
-    """Fire again, from ``due_wall_ms`` on. Done: ``{status: resumed, schedule_id}``."""
+    """Resume a schedule, next due at ``due_wall_ms``. Done: ``{status: resumed, schedule_id}``."""
 
     schedule_id: str
     due_wall_ms: int | None
@@ -607,16 +610,16 @@ class ResumeSchedule:
 
 @record
 class DeleteSchedule:
-    """Forget it; what it has added stays. Done: ``{status: deleted, schedule_id}``."""
+    """Delete a schedule. The items that it added remain. Done: ``{status: deleted, schedule_id}``."""
 
     schedule_id: str
 
 
 @record
 class FireSchedule:
-    """A time has come. Done: ``{status: fired|skipped|missed|refused, schedule_id, work_id}``.
+    """Fire a schedule that is due. Done: ``{status: fired|skipped|missed|refused, schedule_id, work_id}``.
 
-    Only the time that the schedule waits for fires, so that of two leaders who say so one is heard.
+    ``due_wall_ms`` must be the schedule's next due time, so a firing proposed by two leaders takes effect once.
     """
 
     schedule_id: str
@@ -627,13 +630,13 @@ class FireSchedule:
 
 @record
 class RunSchedule:
-    """Add its item at once, whatever its times. Done: as FireSchedule."""
+    """Add a schedule's item immediately. Done: as ``FireSchedule``."""
 
     schedule_id: str
 
 
 VOTER_CHANGES = (FormVoters, AdmitVoter, AddLearner, RemoveVoter)
-"""What changes who keeps the log or whose copy counts."""
+"""The commands that change the voter configuration."""
 
 Op = (
     Add | AddBatch | Record | Claim | Start | Renew | Complete | CompleteBatch | Fail | Release | Cancel | Retry
@@ -649,11 +652,15 @@ Op = (
 
 
 OP_WEIGHT = 2
-"""What an op takes beside its items: as long as two more of them."""
+"""Fixed cost of a command, measured in batch items."""
 
 
 def weight(op: object) -> int:
-    """How long applying an op takes, in items of a batch, as far as it says so itself."""
+    """Estimate the cost of applying a command, measured in batch items.
+
+    An entry is applied in one step, because a read between two steps would see half of it. The leader therefore bounds
+    the total weight of an entry.
+    """
     match op:
         case AddBatch(items=items) | CompleteBatch(items=items):
             return OP_WEIGHT + len(items)

@@ -1,9 +1,9 @@
-"""The digest of the state, kept up as records change.
+"""The state digest, maintained incrementally.
 
-It is SHA-256 over (index, log time, sum modulo 2**256 of the SHA-256 of every record in canonical
-encoding). A sum can be kept up in any order: each change takes the old record's hash away and adds
-the new one's. So the newest changes are only noted, and hashed when they are many or when somebody
-asks: a record that changes several times meanwhile is hashed once.
+The digest is SHA-256 over the index, the log time and the sum (modulo 2**256) of the SHA-256 of every record's
+canonical encoding. A change subtracts the old record's hash and adds the new one's, in any order. Changes are therefore
+buffered, and folded into the sum when the buffer is full or the digest is requested. A record that changes several
+times in between is hashed once.
 """
 
 from __future__ import annotations
@@ -21,28 +21,27 @@ T = TypeVar("T")
 MODULUS = 1 << 256
 
 NOTED_MAX = 2048
-"""Changes of items, and as many of other records, that are noted and not hashed yet: what asking for the
-digest may have to hash first, 30 ms. Whoever can wait has it done slowly."""
+"""The most buffered item changes, and likewise other changes. Folding that many takes about 30 ms."""
 FOLD_STEP = 128
-"""Items hashed at a time: about a millisecond."""
+"""Items hashed per step: about a millisecond."""
 FOLD_RECORDS = 16
-"""The same of other records: the key of a batch has 60 KiB."""
+"""Other records hashed per step. The idempotency record of a batch can have 60 KiB."""
 
 
 class Digest:
-    """The sum, and the changes that still have to be folded into it."""
+    """The sum of the record hashes, and the changes that are not yet folded into it."""
 
     __slots__ = ("_clock_hash", "_items", "_records", "_sum")
 
     def __init__(self) -> None:
         self._sum = 0
         self._clock_hash = 0
-        # What was folded last, and what it is now; the one that was noted first comes first.
+        # (as last folded, current) of each changed record, oldest change first.
         self._items: dict[int, tuple[Item | None, Item | None]] = {}
         self._records: dict[object, tuple[Record | None, Record | None]] = {}
 
     def touch_item(self, old: Item | None, new: Item | None) -> None:
-        """Note one change; several before it is folded cost as much as one."""
+        """Buffer the change of an item."""
         item = old if new is None else new
         assert item is not None
         seq = item.spec.seq
@@ -50,31 +49,31 @@ class Digest:
         self._items[seq] = (old if first is None else first[0], new)
 
     def touch(self, name: object, old: Record | None, new: Record | None) -> None:
-        """The same for any other record; ``name`` tells it from all others."""
+        """Buffer the change of any other record. ``name`` identifies the record."""
         first = self._records.get(name)
         self._records[name] = (old if first is None else first[0], new)
 
     def touched_items(self) -> Iterable[tuple[int, tuple[Item | None, Item | None]]]:
-        """(seq, (as last folded, now)) of the items that are noted."""
+        """(seq, (as last folded, current)) of the buffered items."""
         return self._items.items()
 
     def touched_records(self) -> Iterable[tuple[Record | None, Record | None]]:
-        """The same of the other records."""
+        """(as last folded, current) of the other buffered records."""
         return self._records.values()
 
     def add(self, encoded: bytes) -> None:
-        """Take in one record that was not there before, at once; ``fold`` follows."""
+        """Add a new encoded record to the sum directly. Call ``fold`` afterwards."""
         self._sum += _hash(encoded)
 
     def trim(self) -> None:
-        """Fold the oldest changes beyond ``NOTED_MAX``: what is noted keeps records alive that are gone."""
+        """Fold the oldest changes beyond ``NOTED_MAX``, because the buffer keeps replaced records in memory."""
         if len(self._items) > NOTED_MAX:
             self._fold_items(_taken_out(self._items, len(self._items) - NOTED_MAX))
         if len(self._records) > NOTED_MAX:
             self._fold_records(_taken_out(self._records, len(self._records) - NOTED_MAX))
 
     def fold_slowly(self) -> Iterator[None]:
-        """Take in what is noted by now, ``FOLD_STEP`` changes at a time; more may be noted meanwhile."""
+        """Fold the changes buffered so far, in steps. More may be buffered between steps."""
         for _ in range(0, len(self._items), FOLD_STEP):
             self._fold_items(_taken_out(self._items, FOLD_STEP))
             yield
@@ -83,7 +82,7 @@ class Digest:
             yield
 
     def fold_packed(self, item: Item, spec: bytes, packed: bytes) -> None:
-        """Fold the change to ``item`` if it is noted; ``spec`` and ``packed`` are its encodings."""
+        """Fold the buffered change of ``item``, if any, reusing its encodings ``spec`` and ``packed``."""
         noted = self._items.get(item.spec.seq)
         if noted is None or noted[1] is not item:
             return
@@ -94,7 +93,7 @@ class Digest:
             self._sum += _hash(spec) - _hash(pack_spec(old.spec))
 
     def fold(self, clock: bytes) -> None:
-        """Take in all that is noted. ``clock`` is the encoding of what changes with every entry."""
+        """Fold all buffered changes. ``clock`` encodes the values that change with every entry."""
         if self._items:
             self._fold_items(self._items.values())
             self._items.clear()
@@ -106,7 +105,7 @@ class Digest:
         self._clock_hash = clock_hash
 
     def _fold_items(self, changes: Collection[tuple[Item | None, Item | None]]) -> None:
-        # All of one kind after the other, as in ``image.Reader``.
+        # Running each stage over all items is faster than running all stages per item.
         gone = [pack_item(old) for old, _ in changes if old is not None]
         gone += [
             pack_spec(old.spec) for old, new in changes if old is not None and (new is None or new.spec is not old.spec)
@@ -129,7 +128,7 @@ class Digest:
 
 
 def _taken_out(noted: dict[Any, T], count: int) -> list[T]:
-    """The first that were noted; they are noted no longer."""
+    """Remove and return the oldest buffered changes."""
     return [noted.pop(name) for name in list(islice(noted, count))]
 
 

@@ -1,7 +1,7 @@
-"""Reads the name of a GPU as drivers, providers and people write it.
+"""Parses GPU names as drivers, providers and people write them.
 
-These rules decide grants, so they are rules of the state machine: a change needs a new command version.
-A word that is not known here stays part of the model, so an unknown variant never passes for another model.
+These rules decide grants, so changing them needs a new command version. An unknown word stays part of the model name,
+so an unknown variant is never mistaken for another model.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ FILLER = re.compile(
     r"\b(?:gpu|generation|edition|blackwell|tensor core|grid|oam|mega|lhr|lite hash rate|hbm\de?|gddr\dx?"
     r"|pg\d{3} \d{3}|3e|ac|pc|ls|[hn]$)\b"
 )
-"""Words that tell no two models apart, and the board codes at the end of some data-centre names."""
+"""Words that do not distinguish models, and the board codes at the end of some data-centre names."""
 SPELLINGS = (
     (re.compile(r"^(?:q?rtx|gtx)(?=.)"), ""),
     (re.compile(r"^(\d{4})(?:sti|superti|tis$)"), r"\1tisuper"),
@@ -43,9 +43,9 @@ SPELLINGS = (
 SXM_UNLESS_SAID = ("h20", "h200", "h800", "gh200", "b100", "b200", "b300", "gb200", "gb300")
 """Models whose SXM modules have no form factor in their name."""
 SEVERAL_FORMS = ("p100", "v100", "a100", "a800", "h100")
-"""Models whose bare name does not tell the form factor."""
+"""Models whose bare name does not imply a form factor."""
 REPORTED_SHARE_MIN = 0.9
-"""A driver reports at least this share of the memory that a card is sold with."""
+"""A driver reports at least this fraction of a card's nominal memory."""
 
 
 class GpuName(NamedTuple):
@@ -56,7 +56,7 @@ class GpuName(NamedTuple):
     forms: frozenset[str]
     """Form factors and editions, from the keys of ``FORMS``."""
     memory_gb: int | None
-    """Of the slice, where the name has a MIG profile."""
+    """The memory of the slice, if the name has a MIG profile."""
     mig: str | None
     """The MIG profile; empty for ``MIG`` alone; None for a whole card."""
 
@@ -72,7 +72,7 @@ def fold_gpu_name(name: str) -> str:
 
 @lru_cache(maxsize=4096)
 def parse_gpu_name(name: str) -> GpuName:
-    """Split a name into the model and what it says of the variant."""
+    """Split a name into the model and its variant."""
     text = re.sub(r"[\W_]+", " ", name.casefold()).strip()
     mig = MIG.search(text)
     text, laptops = LAPTOP.subn(" ", MIG.sub("", text))
@@ -93,10 +93,10 @@ def parse_gpu_name(name: str) -> GpuName:
 
 
 def is_named(wanted_name: str, name: str, vram_gb: float) -> bool:
-    """Whether ``wanted_name`` means the GPU that has this name and memory.
+    """Whether ``wanted_name`` matches the GPU with this name and memory.
 
-    The model must be the same. A form factor or memory size in ``wanted_name`` must hold too. A MIG slice is not
-    its card: only a name with ``MIG`` or a profile means it, and such a name may leave out the model.
+    The model must be equal, and any form factor or memory size in ``wanted_name`` must match. A MIG slice matches only
+    a name with ``MIG`` or a profile; such a name may omit the model.
     """
     if fold_gpu_name(wanted_name) == fold_gpu_name(name):
         return True

@@ -1,8 +1,7 @@
-"""What is derived from the records, so that no command scans them.
+"""Indexes derived from the records, so that no command has to scan them.
 
-Nothing here is in the snapshot or the digest: ``restore`` builds it again by the same calls. All
-orders are total (age, name), so that two replicas with equal records answer alike, however their
-indexes came about. Only ``machine`` calls what changes an index.
+Indexes are not part of the snapshot or the digest; a restore rebuilds them. Every order is total, so replicas with
+equal records give equal answers however their indexes were built. Only ``machine`` and ``snapshot`` update them.
 """
 
 from __future__ import annotations
@@ -36,11 +35,11 @@ NOT_BEFORE = "NotBefore"
 RETRY_BACKOFF = "RetryBackoff"
 
 SEQ_BITS = 56
-"""More than any ``seq`` has; what is above them in a place is the priority."""
+"""A sort key holds the ``seq`` in this many low bits and the priority above them."""
 
 
 class ClassIndex:
-    """How many items of a class are live and ready, and its shapes that have ready ones."""
+    """A class's counts of live and ready items, and its shapes that have ready items."""
 
     __slots__ = ("key", "live", "ready", "shapes")
 
@@ -52,7 +51,7 @@ class ClassIndex:
 
 
 class Shape:
-    """Live items that can go to the same nodes; ``ready`` has the ids of the ready ones by ``span_context_of``."""
+    """Live items that can run on the same nodes. ``ready`` holds the ids of the ready ones, sorted by ``span_context_of``."""
 
     __slots__ = ("key", "live", "of_class", "ready")
 
@@ -64,22 +63,22 @@ class Shape:
 
 
 def span_context_of(item: Item) -> int:
-    """Where a ready item stands among those of its shape, and they among each other: by priority, then age."""
+    """The sort key of a ready item: higher priority first, then older first."""
     return item.spec.seq - (item.priority << SEQ_BITS)
 
 
 def priority_at(place: int) -> int:
-    """Of the item that stands there."""
+    """The priority in a sort key."""
     return -(place >> SEQ_BITS)
 
 
 def seq_at(place: int) -> int:
-    """Of the item that stands there."""
+    """The ``seq`` in a sort key."""
     return place & ((1 << SEQ_BITS) - 1)
 
 
 def standing(item: Item) -> str:
-    """The item's state, PENDING told apart by what it waits for."""
+    """The item's state, with PENDING split into READY, NOT_BEFORE and RETRY_BACKOFF."""
     if item.state is not WorkState.PENDING:
         return item.state
     if item.wake_log_ms is not None:
@@ -88,24 +87,24 @@ def standing(item: Item) -> str:
 
 
 class Indexes:
-    """All indexes over ``items``, which the caller keeps up."""
+    """All indexes over ``items``. The caller reports each change."""
 
     def __init__(self, items: Items) -> None:
         self._items = items
         self.shapes: dict[ShapeKey, Shape] = {}
         self.gangs: dict[ShapeKey, Shape] = {}
-        """Those of ``shapes`` with ready items that need several workers."""
+        """The gang shapes that have ready items."""
         self.classes: dict[ClassKey, ClassIndex] = {}
         self.changed_classes: dict[ClassKey, None] = {}
-        """Those that the present installation has changed."""
+        """The classes changed by the decision that is being installed."""
         self.log_timers = LazyHeap()
-        """(log_ms, seq, id): lease ends, time limits, back-offs, retirements."""
+        """(log_ms, seq, id): lease expiries, timeouts, backoffs and retirements."""
         self.wall_timers = LazyHeap()
         """(wall_ms, seq, id): items held by ``not_before``."""
         self.key_timers = LazyHeap()
         """(log_ms, key id)."""
         self.lock_timers = LazyHeap()
-        """(log_ms, name): ends of locks."""
+        """(log_ms, name): lock expiries."""
         self.node_timers = LazyHeap()
         """(log_ms, lower-case id) of nodes that are down."""
         self.pending: dict[str, OrderedIndex[str]] = {}
@@ -117,37 +116,37 @@ class Indexes:
         self.dependents: dict[str, list[tuple[int, str]]] = {}
         """id -> (seq, id) of the live items that depend on it, oldest first."""
         self.leases: dict[str, dict[str, None]] = {}
-        """node id in lower case -> ids it holds."""
+        """lower-case node id -> ids of the items leased to it."""
         self.held_types: dict[tuple[str, str], int] = {}
-        """(node id in lower case, work type) -> items it holds."""
+        """(lower-case node id, work type) -> number of leases."""
         self.live_of: dict[str, int] = {}
-        """submitter -> live items."""
+        """submitter -> number of live items."""
         self.leased_of: dict[str, int] = {}
-        """submitter -> leases on its items."""
+        """submitter -> number of leases on its items."""
         self.loads: dict[str, Load] = {}
-        """node id in lower case -> what its leases take of it; nothing where that is nothing."""
+        """lower-case node id -> the resources that its leases use; absent if they use none."""
         self.untold: dict[str, dict[str, None]] = {}
-        """node id in lower case -> gang items granted to it while it waited, and not told yet."""
+        """lower-case node id -> gang items that were granted to it and that it has not claimed yet."""
         self.counts: dict[tuple[str, str], int] = {}
-        """(work_type, standing) -> items."""
+        """(work_type, substate) -> number of items."""
         self.minted: dict[str, dict[str, None]] = {}
         """campaign -> ids of its live items."""
         self.standing: dict[ClassKey, int] = {}
-        """class -> campaigns that have not ended."""
+        """class -> number of campaigns that have not ended."""
         self.rules: dict[str, dict[str, None]] = {}
-        """class_key -> campaigns of trainings by rule that have not ended."""
+        """class_key -> the training campaigns that have not ended."""
         self.births: OrderedIndex[KeyRecord] = OrderedIndex()
-        """Idempotency keys that items were added with, by the ``seq`` of the first of them."""
+        """The idempotency keys of adds, by the ``seq`` of their first item."""
 
     def holders(self) -> Iterator[dict[Any, Any] | list[Any]]:
-        """Every container that grows with the number of items or keys, for whoever takes the state apart."""
+        """Every container that grows with the number of items or keys, for ``Tables.dismantle``."""
         for heap in (self.log_timers, self.wall_timers, self.key_timers, self.lock_timers):
             yield from heap.holders()
         for order in (*self.pending.values(), *(shape.ready for shape in self.shapes.values())):
             yield from order.holders()
         yield from self.births.holders()
         yield from self.group_counts.holders()
-        # A class and its shapes hold each other: taken apart, they leave no cycle.
+        # A class and its shapes refer to each other. Emptying this dictionary breaks the cycle.
         yield from (of_class.shapes for of_class in self.classes.values())
         yield from (self.unique, self.groups, self.dependents, self.leases)
         yield from self.minted.values()
@@ -155,7 +154,7 @@ class Indexes:
     # -- items -------------------------------------------------------------------------------------------------
 
     def replace(self, old: Item | None, new: Item | None) -> None:
-        """Follow one change of ``items``. An item changes its spec only as it is granted (``with_late_game``)."""
+        """Update the indexes for one changed item. A spec changes only at a grant (``with_late_game``)."""
         either = old if new is None else new
         assert either is not None
         spec = either.spec
@@ -190,7 +189,7 @@ class Indexes:
             ready.put(span_context_of(new), spec.id)
         if new is None:
             self._leave(spec)
-        # One that comes ready waits for no time, and has no timer yet.
+        # A new ready item has no timer.
         if old is not None or now != READY:
             self._arm(spec, new)
 
@@ -206,7 +205,7 @@ class Indexes:
                 del self.groups[group]
 
     def _shape(self, spec: ItemSpec) -> Shape:
-        """The shape of an item that is live now or was; its class is noted as changed."""
+        """Get or create the shape of an item, and mark its class as changed."""
         shape = self.shapes.get(spec.shape)
         if shape is None:
             class_key = class_of_shape(spec.shape)
@@ -219,7 +218,7 @@ class Indexes:
         return shape
 
     def _join(self, spec: ItemSpec, shape: Shape) -> None:
-        """The item is live from now on."""
+        """Index an item that has become live."""
         spec.share(shape.key)
         shape.live += 1
         shape.of_class.live += 1
@@ -235,7 +234,7 @@ class Indexes:
                 self.log_timers.drop(name) if self._is_final(name) else None
 
     def _part(self, spec: ItemSpec, shape: Shape) -> None:
-        """The item is live no longer."""
+        """Unindex an item that is no longer live."""
         shape.live -= 1
         if not shape.live:
             del self.shapes[spec.shape]
@@ -327,7 +326,7 @@ class Indexes:
                 del self.loads[node_id]
 
     def _follow_members(self, spec: ItemSpec, old: Item | None, new: Item | None) -> None:
-        """Who of a gang's members still has to be told."""
+        """Update the index of gang members that have not claimed their grant."""
         for one, is_new in ((old, False), (new, True)):
             if one is None or not one.is_leased:
                 continue
@@ -341,7 +340,7 @@ class Indexes:
                         del self.untold[name]
 
     def _move_ready(self, spec: ItemSpec, shape: Shape, old: Item | None, new: Item | None) -> None:
-        """One of the two is None: the item has become ready, or is so no longer."""
+        """Add ``new`` to the ready items or remove ``old`` from them. One of the two is None."""
         of_class = shape.of_class
         if new is not None:
             if not shape.ready:
@@ -362,7 +361,7 @@ class Indexes:
         if item is not None:
             if item.wake_wall_ms is not None:
                 wall_ms = item.due_wall_ms()
-            # What a live item depends on is kept: its timer comes back with the last dependent's end.
+            # An item with live dependents is not retired. Its timer is set again when the last of them ends.
             if item.end is None or spec.id not in self.dependents:
                 log_ms = item.due_log_ms()
         _arm_one(self.log_timers, log_ms, spec)
@@ -372,7 +371,7 @@ class Indexes:
     # -- locks -------------------------------------------------------------------------------------------------
 
     def replace_lock(self, name: str, new: LockRecord | None) -> None:
-        """Follow one change of the locks."""
+        """Update the indexes for one changed lock."""
         if new is None:
             self.lock_timers.drop(name)
         else:
@@ -381,7 +380,7 @@ class Indexes:
     # -- nodes -------------------------------------------------------------------------------------------------
 
     def replace_node(self, name: str, new: NodeRecord | None) -> None:
-        """Follow one change of the nodes."""
+        """Update the indexes for one changed node."""
         due_ms = None if new is None else new.due_log_ms()
         if due_ms is None:
             self.node_timers.drop(name)
@@ -391,12 +390,12 @@ class Indexes:
     # -- campaigns ---------------------------------------------------------------------------------------------
 
     def follow(self, kind: str, name: Any, old: Any, new: Any) -> None:
-        """Follow one change of the records that a decision has as ``records``."""
+        """Update the indexes for one changed record of ``Decision.records``."""
         if kind == "campaign":
             self._replace_campaign(name, old, new)
 
     def _replace_campaign(self, name: str, old: CampaignRecord | None, new: CampaignRecord | None) -> None:
-        """The class is noted when a campaign comes or ends."""
+        """Index a campaign that starts or ends, and mark its class as changed."""
         either = old if new is None else new
         assert either is not None
         was, now = old is not None and not old.has_ended, new is not None and not new.has_ended
@@ -420,7 +419,7 @@ class Indexes:
     # -- keys --------------------------------------------------------------------------------------------------
 
     def replace_key(self, old: KeyRecord | None, new: KeyRecord | None) -> None:
-        """Follow one change of the keys."""
+        """Update the indexes for one changed idempotency key."""
         if old is not None:
             self.key_timers.drop((old.principal, old.key))
             if old.births:
@@ -434,9 +433,9 @@ class Indexes:
                 self.births.put(new.births[0], new)
 
     def key_with(self, spec: ItemSpec) -> KeyId | None:
-        """The key that goes with an item: it was added with it, and all else that was is gone."""
+        """The idempotency key that added this item, if the item is the last remaining one of that command."""
         record = self.births.up_to(spec.seq)
-        # What one command adds follows one another in age, and nothing else comes between.
+        # The items of one command have consecutive ``seq`` values.
         if record is None or record.births[-1] < spec.seq:
             return None
         held = takewhile(lambda one: one.spec.seq <= record.births[-1], self._items.after(record.births[0] - 1))
@@ -444,7 +443,7 @@ class Indexes:
 
 
 def _count(counts: dict[str, int], name: str, change: int) -> None:
-    """Count up or down; who has none is not there."""
+    """Change a count, and remove it at zero."""
     left = counts.get(name, 0) + change
     if left:
         counts[name] = left

@@ -1,6 +1,6 @@
-"""What is true of the state after every entry; checked in tests and in the simulator.
+"""Invariants that hold after every entry. Tests and the simulator check them.
 
-Everything is counted again from the records, so a check is as slow as the state is large.
+Everything is recomputed from the records, so a check takes time proportional to the size of the state.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from ringraft.state.tables import RECORD_IDS, Tables
 
 
 def check(machine: StateMachine) -> None:
-    """Raises AssertionError that names what does not hold."""
+    """Raise an AssertionError that names the first violated invariant."""
     tables = machine.tables
     for name, item in tables.items.items():
-        assert name == item.spec.id == item.spec.work_id.lower(), f"{name} is kept under another name"
+        assert name == item.spec.id == item.spec.work_id.lower(), f"{name} is stored under the wrong key"
         check_item(tables, item)
     seqs = [item.spec.seq for item in tables.items.values()]
-    assert seqs == sorted(set(seqs)), "items are not kept in order of age"
+    assert seqs == sorted(set(seqs)), "items are not ordered by seq"
     check_limits(tables)
     check_classes(tables)
     check_keys(tables)
@@ -55,17 +55,21 @@ def check_item(tables: Tables, item: Item) -> None:
     if item.state in LEASED:
         assert grant is not None, f"{name} is {item.state} without a grant"
         assert grant.verdict == "", f"{name} is {item.state} and its lease ended: {grant.verdict}"
-        assert (item.state is WorkState.RUNNING) == (grant.started_log_ms is not None), f"{name} started or not?"
+        assert (item.state is WorkState.RUNNING) == (grant.started_log_ms is not None), (
+            f"{name} has a state that contradicts its start time"
+        )
     elif grant is not None:
-        assert grant.verdict != "", f"{name} is {item.state} and its lease lives"
+        assert grant.verdict != "", f"{name} is {item.state} but its lease is active"
     if item.members:
         assert grant is not None, f"{name} has members without a grant"
-        assert len(item.members) == item.spec.new.gang_size, f"{name} has a part of its gang"
+        assert len(item.members) == item.spec.new.gang_size, f"{name} has an incomplete gang"
         assert len({member.node_id.lower() for member in item.members}) == len(item.members), f"{name} has a node twice"
-        assert item.members[0].token == grant.token, f"{name} has the grant of another than rank 0"
-    assert bool(item.members) or not item.spec.new.gang_size or grant is None, f"{name} was granted to one of its gang"
+        assert item.members[0].token == grant.token, f"{name} has a grant that is not rank 0's"
+    assert bool(item.members) or not item.spec.new.gang_size or grant is None, (
+        f"{name} is a gang item granted without members"
+    )
     assert 0 <= item.priority <= 100, f"{name} has priority {item.priority}"
-    assert item.set_priority != item.spec.new.priority, f"{name} was given the priority that it was added with"
+    assert item.set_priority != item.spec.new.priority, f"{name} overrides its priority with the original value"
     if item.state is not WorkState.PENDING:
         assert item.wake_log_ms is None, f"{name} is {item.state} and backs off"
         assert item.wake_wall_ms is None, f"{name} is {item.state} and waits for a time"
@@ -95,15 +99,15 @@ def check_classes(tables: Tables) -> None:
             key = class_of_shape(item.spec.shape)
             live[key] = live.get(key, 0) + 1
     standing = {class_of(record.order) for record in tables.campaigns.values() if not record.has_ended}
-    assert live.keys() | standing == tables.classes.keys(), "classes with live items or campaigns are not those kept"
+    assert live.keys() | standing == tables.classes.keys(), "the class records differ from the live items and campaigns"
     for key, record in tables.classes.items():
-        assert key == record.key, f"{key} is kept under another name"
+        assert key == record.key, f"{key} is stored under the wrong key"
         if tables.version < SHARES_SINCE:
             assert record.turn <= tables.clock, f"{key} had a turn in the future"
         else:
             assert record.turn <= tables.submitters[key[2]].clock, f"{key} had a turn in its submitter's future"
     assert tables.submitters.keys() <= {key[2] for key in tables.classes} | {""}, (
-        "a submitter without live items is kept"
+        "a submitter without live items has a record"
     )
     assert all(one.turn <= tables.clock for one in tables.submitters.values()), "a submitter had a turn in the future"
 
@@ -111,19 +115,19 @@ def check_classes(tables: Tables) -> None:
 def check_keys(tables: Tables) -> None:
     seqs = {item.spec.seq for item in tables.items.values()}
     for key_id, record in tables.keys.items():
-        assert key_id == (record.principal, record.key), f"{key_id} is kept under another name"
+        assert key_id == (record.principal, record.key), f"{key_id} is stored under the wrong key"
         if record.births:
-            assert seqs.intersection(record.births), f"{key_id} has outlived all it added"
+            assert seqs.intersection(record.births), f"{key_id} has outlived all of its items"
             first, last = record.births[0], record.births[-1]
-            assert record.births == tuple(range(first, last + 1)), f"{key_id} has added items of different age"
+            assert record.births == tuple(range(first, last + 1)), f"{key_id} has items whose seqs are not consecutive"
         else:
-            assert record.until_log_ms is not None, f"{key_id} would live for ever"
+            assert record.until_log_ms is not None, f"{key_id} never expires"
 
 
 def check_locks(tables: Tables) -> None:
     tokens = {item.grant.token for item in tables.items.values() if item.grant is not None}
     for name, record in tables.locks.items():
-        assert name == record.name, f"the lock {record.name} is kept under another name"
+        assert name == record.name, f"the lock {record.name} is stored under the wrong key"
         assert record.token // TOKENS_PER_ENTRY <= tables.index, f"the lock {name} has a token of the future"
         assert record.token not in tokens, f"the lock {name} has the token of another grant"
         tokens.add(record.token)
@@ -137,26 +141,30 @@ def check_weights(tables: Tables) -> None:
     assert len(tables.weights) <= WEIGHTS_MAX, "too many weights"
     for record in tables.weights.values():
         assert 1 <= record.weight <= WEIGHT_MAX, f"{record.name} has weight {record.weight}"
-        assert record.weight != WEIGHT_DEFAULT, f"{record.name} has the usual weight"
+        assert record.weight != WEIGHT_DEFAULT, f"{record.name} stores the default weight"
 
 
 def check_kept(tables: Tables) -> None:
     for kind, kept in tables.by_kind.items():
         for name, record in kept.items():
-            assert RECORD_IDS[type(record)](record) == (kind, name), f"the {kind} record {record} is kept under {name}"
+            assert RECORD_IDS[type(record)](record) == (kind, name), (
+                f"the {kind} record {record} is stored under {name}"
+            )
     assert len(tables.drained) <= DRAINED_MAX, "too many drained nodes"
     assert len(tables.tokens) <= TOKENS_MAX, "too many tokens"
     assert len(tables.pins) <= PINS_MAX, "too many pins"
     assert len(tables.lineages) <= LINEAGES_MAX, "too many configs with models"
-    assert all(0 < len(one.models) <= MODELS_KEPT for one in tables.lineages.values()), "a config keeps other numbers"
+    assert all(0 < len(one.models) <= MODELS_KEPT for one in tables.lineages.values()), (
+        "a lineage has too few or too many models"
+    )
     assert len(tables.audit) <= AUDIT_MAX, "too many audit records"
     assert list(tables.audit) == sorted(tables.audit), "audit records are out of order"
     assert len(tables.node_limits) <= NODE_LIMITS_MAX, "too many limits of nodes"
-    assert len(tables.gatherings) <= 1, "two gangs are gathered for at once"
+    assert len(tables.gatherings) <= 1, "two gangs are gathering at once"
     for name, record in tables.gatherings.items():
-        assert tables.items[name].is_ready, f"{name} is gathered for and is not ready"
+        assert tables.items[name].is_ready, f"{name} has a gathering but is not ready"
         size = tables.items[name].spec.new.gang_size
-        assert record.offers or record.promises, f"{name} is gathered for by nobody"
+        assert record.offers or record.promises, f"{name} has a gathering without offers or promises"
         assert max(len(record.offers), len(record.promises)) <= size, f"{name} has more offers than it needs"
     assert all(record.limit >= 0 for record in tables.node_limits.values()), "a node has a negative limit"
 
@@ -164,13 +172,15 @@ def check_kept(tables: Tables) -> None:
 def check_faults(tables: Tables) -> None:
     assert len(tables.faults) <= FAULTS_MAX, "too many classes that fail fast"
     for key, record in tables.faults.items():
-        assert record.class_key, f"{record.work_type} is under suspicion without a config"
-        assert len(set(record.nodes)) == len(record.nodes) <= record.failures, f"{key} failed on nodes in other numbers"
+        assert record.class_key, f"{record.work_type} has a fault record without a config"
+        assert len(set(record.nodes)) == len(record.nodes) <= record.failures, (
+            f"{key} lists duplicate nodes or more nodes than failures"
+        )
 
 
 def check_voters(tables: Tables) -> None:
     for name, record in tables.voters.items():
-        assert name == record.node_id.lower(), f"{record.node_id} is kept under another name"
+        assert name == record.node_id.lower(), f"{record.node_id} is stored under the wrong key"
     has_voter = any(record.is_voter for record in tables.voters.values())
     assert has_voter == bool(tables.voters) == bool(tables.formation_id), "a formed cluster has a voter and an id"
     assert tables.begun_index <= tables.index, "an epoch began in the future"
@@ -178,14 +188,13 @@ def check_voters(tables: Tables) -> None:
 
 
 def check_configs(tables: Tables) -> None:
-    """Whether what is known of configs is bounded and whole."""
     assert len(tables.configs) <= CONFIGS_MAX, "too many configs"
     for one in tables.configs.values():
         assert one.promotions > 0 or not one.model, f"{one.class_key} has a model that nobody promoted"
 
 
 def check_campaigns(tables: Tables) -> None:
-    """What a campaign has open and done is what its items say."""
+    """Check each campaign's tally against its items."""
     assert tables.campaigns.keys() == tables.tallies.keys(), "a campaign without a tally, or the reverse"
     assert len(tables.campaigns) <= tables.limits.campaigns_max or not tables.is_configured, "too many campaigns"
     is_open, done = dict.fromkeys(tables.campaigns, 0), dict.fromkeys(tables.campaigns, 0)
@@ -193,7 +202,7 @@ def check_campaigns(tables: Tables) -> None:
         name, born, units = item.spec.minted or ("", 0, 0)
         if name not in tables.campaigns or tables.campaigns[name].born != born:
             continue
-        assert units > 0, f"{item.spec.work_id} is nothing of its campaign"
+        assert units > 0, f"{item.spec.work_id} has no units of its campaign"
         is_open[name] += units if item.end is None else 0
         done[name] += units if item.state is WorkState.COMPLETED else 0
     for name, record in tables.campaigns.items():
@@ -202,7 +211,7 @@ def check_campaigns(tables: Tables) -> None:
         assert tally.done >= done[name], f"{name} counts {tally.done} units done, its items have {done[name]}"
         assert tally.completed <= tally.minted, f"{name} has more completed items than it made"
         is_reached = record.target is not None and tally.done >= record.target
-        assert record.has_ended or not is_reached, f"{name} has reached its target and goes on"
+        assert record.has_ended or not is_reached, f"{name} has reached its target but has not ended"
 
 
 def check_schedules(tables: Tables) -> None:
@@ -211,7 +220,7 @@ def check_schedules(tables: Tables) -> None:
 
 
 def check_indexes(tables: Tables) -> None:
-    """The indexes say the same as fresh ones over the same records."""
+    """Check the indexes against ones rebuilt from the records."""
     fresh = Indexes(tables.items)
     for item in tables.items.values():
         fresh.replace(None, item)

@@ -1,9 +1,8 @@
-"""The state machine: the only place where state changes.
+"""The state machine: the only place where the state changes.
 
-``apply`` runs one entry: time first (what is due), then the commands in order, then the news of
-final items to their dependents. For each step a decider reads and answers with a Decision, and
-``_install`` puts its records in: dictionary assignments and index upkeep that cannot fail half way,
-so that a bug in a decider costs one refused command, alike on every replica, and nothing else.
+``apply`` runs one entry in three phases: due timers, the commands in order, and the dependents of items that became
+final. In each step a decider reads the state and returns a ``Decision``. ``_install`` then applies it with assignments
+that cannot fail halfway. A bug in a decider therefore costs one rejected command, identically on every replica.
 """
 
 from __future__ import annotations
@@ -51,13 +50,14 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 log = logging.getLogger(__name__)
 
 EVENTS_ROOM = EVENTS_PER_ENTRY // 2
-"""An entry with more events than this takes no further command: the next one could overrun the numbers."""
+"""An entry that has emitted more events than this rejects further commands, which could overflow the event numbers."""
 
 
 class StateMachine:
-    """The replicated work queue. ``strict`` lets a decider's bug raise, for tests and the simulator.
+    """The replicated work queue.
 
-    ``version`` is what its voters have agreed on before the log says so itself.
+    With ``strict``, a decider's exception propagates; tests and the simulator use this. ``version`` is the agreed
+    command version until the log sets it.
     """
 
     def __init__(self, *, strict: bool = False, version: int = BASELINE) -> None:
@@ -65,23 +65,23 @@ class StateMachine:
         self._digest = Digest()
         self._strict = strict
         self._images: WeakSet[image.FrozenState] = WeakSet()
-        """Those that are still being written by somebody."""
+        """The snapshots that are still being written."""
         self._events: list[Event] = []
         self.alarms = 0
-        """Decider bugs that were contained since this process has begun."""
+        """Number of decider exceptions caught since the process started."""
         self.voter_table = self._tables.voter_table()
-        """Who keeps the log."""
+        """The current voter configuration."""
         self._digest.touch("limits", None, self._tables.limits)
 
     # -- applying ----------------------------------------------------------------------------------------------
 
     def apply(self, index: int, entry: Entry) -> Applied:
-        """Run one entry. ``index`` must rise from call to call."""
+        """Apply one entry. ``index`` must increase from call to call."""
         tables = self._tables
         assert index > tables.index, f"entry {index} comes after {tables.index}"
         tables.index = index
         if entry.epoch < tables.epoch:
-            told = f"the entry is of epoch {tuple(entry.epoch)}, and {tuple(tables.epoch)} has begun"
+            told = f"the entry is from epoch {tuple(entry.epoch)}, but epoch {tuple(tables.epoch)} has begun"
             return Applied(tuple(Rejected("stale_epoch", told) for _ in entry.commands), ())
         tables.log_ms = max(tables.log_ms, entry.log_ms)
         tables.wall_ms = entry.wall_ms
@@ -120,13 +120,13 @@ class StateMachine:
         return decision.outcome
 
     def _contained(self, decider: Callable[..., Any], *args: Any) -> Any:
-        """What the decider answers; a bug in it is a refusal of this one command, unless ``strict``."""
+        """Call a decider. Unless ``strict``, an exception rejects only this command."""
         if self._strict:
             return decider(self._tables, *args)
         try:
             return decider(self._tables, *args)
         except MemoryError:
-            raise  # It hits one replica alone, so it must end the process.
+            raise  # Only this replica is affected, so it must stop instead of diverging.
         except Exception:
             self.alarms += 1
             log.exception("decider failed action=decider_failed decider=%s", decider.__name__)
@@ -147,7 +147,7 @@ class StateMachine:
         return Done({"items": answers})
 
     def _fire_timers(self, at: EntryContext) -> None:
-        """Let what is due happen, earliest first, within the entry's bound; the rest is for the next entry."""
+        """Fire due timers, earliest first, up to ``timers_per_entry``. The rest fire in the next entry."""
         tables, indexes = self._tables, self._tables.indexes
         left = tables.limits.timers_per_entry
         left = self._fire(indexes.log_timers, at.log_ms, time.item_due, at, left)
@@ -168,7 +168,7 @@ class StateMachine:
             left -= 1
             decision = self._contained(decider, top[-1], at)
             if isinstance(decision, Rejected):
-                # Set aside for this entry, or the bug of one item would hold up all others.
+                # Skip this timer for the rest of the entry, so that one bad item cannot block all others.
                 failed.append(top)
                 timers.drop(top[-1])
             else:
@@ -276,16 +276,19 @@ class StateMachine:
         version = agreed_version(tables.voters.values(), tables.version)
         if version != tables.version:
             tables.version = version
-            # The rules of matching depend on the version.
+            # The matching rules depend on the version.
             tables.forget_matches()
-            self._account("")  # Whose all is that was there before submitters had turns.
+            self._account("")  # Items from before per-submitter scheduling belong to the unnamed submitter.
             if not tables.configured:
                 self._put("configured", tables.configured, "", ConfiguredRecord(at.index))
             self._tell([("VERSION_AGREED", {"version": version})], at)
         self.voter_table = tables.voter_table()
 
     def _keep_classes(self) -> None:
-        """A class is there while it has live items or a campaign; one that comes (back) takes its turns from now on."""
+        """Create and remove class records. A class exists while it has live items or a campaign.
+
+        A new class starts at its submitter's current virtual time.
+        """
         tables, indexes = self._tables, self._tables.indexes
         for key in indexes.changed_classes:
             found, record = indexes.classes.get(key), tables.classes.get(key)
@@ -303,14 +306,14 @@ class StateMachine:
         indexes.changed_classes.clear()
 
     def _account(self, submitter: str) -> SubmitterRecord:
-        """Where a submitter stands; it is kept from now on."""
+        """A submitter's record, stored if it is new."""
         tables, record = self._tables, account_of(self._tables, submitter)
         if tables.version >= SHARES_SINCE and submitter not in tables.submitters:
             self._put("submitter", tables.submitters, submitter, record)
         return record
 
     def _put(self, kind: str, kept: dict[Any, Any], name: object, record: Record | None) -> None:
-        """Keep a record under its name in its table, or take it out."""
+        """Store a record in its table, or remove it if ``record`` is None."""
         self._digest.touch((kind, name), kept.get(name), record)
         if record is None:
             del kept[name]
@@ -328,22 +331,22 @@ class StateMachine:
         if not self._images:
             digest.trim()
             return
-        # An image is told of each entry by itself.
+        # A snapshot in progress must see the changes of each entry separately.
         for frozen in self._images:
             frozen.keep(digest)
         digest.fold(image.pack_clock(self._tables))
 
-    # -- images ------------------------------------------------------------------------------------------------
+    # -- snapshots ---------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state as of this call, in slices of at most 64 KiB; apply may go on between slices."""
+        """Encode the state as of this call, in slices of at most 64 KiB. Entries may be applied between slices."""
         frozen = image.FrozenState(self._tables, self.digest())
         self._images.add(frozen)
         return image.slices(frozen)
 
     @classmethod
     def restore(cls, chunks: Iterable[bytes], *, strict: bool = False) -> StateMachine:
-        """The machine that ``snapshot`` was taken of. Raises CodecError when the image is damaged."""
+        """Build a machine from the output of ``snapshot``. Raises CodecError if the snapshot is damaged."""
         restoring = Restoring(strict=strict)
         for chunk in chunks:
             for _ in restoring.take(chunk):
@@ -351,13 +354,13 @@ class StateMachine:
         return restoring.end()
 
     def restoring(self) -> Restoring:
-        """A machine like this one on its way out of an image, in steps."""
+        """Start an incremental restore with this machine's settings."""
         return Restoring(strict=self._strict)
 
     def dismantle(self) -> Iterator[None]:
-        """Let go of the records, in steps of about a millisecond: a million at once would take half a second.
+        """Free the records in steps of about a millisecond. Freeing a million at once would take half a second.
 
-        The machine is of no use from the first step on; one whose image is still being written stays whole.
+        The machine is unusable after the first step. If a snapshot is still being written, nothing is freed.
         """
         return iter(()) if self._images else self._tables.dismantle()
 
@@ -365,22 +368,22 @@ class StateMachine:
 
     @property
     def index(self) -> int:
-        """The newest entry applied."""
+        """The index of the last applied entry."""
         return self._tables.index
 
     @property
     def log_ms(self) -> int:
-        """The newest log time applied."""
+        """The log time of the last applied entry."""
         return self._tables.log_ms
 
     @property
     def wall_ms(self) -> int:
-        """The leader's wall clock at the newest entry; for people only."""
+        """The leader's wall clock at the last applied entry."""
         return self._tables.wall_ms
 
     @property
     def epoch(self) -> Epoch:
-        """The newest begun epoch."""
+        """The newest epoch that has begun."""
         return self._tables.epoch
 
     @property
@@ -389,12 +392,12 @@ class StateMachine:
 
     @property
     def is_configured(self) -> bool:
-        """Whether a Configure was applied: from then on the log's limits count, whatever a node's own are."""
+        """Whether ``Configure`` was applied. From then on, the log's limits override each node's settings."""
         return self._tables.is_configured
 
     @property
     def tables(self) -> Tables:
-        """The records, for whoever checks or shows them: read only."""
+        """The records and indexes. Read only."""
         return self._tables
 
     def digest(self) -> str:
@@ -403,21 +406,21 @@ class StateMachine:
         return self._digest.hexdigest(self._tables.index, self._tables.log_ms)
 
     def hash_slowly(self) -> Iterator[None]:
-        """What asking for the digest would do now, in steps of about a millisecond: it takes little after that."""
+        """Hash the buffered changes in steps of about a millisecond, so that ``digest`` is cheap afterwards."""
         return self._digest.fold_slowly()
 
     def pack(self, item: Item) -> bytes:
-        """An item alone, for whoever keeps it longer (``image.unpack_one``); its hash, if due, comes from it too."""
+        """Encode one item for the archive (see ``snapshot.unpack_one``). The digest reuses the encoding."""
         spec, packed = pack_spec(item.spec), pack_item(item)
         self._digest.fold_packed(item, spec, packed)
         return image.join_one(self._tables.version, spec, packed)
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """(log_ms, wall_ms) of the earliest timers; log_ms is now when there is work left over."""
+        """(log_ms, wall_ms) of the earliest timers. ``log_ms`` is the current log time if deferred work remains."""
         return time.next_due(self._tables)
 
     def lock(self, name: str) -> LockRecord | None:
-        """A lock that somebody holds, or None."""
+        """The lock with this name, or None if it is not held."""
         return self._tables.locks.get(name)
 
     def locks(self, *, cursor: str | None, limit: int) -> tuple[list[LockRecord], str | None]:
@@ -425,7 +428,7 @@ class StateMachine:
         return lock.page(self._tables, cursor, limit)
 
     def could_claim(self, op: ops.Claim) -> bool:
-        """Whether this claim would get anything now."""
+        """Whether this claim would be granted anything now."""
         return claim.could_claim(self._tables, op)
 
     def nodes(self) -> dict[str, NodeRecord]:
@@ -433,7 +436,7 @@ class StateMachine:
         return {record.node_id: record for record in self._tables.nodes.values()}
 
     def item(self, work_id: str, token: int | None = None) -> dict[str, Any] | None:
-        """The item in the API's shape, or None; with a token as that member of its gang sees it."""
+        """The item as the API shows it, or None. With a token, the lease is that of the matching gang member."""
         found = self._tables.item(work_id)
         return None if found is None else view.item(found, token)
 
@@ -450,54 +453,54 @@ class StateMachine:
         cursor: str | None,
         limit: int,
     ) -> tuple[list[dict[str, Any]], str | None]:
-        """A page of items, oldest first, and the cursor of the next. ``node_id``: those it holds now.
+        """A page of items, oldest first, and the next cursor. ``node_id`` selects the items leased to that node.
 
-        Looks at a bounded number of items per call, so a page may be short and still have a next one.
-        Raises ValueError for a cursor that no page has given.
+        Each call examines a bounded number of items, so a short page may still have a successor. Raises ValueError for
+        an invalid cursor.
         """
         wanted = view.Filter(state, work_type, group, node_id, prefix, grouped, arrays)
         found, following = view.page(self._tables, wanted, cursor, limit)
         return [view.item(one) for one in found], following
 
     def records(self, *, state: str, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
-        """As ``items`` for one state, the records themselves: they never change, whatever comes after."""
+        """Like ``items`` for one state, but returns the immutable records."""
         return view.page(self._tables, view.Filter(state, None, None, None), cursor, limit)
 
     def items_for_node(self, node_id: str) -> list[dict[str, Any]]:
-        """What a node holds now, oldest first."""
+        """The items leased to a node, oldest first."""
         return [view.item_on(one, node_id.lower()) for one in node.held_by(self._tables, node_id.lower())]
 
     def work_status(self) -> dict[str, Any]:
-        """Counts by state and type, the oldest pending item's age, room left, leases by node."""
+        """Counts by state and type, the oldest pending item's age, capacity, and leases by node."""
         return view.work_status(self._tables)
 
     def why(
         self, work_id: str, per_s: float | None = None, unwell: explain.Unwell = explain.NOBODY
     ) -> dict[str, Any] | None:
-        """Why an item is where it is, or None; ``reasons.why`` has the rest."""
+        """Explain why an item is waiting (see ``explain.why``); None if there is no such item."""
         found = self._tables.item(work_id)
         return None if found is None else explain.why(self._tables, found, per_s, unwell)
 
 
 class Restoring:
-    """A machine on its way out of an image, beside whatever runs."""
+    """Builds a new machine from a snapshot incrementally, while the current machine keeps serving."""
 
     def __init__(self, *, strict: bool = False) -> None:
         self._machine = StateMachine(strict=strict)
         self._reader = image.Reader(self._machine._tables)
         self.items = self._machine._tables.items
-        """Those taken so far."""
+        """The items restored so far."""
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        """Take the next bytes, in steps of about a millisecond. Raises CodecError."""
+        """Read the next chunk, in steps of about a millisecond. Raises CodecError."""
         return self._reader.take(chunk)
 
     def give_up(self) -> Iterator[None]:
-        """Let go of what was taken, in steps of about a millisecond."""
+        """Free everything restored so far, in steps of about a millisecond."""
         return self._machine.dismantle()
 
     def end(self) -> StateMachine:
-        """The machine that ``snapshot`` was taken of. Raises CodecError when the image is damaged."""
+        """Return the restored machine. Raises CodecError if the snapshot is damaged."""
         self._reader.end()
         self._machine._digest = self._reader.digest
         self._machine.voter_table = self._machine._tables.voter_table()

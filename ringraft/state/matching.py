@@ -1,4 +1,13 @@
-"""Whether a node's capabilities meet an item's requirements. Both are packed maps, judged by value."""
+"""Matching an item's requirements against a node's capabilities and current load. Both are packed maps.
+
+CPUs and memory are summed over a node's leases. The worker chooses which GPU an item runs on, so each item counts
+against every GPU that it could use. On a node with different GPUs one may therefore stay idle, but a granted item
+always finds a GPU.
+
+A GPU fraction is placed at the grant. It joins a shared GPU that has room, or starts a new one, which counts as a whole
+GPU until its last lease ends. The lease records the shared GPU's id, and the worker runs all leases with one id on one
+card. Summing fractions would be wrong: three times 0.6 is less than 2, but does not fit on two cards.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +23,17 @@ from ringraft.state.gpu_names import fold_gpu_name, is_named
 from ringraft.state.model import COMMAND_VERSION
 
 GPU_MODELS_SINCE = 6
-"""The version of the rules since which a model's name matches all its variants. Before, whole names were compared."""
+"""Since this version, a model name matches all of its variants. Before, whole names were compared."""
 
 GPU_FRACTIONS_SINCE = 6
-"""The version of the rules since which items share a GPU."""
+"""Since this version, items can share a GPU."""
 
 WHOLE_GPU = 10**9
 """Fractions are added as integers out of this, so that ten times 0.1 is exactly one GPU."""
 
 
 def unpack_map(packed: bytes) -> dict[str, Any]:
-    """A packed map; empty bytes are an empty one. Raises ValueError for anything else."""
+    """Decode a packed map; empty bytes are an empty map. Raises ValueError for anything else."""
     if not packed:
         return {}
     try:
@@ -38,7 +47,7 @@ def unpack_map(packed: bytes) -> dict[str, Any]:
 
 @lru_cache(maxsize=4096)
 def requirements_fault(packed: bytes) -> str | None:
-    """What is wrong with packed requirements, if anything is."""
+    """The error in packed requirements, or None."""
     try:
         wanted = unpack_map(packed)
     except ValueError as error:
@@ -57,7 +66,7 @@ def requirements_fault(packed: bytes) -> str | None:
 
 @lru_cache(maxsize=4096)
 def capabilities_fault(packed: bytes) -> str | None:
-    """What is wrong with packed capabilities, if anything is."""
+    """The error in packed capabilities, or None."""
     try:
         offered = unpack_map(packed)
     except ValueError as error:
@@ -105,19 +114,19 @@ def _has_gpus(wanted: str | dict[str, Any], gpus: list[dict[str, Any]], version:
 
 
 def gpu_count(wanted: str | Mapping[str, Any] | None) -> float:
-    """How many GPUs the ``gpu`` of requirements asks for."""
+    """The number of GPUs that a ``gpu`` requirement asks for."""
     return 0 if wanted is None else 1 if isinstance(wanted, str) else wanted.get("count") or 1
 
 
 def gpu_fraction(wanted: str | Mapping[str, Any] | None) -> int:
-    """The part of one GPU that the ``gpu`` of requirements asks for, out of ``WHOLE_GPU``; 0 for whole GPUs or none."""
+    """The fraction that a ``gpu`` requirement asks for, out of ``WHOLE_GPU``; 0 for whole GPUs or none."""
     count = gpu_count(wanted)
     # Rounded down, so that six times 1/6 fits.
     return max(1, int(count * WHOLE_GPU)) if 0 < count < 1 else 0
 
 
 def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any], version: int = COMMAND_VERSION) -> bool:
-    """Whether one GPU of the capabilities is one that the requirements ask for."""
+    """Whether one of a node's GPUs meets a ``gpu`` requirement."""
     if isinstance(wanted, str):
         wanted = {"names": [wanted]}
     names, vram_gb = wanted.get("names"), gpu.get("vram_gb") or 0
@@ -129,14 +138,14 @@ def fits_gpu(wanted: str | Mapping[str, Any], gpu: Mapping[str, Any], version: i
 
 
 AMOUNT_MAX = 1 << 40
-"""More CPUs or GiB than any node has: what says more counts as this."""
+"""Larger amounts of CPUs or GiB are clamped to this."""
 
 
 class Need(NamedTuple):
-    """What an item takes of the node that runs it."""
+    """The resources that an item uses on its node."""
 
     cpus: int
-    """In thousandths, as ``memory``: sums of whole numbers are the same in any order."""
+    """In thousandths, like ``memory``. Integer sums do not depend on their order."""
     memory: int
     gpus: int
     """Rounded up."""
@@ -146,7 +155,7 @@ class Need(NamedTuple):
 
 @lru_cache(maxsize=4096)
 def need_of(requirements: bytes) -> Need:
-    """The amounts in packed requirements; labels are met and not taken."""
+    """The amounts in packed requirements. Labels must match but are not consumed."""
     wanted = unpack_map(requirements)
     gpu = wanted.get("gpu")
     cpus, memory = _thousandths(wanted.get("cpus")), _thousandths(wanted.get("memory_gb"))
@@ -162,13 +171,13 @@ def _offered(capabilities: bytes) -> tuple[int, int]:
 
 @lru_cache(maxsize=16384)
 def _gpus_for(requirements: bytes, capabilities: bytes, version: int) -> int:
-    """The GPUs among the capabilities that an item may have, a bit for each."""
+    """A bit mask of the node's GPUs that meet the requirements."""
     gpu, gpus = unpack_map(requirements).get("gpu"), unpack_map(capabilities).get("gpus") or []
     return sum(1 << place for place, owned in enumerate(gpus) if gpu is not None and fits_gpu(gpu, owned, version))
 
 
 def _gpus_for_all(sharers: Iterable[bytes], capabilities: bytes, version: int) -> int:
-    """The GPUs that meet each of these requirements, a bit for each."""
+    """A bit mask of the node's GPUs that meet all of these requirements."""
     return reduce(and_, (_gpus_for(requirements, capabilities, version) for requirements in sharers))
 
 
@@ -177,12 +186,12 @@ def _thousandths(amount: Any) -> int:
 
 
 def _bounded(amount: Any) -> float:
-    # What is no number at all compares as false.
+    # NaN compares as false and counts as 0.
     return min(amount, AMOUNT_MAX) if amount is not None and amount > 0 else 0
 
 
 class Load:
-    """What the leases of one node take together."""
+    """The resources used by all leases of one node."""
 
     __slots__ = ("cpus", "gpus", "memory", "shared")
 
@@ -190,9 +199,9 @@ class Load:
         self.cpus = 0
         self.memory = 0
         self.gpus: dict[bytes, int] = {}
-        """Requirements with whole GPUs -> leases that have them: never more than there are GPUs."""
+        """Whole-GPU requirements -> number of leases. There are never more entries than GPUs."""
         self.shared: dict[int, dict[bytes, int]] = {}
-        """Id of a shared GPU -> requirements with a fraction -> leases that have them on this GPU."""
+        """Shared GPU id -> fractional requirements -> number of leases."""
 
     def copy(self) -> Load:
         other = Load()
@@ -201,7 +210,7 @@ class Load:
         return other
 
     def add(self, requirements: bytes, leases: int = 1, shared_gpu: int | None = None) -> None:
-        """Count so many leases more, or fewer. A fraction without a ``shared_gpu`` counts as a whole GPU."""
+        """Add leases, or remove them with a negative count. A fraction without ``shared_gpu`` counts as a whole GPU."""
         need = need_of(requirements)
         self.cpus += leases * need.cpus
         self.memory += leases * need.memory
@@ -225,7 +234,7 @@ class Load:
     __hash__ = None  # type: ignore[assignment]
 
     def leaves_room(self, requirements: bytes, capabilities: bytes, version: int) -> bool:
-        """Whether an item that the idle node could run fits beside what it runs."""
+        """Whether an item that the idle node could run also fits beside its current leases."""
         need, (cpus, memory) = need_of(requirements), _offered(capabilities)
         if (need.cpus and self.cpus + need.cpus > cpus) or (need.memory and self.memory + need.memory > memory):
             return False

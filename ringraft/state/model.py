@@ -1,8 +1,8 @@
-"""What the state holds and what a log entry is: plain immutable values.
+"""The basic value types: the ``@record`` decorator, items as submitted, limits, log entries and outcomes.
 
-Every record is frozen, so that a snapshot is a list of references and a decider cannot change
-what it reads. JSON-like values that the state machine never looks into (config, result, progress,
-artifacts) are kept as packed msgpack: immutable, small, and cheap to hash.
+Records are immutable, so a snapshot can hold references to them and a decider cannot change what it reads. JSON
+payloads (config, result, progress, artifacts) are stored as packed msgpack, which is immutable, small and cheap to
+hash.
 """
 
 from __future__ import annotations
@@ -15,29 +15,30 @@ from typing import Annotated, Any, NamedTuple, TypeVar, dataclass_transform, get
 T = TypeVar("T")
 
 COMMAND_VERSION = 6
-"""The newest version of commands, records and rules that this program knows; a voter announces it through the log.
-What is added until the next release is of this version; the release closes it (``tests/golden/language``)."""
+"""The newest version of commands, records and rules that this program supports.
+
+Everything added before the next release belongs to this version. The release closes it (``tests/golden/language_*``).
+"""
 
 BASELINE = 4
-"""The oldest version of commands, records and rules that is still spoken. A field without ``Since`` is of it."""
+"""The oldest supported version. Fields without ``Since`` belong to it."""
 
 
 @dataclass_transform(frozen_default=True)
 def record(kind: type[T]) -> type[T]:
-    """A dataclass with slots and a hash that nobody assigns to after it was made.
+    """Declare a hashable dataclass with slots that must not be modified.
 
-    The type checker refuses assignments, as for ``frozen=True``. At run time that would make each
-    record through ``object.__setattr__``, field by field: 1.6 µs instead of 0.2 for a work item, and
-    an entry of the log makes hundreds.
+    Only the type checker enforces immutability. ``frozen=True`` would set each field through ``object.__setattr__``,
+    which takes 1.6 µs instead of 0.2 for a work item.
     """
     return dataclass(slots=True, unsafe_hash=True)(kind)
 
 
 class Since(NamedTuple):
-    """Marks a field that came later, the last of its record and with a default: ``by: Annotated[str, Since(5)] = ""``.
+    """Marks a trailing field with a default as added in a later version: ``by: Annotated[str, Since(5)] = ""``.
 
-    A command in which it has another value waits until every voter knows that version. A hint does not hold its
-    command up: it is left out until then, so it must be something that is worth less than the command.
+    A command that sets the field is rejected until every voter supports that version. If the field is a hint, it is
+    dropped instead, so a hint must be dispensable.
     """
 
     version: int
@@ -46,7 +47,7 @@ class Since(NamedTuple):
 
 @cache
 def later_fields(kind: type[Any]) -> dict[str, Since]:
-    """The fields of a dataclass or named tuple that came after ``BASELINE``."""
+    """The fields of a dataclass or named tuple that were added after ``BASELINE``."""
     hints = get_type_hints(kind, include_extras=True)
     marks = {name: getattr(hint, "__metadata__", ()) for name, hint in hints.items()}
     return {name: mark for name, found in marks.items() for mark in found if isinstance(mark, Since)}
@@ -61,14 +62,14 @@ RUN_TYPE = "ringraft.run"
 """The work type of ``ringraft run``. It repeats ``base.run_config``, because this package imports no other."""
 
 GANG_SIZE_MAX = 256
-"""Workers that one item may need at once; each has a token in the entry that grants it."""
+"""The most workers in a gang. Each takes a token in the entry that grants the item."""
 
 EVENTS_PER_ENTRY = 1 << 20
 """An event's sequence number is ``index * EVENTS_PER_ENTRY + position``; below 2**53 up to index 2**33."""
 
 
 class WorkState(StrEnum):
-    """Where a work item stands; the last three are for ever (until ``retry``)."""
+    """The state of a work item. The last three are final, unless the item is retried."""
 
     PENDING = "PENDING"
     BLOCKED = "BLOCKED"
@@ -84,14 +85,14 @@ LEASED = frozenset({WorkState.ASSIGNED, WorkState.RUNNING})
 
 
 class Epoch(NamedTuple):
-    """Who may be heard: entries of an epoch older than the newest begun one change nothing."""
+    """A period of leadership. Entries from an epoch older than the newest begun one are rejected."""
 
     generation: int
     number: int
 
 
 class HistoryEntry(NamedTuple):
-    """How one grant ended. ``attempt`` counts from 1."""
+    """The outcome of one grant. ``attempt`` counts from 1."""
 
     attempt: int
     node_id: str
@@ -103,7 +104,7 @@ class HistoryEntry(NamedTuple):
 
 @record
 class NewItem:
-    """A work item as submitted, checked and in canonical form; without an id the machine names it."""
+    """A submitted work item in canonical form. The state machine generates ``work_id`` if it is None."""
 
     work_type: str
     config: bytes
@@ -118,26 +119,29 @@ class NewItem:
     """Packed canonical requirements; empty when there are none."""
     target_node: str | None = None
     excluded_nodes: tuple[str, ...] = ()
-    """Sorted, without repeats."""
+    """Sorted, without duplicates."""
     unique_key: str | None = None
     group: str | None = None
     class_key: str = ""
-    """The ``config`` half of the (type, config) class: ``hex8_2p`` for board_type hex8, num_players 2."""
+    """The item's config: ``hex8_2p`` for board_type hex8 and num_players 2."""
     gang_size: int = 0
-    """How many workers it needs at once; 0 for one of its own."""
+    """The number of workers that it needs at once; 0 if it is not a gang item."""
     gang_timeout_ms: int = 0
-    """How long workers are gathered for it at a time, in log time."""
+    """The timeout for gathering a gang's workers, in log time."""
     strict: bool = False
-    """Refuse instead of warn when no registered node could ever run it."""
+    """Reject the item, instead of warning, if no registered worker can run it."""
     game: Annotated[tuple[str, int, bytes] | None, Since(6)] = None
-    """(name, version, bundle) of the registered game that it was made with. Only the state machine sets it."""
+    """(name, version, bundle) of the item's registered game.
+
+    Only the state machine sets it, so that a submitter cannot make workers run an arbitrary uploaded file.
+    """
     grace_ms: Annotated[int | None, Since(6)] = None
     """The time between SIGTERM and SIGKILL when its program is stopped. None leaves it to the executor."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Everything that bounds the state. Changed only by a command, so that every replica agrees."""
+    """The bounds of the state. Only commands change them, so every replica has the same values."""
 
     items_max: int = 2_000_000
     retention_ms: int = 3_600_000
@@ -159,41 +163,41 @@ class Limits:
     lock_ttl_min_ms: int = 100
     lock_ttl_max_ms: int = 86_400_000
     keys_max: int = 2_500_000
-    """Above ``items_max``: every item may have come with a key of its own, and claims have some too."""
+    """Greater than ``items_max``, because every item may have its own key and claims have keys too."""
     history_max: int = 16
     error_chars_max: int = 4096
     key_grace_ms: int = 120_000
-    """A claim's key lives at least this long from its grant."""
+    """The minimum lifetime of a claim's idempotency key."""
     backoff_base_ms: int = 1_000
     backoff_cap_ms: int = 300_000
     quarantine_failures: int = 5
-    """So many fast failures in a row, on so many nodes, put a config into quarantine."""
+    """A config is quarantined after this many consecutive fast failures on ``quarantine_nodes`` nodes."""
     quarantine_nodes: int = 3
     quarantine_fast_ms: int = 60_000
-    """A failure within this long of its start is a fast one."""
+    """A failure within this time of the start counts as fast."""
     campaigns_max: int = 1000
     campaign_item_ms: int = 600_000
-    """How long a node should take for one item of a campaign."""
+    """The intended run time of one campaign item."""
     campaign_first_units: int = 10
-    """Units of an item for a node whose pace is not known."""
+    """Units per item for a node whose pace is unknown."""
     campaign_units_max: int = 100_000
     campaign_failures_max: int = 20
-    """After so many failed items without a completed one between them a campaign pauses."""
+    """A campaign pauses after this many consecutive failed items."""
     training_games_min: int = 2000
-    """New games before a training by rule that says nothing else."""
+    """The default number of new games that trigger a training."""
     training_cooldown_ms: int = 600_000
     training_window: int = 64
-    """Files in such a training's frozen set."""
+    """The default size of a training's window of game files."""
     schedules_max: int = 1000
     timers_per_entry: int = 1024
-    """How many due timers, retirements and settled dependents one entry handles; the rest wait for the next."""
+    """The most timers, and likewise dependents, that one entry processes. The rest wait for the next entry."""
     preempt_margin: Annotated[int, Since(5)] = 0
-    """Work with a checkpoint makes room for what has a priority higher by this; 0: never."""
+    """The priority difference at which a waiting item preempts one with a checkpoint; 0 disables preemption."""
 
 
 @record
 class Key:
-    """An idempotency key: unique per principal; ``body`` is the digest of verb and parsed body."""
+    """An idempotency key, unique per principal. ``body`` is the hash of the verb and the parsed request body."""
 
     principal: str
     key: str
@@ -202,7 +206,7 @@ class Key:
 
 @record
 class Command:
-    """One thing asked of the state machine."""
+    """An operation with its optional idempotency key."""
 
     op: Any
     """One of the classes of ``commands.py``."""
@@ -211,7 +215,7 @@ class Command:
 
 @record
 class Entry:
-    """One log entry: everything that arrived together, stamped by the leader."""
+    """One log entry: the commands that arrived together, stamped by the leader."""
 
     log_ms: int
     wall_ms: int
@@ -221,28 +225,28 @@ class Entry:
 
 @record
 class Done:
-    """The command was applied; ``value`` answers it."""
+    """The outcome of a command that was applied."""
 
     value: dict[str, Any]
 
 
 @record
 class Rejected:
-    """The command changed nothing. ``code`` is one of the codes of the REST contract."""
+    """The outcome of a command that changed nothing. ``code`` is an error code of the REST API."""
 
     code: str
     detail: str
     errors: tuple[tuple[str, str], ...] = ()
-    """(JSON pointer into the request body, message) of each field at fault."""
+    """(JSON pointer into the request body, message) of each invalid field."""
     members: dict[str, Any] = field(default_factory=dict)
-    """Further members of the problem document, such as the ``state`` of an item that is final."""
+    """Extra members of the problem document, such as the ``state`` of a final item."""
 
 
 Outcome = Done | Rejected
 
 
 class Event(NamedTuple):
-    """Something that happened, derived from an applied entry: the same on every node."""
+    """An event derived from an applied entry. Every node derives the same events."""
 
     seq: int
     index: int  # type: ignore[assignment]
@@ -253,7 +257,7 @@ class Event(NamedTuple):
 
 @record
 class Applied:
-    """What one entry did: one outcome per command, in order, and the events."""
+    """The result of applying an entry: one outcome per command, in order, and the events."""
 
     outcomes: tuple[Outcome, ...]
     events: tuple[Event, ...]

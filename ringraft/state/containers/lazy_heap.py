@@ -1,9 +1,10 @@
-"""A binary heap with deletion by name, whose order can be walked without changing it.
+"""A binary heap with deletion by key and non-destructive iteration in order.
 
-A deleted entry stays in the array, stale, until it surfaces or until half of the array is stale.
-Every entry is pushed once and discarded once, so that all operations are O(log n) over time, and
-the top is never stale between calls. Entries are tuples that end in their reference and differ
-from each other before that, so that their order is total and the same on every replica.
+A deleted entry stays in the array until it reaches the top or half of the array is stale. Each entry is pushed once and
+discarded once, so all operations take amortized O(log n). The top is never stale between calls.
+
+An entry is a tuple whose last element is its key. Entries must differ from each other, so that their order is total and
+the same on every replica.
 """
 
 from __future__ import annotations
@@ -19,20 +20,20 @@ SLACK = 64
 
 
 class LazyHeap:
-    """References in the order of their entries; the smallest first."""
+    """A min-heap of entries, addressable by key."""
 
     __slots__ = ("_array", "live")
 
     def __init__(self) -> None:
         self._array: list[tuple[Any, ...]] = []
         self.live: ShardedDict[Any, tuple[Any, ...]] = ShardedDict()
-        """The present entry of each reference. Read only."""
+        """The current entry of each key. Read only."""
 
     def __len__(self) -> int:
         return len(self.live)
 
     def put(self, ref: Any, entry: tuple[Any, ...]) -> None:
-        """Enter ``ref``, or move it, to where ``entry`` says; ``entry[-1]`` is ``ref``."""
+        """Insert ``ref``, or move it if it is present. ``entry[-1]`` must be ``ref``."""
         stale = self.live.swap(ref, entry)
         heappush(self._array, entry)
         if stale is not None:
@@ -49,7 +50,7 @@ class LazyHeap:
         return self._array[0] if self._array else None
 
     def walk(self) -> Iterator[tuple[Any, ...]]:
-        """All entries, smallest first: O(log n) each, nothing is changed."""
+        """Yield all entries, smallest first, in O(log n) each and without changing the heap."""
         array = self._array
         frontier = [(array[0], 0)] if array else []
         while frontier:
@@ -61,11 +62,11 @@ class LazyHeap:
                 yield entry
 
     def holders(self) -> list[dict[Any, Any] | list[Any]]:
-        """What it keeps its entries in."""
+        """The underlying containers, for ``Tables.dismantle``."""
         return [*self.live.holders(), self._array]
 
     def _tidy(self, stale: tuple[Any, ...]) -> None:
-        """``stale`` has just become so: keep the top live, and half of the array."""
+        """Restore the invariants after ``stale`` was superseded: the top is live, and so is half of the array."""
         array, live = self._array, self.live
         if array[0] is stale:
             heappop(array)

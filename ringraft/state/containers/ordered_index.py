@@ -1,4 +1,4 @@
-"""References in the order of numbers, with entry and removal anywhere."""
+"""A sorted map from integers to references, with insertion and removal at any position."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from typing import Generic, TypeVar
 R = TypeVar("R")
 
 BLOCK_MAX = 512
-"""Entries per block: entering or removing one moves at most this many."""
+"""Entries per block. An insertion or removal moves at most this many."""
 
 
 class OrderedIndex(Generic[R]):
-    """References by whole numbers of 64 bits, each number once, the smallest first.
+    """References sorted by unique 64-bit integers.
 
-    They lie in blocks, so that nothing ever moves the whole list, and the numbers in arrays: an entry takes
-    16 bytes, where a tuple, its number and its place in a dictionary take 150.
+    Entries are stored in blocks, so no operation moves the whole list. The integers are stored in arrays, so an entry
+    takes 16 bytes instead of the 150 that a tuple in a dictionary (or in ``sortedcontainers``) takes.
     """
 
     __slots__ = ("_blocks", "_firsts", "_refs", "_size")
 
     def __init__(self) -> None:
         self._blocks: list[array[int]] = []
-        """The numbers; none of these is empty."""
+        """The keys, block by block. No block is empty."""
         self._refs: list[list[R]] = []
-        """What has them, block by block."""
+        """The references, parallel to ``_blocks``."""
         self._firsts: list[int] = []
         """The first number of each block."""
         self._size = 0
@@ -36,7 +36,7 @@ class OrderedIndex(Generic[R]):
         return self._size
 
     def __iter__(self) -> Iterator[tuple[int, R]]:
-        """All (number, reference), the smallest first."""
+        """Yield (number, reference) in ascending order."""
         for numbers, refs in zip(self._blocks, self._refs, strict=True):
             yield from zip(numbers, refs, strict=True)
 
@@ -46,9 +46,9 @@ class OrderedIndex(Generic[R]):
     __hash__ = None  # type: ignore[assignment]
 
     def put(self, number: int, ref: R) -> None:
-        """Enter ``ref`` at a number that nobody has."""
+        """Insert ``ref`` under a number that is not in use."""
         self._size += 1
-        # Mostly it is the largest.
+        # Appending is the common case.
         if not self._blocks or number > self._blocks[-1][-1]:
             if self._blocks and len(self._blocks[-1]) < BLOCK_MAX:
                 self._blocks[-1].append(number)
@@ -74,7 +74,7 @@ class OrderedIndex(Generic[R]):
         self._firsts.insert(at, numbers[0])
 
     def remove(self, number: int) -> None:
-        """Take out what has this number."""
+        """Remove the entry with this number, which must exist."""
         at = bisect_right(self._firsts, number) - 1
         numbers, refs = self._blocks[at], self._refs[at]
         place = bisect_left(numbers, number)
@@ -88,7 +88,7 @@ class OrderedIndex(Generic[R]):
             self._firsts[at] = numbers[0]
 
     def top(self) -> tuple[int, R] | None:
-        """The smallest number, and what has it."""
+        """The entry with the smallest number."""
         return (self._blocks[0][0], self._refs[0][0]) if self._size else None
 
     def last(self) -> int | None:
@@ -96,12 +96,12 @@ class OrderedIndex(Generic[R]):
         return self._blocks[-1][-1] if self._size else None
 
     def up_to(self, number: int) -> R | None:
-        """What has this number, or the largest one below it."""
+        """The reference with the largest number that is at most ``number``."""
         at = bisect_right(self._firsts, number) - 1
         return None if at < 0 else self._refs[at][bisect_right(self._blocks[at], number) - 1]
 
     def after(self, number: int) -> Iterator[R]:
-        """What has the numbers beyond this one, the smallest first."""
+        """The references with numbers greater than ``number``, in ascending order."""
         if not self._size:
             return iter(())
         at = max(0, bisect_right(self._firsts, number) - 1)
@@ -109,7 +109,7 @@ class OrderedIndex(Generic[R]):
         return chain(first, chain.from_iterable(islice(self._refs, at + 1, None)))
 
     def holders(self) -> list[list[R]]:
-        """What it kept its references in, for whoever takes it apart; it is empty from now on."""
+        """Empty the index and return its containers, for ``Tables.dismantle``."""
         refs, self._refs = self._refs, []
         self._blocks, self._firsts, self._size = [], [], 0
         return refs

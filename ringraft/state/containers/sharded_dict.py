@@ -1,8 +1,7 @@
-"""A dictionary in parts, for what grows to millions.
+"""A sharded dictionary, for tables with millions of entries.
 
-A dictionary that is full is copied into one of twice the size: 30 ms at 700,000 references, 65 ms at
-1.4 million. Several that hold the same references are full in the same entry. Here each part is copied
-by itself, half a millisecond at a time, and not all of them at the same number of references.
+A full dictionary is copied into a larger one: 30 ms at 700,000 entries, 65 ms at 1.4 million. Several dictionaries with
+the same keys would all resize in the same log entry. Shards resize independently, in half a millisecond each.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ MASK = PARTS - 1
 
 
 class ShardedDict(Generic[K, V]):
-    """References by hash into parts. Their order is no order: it differs from process to process."""
+    """A dictionary whose values are never None. Iteration order differs between processes."""
 
     __slots__ = ("_parts", "_size")
 
@@ -51,11 +50,10 @@ class ShardedDict(Generic[K, V]):
         return self._parts[hash(key) & MASK][key]
 
     def get(self, key: K) -> V | None:
-        """What is kept under it, None when nothing is."""
         return self._parts[hash(key) & MASK].get(key)
 
     def swap(self, key: K, value: V) -> V | None:
-        """Keep ``value`` under it; returns what was there, None when nothing was."""
+        """Store ``value`` and return the previous value, or None."""
         part = self._parts[hash(key) & MASK]
         was = part.get(key)
         part[key] = value
@@ -64,12 +62,12 @@ class ShardedDict(Generic[K, V]):
         return was
 
     def pop(self, key: K) -> V | None:
-        """Take it out; returns what was there, None when nothing was."""
+        """Remove ``key`` and return its value, or None."""
         was = self._parts[hash(key) & MASK].pop(key, None)
         if was is not None:
             self._size -= 1
         return was
 
     def holders(self) -> list[dict[K, V]]:
-        """The parts, for whoever takes it apart: it is of no use afterwards."""
+        """The shards, for ``Tables.dismantle``. The dictionary must not be used afterwards."""
         return self._parts

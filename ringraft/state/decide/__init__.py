@@ -1,1 +1,4 @@
-"""One function per command, by area. Each only reads and answers with a Decision, or refuses."""
+"""One function (a decider) per command, grouped by subject.
+
+A decider only reads the state. It returns a ``Decision`` for the machine to install, or ``Rejected``.
+"""

@@ -1,4 +1,7 @@
-"""Adding items: alone, many at once, or as what follows from a completed one."""
+"""Adding items: singly, in batches, and as follow-ups of a completed item.
+
+A schedule stores the reason why its item was rejected, so the rejection texts of ``NewItems`` are replicated state.
+"""
 
 from __future__ import annotations
 
@@ -58,10 +61,10 @@ def add_batch(tables: Tables, op: ops.AddBatch, at: EntryContext) -> Decision | 
 
 
 class NewItems:
-    """Items that one command would add: planned first, so that a fault in one refuses them all.
+    """The items that one command adds. All are validated first, so an error in one rejects them all.
 
-    ``finishing`` is the item that the same command completes: it counts as COMPLETED, and its
-    unique key as free. What it adds is its submitter's, and of its trace.
+    ``finishing`` is the item that the same command completes. It counts as COMPLETED and its unique key as free. The
+    new items inherit its submitter and trace.
     """
 
     def __init__(
@@ -80,9 +83,9 @@ class NewItems:
         self._submitter = submitter if finishing is None else finishing.spec.submitter
         self._trace = trace if finishing is None else finishing.spec.trace
         self.items: dict[str, Item | None] = {}
-        """The new items in order of age."""
+        """The new items, oldest first."""
         self.answers: list[dict[str, Any]] = []
-        """What to tell about each item asked for, in order."""
+        """The answer for each requested item, in request order."""
         self.events: list[PendingEvent] = []
         self._unique: dict[str, str] = {}
 
@@ -93,10 +96,10 @@ class NewItems:
         then: NewItem | None = None,
         found: Sequence[Fault] = (),
     ) -> Rejected | None:
-        """Plan all of ``events`` and, after all of them, ``then``; ``pointers`` say where each stands in the request.
+        """Validate and prepare the ``requested`` items and ``then``, which depends on all of them.
 
-        A refusal lists the faults of all of them, in the order of the request, after those ``found`` in
-        the rest of it. Whether there is room is asked only for what is without fault.
+        ``pointers`` are their JSON pointers in the request. A rejection lists the errors ``found`` in the rest of the
+        request, then those of every item in request order. Capacity is checked only if there are no such errors.
         """
         asked = list(zip(events, pointers, strict=True))
         if then is not None:
@@ -173,7 +176,7 @@ class NewItems:
     def _check_dependencies(
         self, fresh: list[tuple[Item, int]], pointers: Sequence[str], faults: list[list[Fault]]
     ) -> None:
-        """Add to the ``faults`` of each item what is wrong with it only beside the others and the nodes."""
+        """Add to each item's ``faults`` the errors that depend on other items or on the registered workers."""
         if all(not item.spec.dependencies and not item.spec.new.strict for item, _ in fresh):
             return
         in_cycles = cyclic({item.spec.id: item.spec.dependencies for item, _ in fresh})
@@ -193,7 +196,7 @@ class NewItems:
                     own.append(("unsatisfiable", f"{pointer}/requirements", why))
 
     def _check_room(self) -> Rejected | None:
-        """The limits on how much there may be; what the finishing item alone took up is free."""
+        """Check the capacity limits. A shape or class that only the finishing item uses counts as free."""
         tables, limits, indexes = self._tables, self._tables.limits, self._tables.indexes
         if len(tables.items) + len(self.items) > limits.items_max:
             return full("items_max", limits.items_max, f"{len(tables.items)} items are held")
@@ -226,7 +229,7 @@ class NewItems:
         return None
 
     def _freed(self, planned: Set[Any]) -> int:
-        """1 when the finishing item is the last of a shape or class (whichever ``planned`` has) that goes with it."""
+        """1 if completing the finishing item frees a shape or class (whichever ``planned`` holds), else 0."""
         if self._finishing is None:
             return 0
         indexes, shape = self._tables.indexes, self._finishing.spec.shape
@@ -236,7 +239,10 @@ class NewItems:
         return int(is_last_of_class if len(next(iter(planned))) == len(own) else is_last_of_shape)
 
     def _settle(self, fresh: list[Item]) -> None:
-        """Give each its first state. Others of the batch count as live, whatever becomes of them here."""
+        """Set each item's initial state.
+
+        Dependencies in the same batch count as live, even if they are cancelled here.
+        """
         at, limits = self._at, self._tables.limits
         started: dict[str, Item] = {}
         for item in fresh:
@@ -270,7 +276,7 @@ BROKEN = (WorkState.FAILED, WorkState.CANCELLED)
 
 
 def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
-    """The names that lie on a cycle, or between two; what is not a key does not count."""
+    """The names that are on a cycle or between two cycles. Names that are not keys are ignored."""
     below = {name: [one for one in names if one in dependencies] for name, names in dependencies.items()}
     left = _without_ends(below)
     above: dict[str, list[str]] = {name: [] for name in left}
@@ -282,7 +288,7 @@ def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
 
 
 def _without_ends(edges: dict[str, list[str]]) -> set[str]:
-    """The names from which one can walk for ever."""
+    """The names from which a cycle can be reached."""
     comers: dict[str, list[str]] = {}
     open_count = {name: len(targets) for name, targets in edges.items()}
     for name, targets in edges.items():
@@ -300,7 +306,7 @@ def _without_ends(edges: dict[str, list[str]]) -> set[str]:
 
 
 def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
-    """Each field over a limit or out of its range."""
+    """The fields of an item that exceed a limit or are out of range."""
     faults = []
     if len(new.config) > limits.payload_bytes_max:
         told = f"{len(new.config)} bytes; at most {limits.payload_bytes_max} (payload_bytes_max)"
@@ -334,7 +340,7 @@ def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
 
 
 def refusal(faults: Sequence[Fault]) -> Rejected:
-    """All faults at once, under the code of the first."""
+    """Combine errors into one rejection, with the code of the first."""
     code, _, told = faults[0]
     return Rejected(code, told, tuple((pointer, message) for _, pointer, message in faults))
 

@@ -1,4 +1,7 @@
-"""What administrators have asked for: the newest, in the log like everything else."""
+"""The audit trail of administrators' requests, and the queue reset.
+
+The trail is replicated, so the owner of one node cannot erase it.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,13 @@ from ringraft.state.records import AuditRecord, Item
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 AUDIT_MAX = 1000
-"""Records that are kept; part of what apply does."""
+"""Number of audit records kept."""
 
 DETAIL_CHARS_MAX = 512
 
 RESET_ITEMS = 1000
 RESET_LOOKS = 8192
-"""Of one command that resets the queue: items cancelled and items looked at."""
+"""The most items that one ``ResetQueue`` command cancels, and the most that it examines."""
 
 
 def note(tables: Tables, op: ops.Audit, at: EntryContext) -> Decision | Rejected:
@@ -27,7 +30,7 @@ def note(tables: Tables, op: ops.Audit, at: EntryContext) -> Decision | Rejected
 
 
 def reset_queue(tables: Tables, op: ops.ResetQueue, at: EntryContext) -> Decision | Rejected:
-    """Cancel a stretch of the queue, oldest first."""
+    """Cancel the next page of live items, oldest first."""
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     after_seq, is_whole = op.after_seq, True

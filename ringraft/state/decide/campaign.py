@@ -1,4 +1,7 @@
-"""Campaigns: standing targets from which claims mint their items. What became of those is counted here."""
+"""Campaign commands, and the accounting of a campaign's finished items.
+
+``scheduling.campaigns`` mints the items.
+"""
 
 from __future__ import annotations
 
@@ -33,23 +36,23 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map
 
 UNITS_MAX = 1 << 40
-"""Of a target: the largest that sums well."""
+"""The largest target. Sums of such values cannot overflow."""
 
 MILLION = 1_000_000
-"""Of an error probability."""
+"""The scale of SPRT error probabilities."""
 
 SHARE_MAX = 1000
 WINDOW_MAX = 256
-"""Files in a training's frozen set: 64 characters each in its config."""
+"""The most files in a training set. Each takes 64 characters in the item's config."""
 
 PACES_MAX = 16
-"""Classes whose pace is kept for one node, the ones measured last."""
+"""Number of classes whose pace is kept per node; the most recently measured are kept."""
 
 ERROR_CHARS_MAX = 200
-"""Of a failed item's error that is kept with its campaign; the item has the whole."""
+"""Length of the error excerpt kept with a campaign. The item keeps the full text."""
 
 FEED = "selfplay"
-"""The work type whose completed items are the new games that trainings by rule wait for."""
+"""The work type whose completed items supply new games to training campaigns."""
 
 Change = tuple[Item | None, Item | None]
 """(before, after) of one item."""
@@ -66,7 +69,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
     if known is not None:
         if known.order == op.order and not known.has_ended:
             return Decision(Done({"status": "exists", "campaign_id": known.campaign_id}))
-        return Rejected("conflict", f"{campaign_id} is the name of another campaign: take another one")
+        return Rejected("conflict", f"a different campaign is already named {campaign_id}: choose another name")
     limit, dropped = tables.limits.campaigns_max, None
     if len(tables.campaigns) >= limit:
         dropped = _oldest_ended(tables)
@@ -91,7 +94,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
 
 
 def _oldest_ended(tables: Tables) -> str | None:
-    """The campaign that ended first and has no live item, to make room."""
+    """The campaign to evict: the one that ended first and has no live items."""
     ended = [
         (record.changed_wall_ms, record.born, name)
         for name, record in tables.campaigns.items()
@@ -101,7 +104,7 @@ def _oldest_ended(tables: Tables) -> str | None:
 
 
 def _spent(tables: Tables, key: ClassKey) -> int:
-    """Where a campaign begins among the others of its class: with the one that is furthest behind."""
+    """The initial virtual time of a new campaign: the lowest among the open campaigns of its class."""
     spent = [
         tables.tallies[name].spent
         for name, record in tables.campaigns.items()
@@ -130,9 +133,9 @@ def _fault(tables: Tables, order: CampaignOrder) -> Rejected | None:
     if len(order.config) > payload_max:
         faults.append(("/config", f"{len(order.config)} bytes; at most {payload_max} (payload_bytes_max)"))
     elif not _is_map(order.config):
-        faults.append(("/config", "is no map of names"))
+        faults.append(("/config", "must be a map with string keys"))
     if order.games is not None and not order.class_key:
-        faults.append(("/config", "names no board_type: whose games are to be waited for?"))
+        faults.append(("/config", "needs a board_type: a training campaign waits for the games of one config"))
     if order.sprt is not None and not _is_test(*order.sprt):
         faults.append(("/stop/sprt", "elo0 must be below elo1, alpha and beta between 0 and 0.5"))
     why = requirements_fault(order.requirements) if order.requirements else None
@@ -174,7 +177,7 @@ def _steer(tables: Tables, campaign_id: str, at: EntryContext, state: str, told:
         events=[(f"CAMPAIGN_{told.upper()}", {"campaign_id": found.campaign_id})],
         records={
             ("campaign", name): replace(found, state=state, why=why, changed_wall_ms=at.wall_ms),
-            # Whoever resumes it has looked into the failures.
+            # Resuming acknowledges the failures.
             ("tally", name): replace(tables.tallies[name], failures=0),
         },
         remembered=remembered(tables, at),
@@ -205,7 +208,7 @@ def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rej
     if isinstance(found, Rejected):
         return found
     if op.born is not None and op.born != found.born:
-        return Rejected("conflict", f"{op.campaign_id} is another campaign than the one that was looked at")
+        return Rejected("conflict", f"{op.campaign_id} was replaced by a newer campaign of the same name")
     name = op.campaign_id.lower()
     state = CANCELLED if op.born is None else DONE
     ended = replace(found, state=state, why=op.why, changed_wall_ms=at.wall_ms)
@@ -213,7 +216,7 @@ def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rej
     events: list[PendingEvent] = [(f"CAMPAIGN_{state}", {"campaign_id": found.campaign_id, "why": op.why})]
     why = f"its campaign {found.campaign_id} has ended"
     live = [tables.items[work_id] for work_id in tables.indexes.minted.get(name, ())]
-    # Oldest first: the index has them in another order after a restore.
+    # Sort by age, because the index's order differs after a restore.
     for item in sorted(live, key=lambda one: one.spec.seq):
         if item.spec.minted is not None and item.spec.minted[1] == found.born:
             items[item.spec.id], event = cancelled(item, at, tables.limits, why)
@@ -240,18 +243,18 @@ def _held(tables: Tables, campaign_id: str) -> CampaignRecord | Rejected:
 def _settled(
     campaign: CampaignRecord, tally: TallyRecord, at: EntryContext
 ) -> tuple[CampaignRecord, list[PendingEvent]]:
-    """The campaign as DONE, if all that it wants is done."""
+    """Mark the campaign as DONE if it has reached its target."""
     if campaign.has_ended or campaign.target is None or tally.done < campaign.target:
         return campaign, []
     done = replace(campaign, state=DONE, why="its target is reached", changed_wall_ms=at.wall_ms)
     return done, [("CAMPAIGN_DONE", {"campaign_id": campaign.campaign_id, "why": done.why})]
 
 
-# -- what became of their items ----------------------------------------------------------------------------------
+# -- accounting of finished items --------------------------------------------------------------------------------
 
 
 def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decision:
-    """Count what the changes of items mean to campaigns. What a mint makes is counted by the mint."""
+    """Update campaigns after items became final or were retried. New items are counted when they are minted."""
     counts = _Counts(tables, at)
     for old, new in changes:
         if old is None or new is None:
@@ -264,7 +267,7 @@ def follow(tables: Tables, changes: Sequence[Change], at: EntryContext) -> Decis
 
 
 class _Counts:
-    """The tallies, campaigns and paces that a few changes of items come to."""
+    """Accumulates the tallies, campaigns and paces that change with a set of items."""
 
     def __init__(self, tables: Tables, at: EntryContext) -> None:
         self._tables = tables
@@ -273,7 +276,7 @@ class _Counts:
         self._paces: dict[str, PaceRecord] = {}
 
     def turned(self, item: Item, name: str, born: int, units: int) -> None:
-        """A minted item has become final, or was taken back."""
+        """Count a minted item that became final or was retried."""
         campaign, tally = self._tables.campaigns.get(name), self._tally(name)
         if campaign is None or tally is None or campaign.born != born:
             return
@@ -297,7 +300,7 @@ class _Counts:
         self._tallies[name] = tally
 
     def feed(self, item: Item) -> None:
-        """New games, for the trainings by rule that wait for games of this config."""
+        """Credit new games to the training campaigns of this config."""
         names = self._tables.indexes.rules.get(item.spec.new.class_key)
         if not names:
             return
@@ -306,7 +309,8 @@ class _Counts:
             tally, order = self._tally(name), self._tables.campaigns[name].order
             assert tally is not None
             if new_files:
-                # The window counts items, or one that leaves a file for each game would push out its own games.
+                # The window counts items, not files. Otherwise an item with one file per game would evict its own
+                # games.
                 counts = (*(tally.file_counts or (1,) * len(tally.files)), len(new_files))[-order.window :]
                 files = (*tally.files, *new_files)[-min(sum(counts), WINDOW_MAX) :]
                 tally = replace(tally, files=files, file_counts=counts if max(counts) > 1 else ())
@@ -324,13 +328,13 @@ class _Counts:
         record = self._paces.get(name) or self._tables.paces.get(name)
         others = [one for one in record.paces if one[:2] != key] if record is not None else []
         before = next((one[2] for one in record.paces if one[:2] == key), took_us) if record is not None else took_us
-        # The newest item counts for a quarter: a machine that others use comes and goes in speed.
+        # Exponential moving average with weight 1/4, because the speed of a shared machine varies.
         paces = (*others[-(PACES_MAX - 1) :], (*key, (3 * before + took_us) // 4))
         if record is not None or len(self._tables.paces) + len(self._paces) < self._tables.limits.nodes_max:
             self._paces[name] = PaceRecord(grant.node_id, paces)
 
     def decision(self) -> Decision:
-        """All of it, with the campaigns that end or pause by it."""
+        """The accumulated changes, including the campaigns that end or pause as a result."""
         tables = self._tables
         events: list[PendingEvent] = []
         records: dict[RecordId, Any] = {("tally", name): tally for name, tally in self._tallies.items()}
@@ -351,7 +355,7 @@ class _Counts:
 
 
 def _result_of(item: Item) -> dict[str, Any]:
-    """What a worker says of it; anything but a map says nothing."""
+    """The item's result; empty unless it is a map."""
     return unpacked_map(item.end.result) if item.end is not None else {}
 
 
@@ -369,7 +373,7 @@ def _count_in(result: dict[str, Any], name: str) -> int:
 
 
 def _games_of(tables: Tables, item: Item) -> tuple[int, list[bytes]]:
-    """How many games a self-play has played, and the SHA-256 of their files."""
+    """The number of games that a self-play item played, and the SHA-256 of their files."""
     result = _result_of(item)
     if tables.version >= GAMES_SINCE and item.end is not None:
         files = game_files(result, unpacked(item.end.artifacts))

@@ -1,4 +1,4 @@
-"""Cancel and retry: an item's end and new beginning by a user's word; of one item or of a group."""
+"""Cancelling and retrying an item or a group."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 def chosen_items(tables: Tables, op: ops.Cancel | ops.Retry | ops.SetPriority) -> list[Item] | Rejected:
     """The items that the command names, oldest first."""
     if (op.work_id is None) == (op.group is None):
-        return Rejected("invalid_field", "give work_id or group, one of them", (("", "give work_id or group"),))
+        return Rejected("invalid_field", "give either work_id or group", (("", "give work_id or group"),))
     if op.work_id is not None:
         item = tables.item(op.work_id)
         return [item] if item is not None else Rejected("not_found", f"there is no work item {op.work_id}")
@@ -28,7 +28,7 @@ def already_final(item: Item) -> Rejected:
 
 
 def remembered_if(tables: Tables, at: EntryContext, count: int) -> KeyRecord | None:
-    """What did nothing leaves no key."""
+    """The idempotency record of a command that changed ``count`` items; None if it changed none."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms) if count else None
 
 
@@ -68,7 +68,7 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
         dependency = tables.dependency(spec, name)
         if dependency is None:
             return None
-        # Those that come back together count as live for each other, in whatever order they were added.
+        # Items that are retried together count as live for each other, whatever order they were added in.
         return WorkState.PENDING if name in back else dependency.state
 
     items: dict[str, Item | None] = {}
@@ -82,7 +82,7 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
             items[name], event = cancelled(fresh, at, tables.limits, told)
             events.append(event)
         else:
-            # The state changes in place(), which compares with the present one.
+            # place() sets the new state. It needs the previous one to detect the change.
             items[name] = place(fresh._replace(state=WorkState.CANCELLED), state, at)
             events.append(("WORK_RETRIED", news_of(item.spec)))
     count = len(items)
@@ -92,12 +92,12 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
 
 
 def _over(grant: Grant | None) -> Grant | None:
-    """A late result is for an item that still waits through expiry, not for one that was taken back."""
+    """Invalidate an expired grant: a late result is not accepted after a manual retry."""
     return grant._replace(verdict="retried") if grant is not None and grant.verdict == "expired" else grant
 
 
 def _check_unique_keys(tables: Tables, back: dict[str, Item]) -> Rejected | None:
-    """A unique key is for one live item, also among those that come back together."""
+    """Check that no two live items would share a unique key, including the items being retried."""
     seen: dict[str, str] = {}
     for item in back.values():
         key = item.spec.new.unique_key

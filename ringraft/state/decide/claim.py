@@ -1,4 +1,4 @@
-"""Claim, start, renew, release: the life of a lease."""
+"""The lease commands: claim, start, renew and release."""
 
 from __future__ import annotations
 
@@ -40,8 +40,7 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 PARTS_END_SINCE = 5
-"""The version of the rules since which a gang's member that is done stays so, though a renewal of its lease comes
-late. Before, that gave it a lease again which nobody ended."""
+"""Since this version, a late renewal by a gang member that has completed is rejected. Before, it revived the lease."""
 
 
 def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejected:
@@ -58,7 +57,8 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     if count > 0 and (tables.indexes.untold or tables.gatherings or tables.places):
         decision = (
             gang.collect(tables, op, at)
-            # Before any gang: the one that made room here would come together again, and make room again.
+            # A reservation goes before gangs. Otherwise a gang that was preempted here would form and be preempted
+            # again.
             or preempt.take_place(tables, op, spare, lease_ms, at)
             or _join(tables, op, spare, lease_ms, at, is_bound=True)
         )
@@ -68,7 +68,8 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     turns = FairQueue(tables, op.work_types, spare, mint.join, lambda shape: may_muster(tables, shape))
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
-    # ``turns`` counts each item against ``spare`` before the item has a token, which the id of a shared GPU needs.
+    # The fair queue counts an item against ``spare`` before the item has a token. A shared GPU's id needs the token, so
+    # the grants are counted again in ``granted``.
     granted = spare_of(tables, op)
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     while len(items) < count:
@@ -110,8 +111,7 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
 
 
 def may_muster(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether gangs of this shape take their turn: while their workers are there, and none other that has its own
-    comes together."""
+    """Whether gangs of this shape may take a turn: their gathering would be binding, and no binding one is under way."""
     if not is_firm(tables, shape):
         return False
     found = gathering(tables)
@@ -121,9 +121,9 @@ def may_muster(tables: Tables, shape: ShapeKey) -> bool:
 def _join(
     tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext, *, is_bound: bool
 ) -> Decision | None:
-    """The offer of who claims to the gang that comes together; None when it cannot be one of it.
+    """Offer the claiming node to the gang that is gathering; None if the node cannot be a member.
 
-    ``is_bound``: only if workers are held back for that gang.
+    With ``is_bound``, make the offer only if the gathering is binding.
     """
     found = gathering(tables)
     if found is None or (is_bound and not is_firm(tables, found[1].spec.shape)):
@@ -135,7 +135,7 @@ def _join(
 
 
 def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
-    """Who gets nothing else offers to be one of a gang whose workers are not all there yet."""
+    """Offer a node that gets no other work to a gang, even if too few workers are registered for that gang."""
     if gathering(tables) is not None:
         return _join(tables, op, spare, lease_ms, at, is_bound=False)
     may_come = partial(is_allowed, tables)
@@ -182,7 +182,7 @@ def _fault(tables: Tables, op: ops.Claim, lease_ms: int) -> Rejected | None:
 
 
 def capabilities_of(tables: Tables, op: ops.Claim) -> bytes:
-    """What the claim says, else what the node registered with, else nothing."""
+    """The capabilities in the claim, else those that the node registered, else none."""
     if op.capabilities is not None:
         return op.capabilities
     node = tables.nodes.get(op.node_id.lower())
@@ -190,12 +190,12 @@ def capabilities_of(tables: Tables, op: ops.Claim) -> bytes:
 
 
 def spare_of(tables: Tables, op: ops.Claim) -> Spare:
-    """What the node that claims has left."""
+    """The free capacity of the claiming node."""
     return Spare(tables, op.node_id.lower(), capabilities_of(tables, op), op.games)
 
 
 def could_claim(tables: Tables, op: ops.Claim) -> bool:
-    """Whether the claim would get anything now. Looks at each shape with ready items at most once."""
+    """Whether the claim would be granted anything now. Examines each shape with ready items at most once."""
     if op.max_items < 1 or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
         return False
     spare = spare_of(tables, op)
@@ -224,10 +224,10 @@ def _asks_for(tables: Tables, op: ops.Claim, work_id: str) -> bool:
 
 
 def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
-    """How many items of the types asked for this claim could not have, by reason."""
+    """Count the items of the requested types that this claim could not get, by reason."""
     spare = spare_of(tables, op)
     is_off = is_drained(tables, op.node_id)
-    # Who claims is told that it is drained, whatever waits.
+    # A drained node is always told so, even if the queue is empty.
     reasons: dict[str, int] = {DRAINING: 0} if is_off else {}
     for class_key, of_class in offered_classes(tables, op.work_types):
         is_full = room < 1 or not has_room(tables, spare.node_id, class_key[0])
@@ -267,7 +267,7 @@ def start(tables: Tables, op: ops.Start, at: EntryContext) -> Decision | Rejecte
     if item.state is WorkState.RUNNING:
         return Decision(Done({"status": "running"}))
     if item.state is not WorkState.ASSIGNED:
-        return wrong_state(item, "start is for an ASSIGNED one: claim again")
+        return wrong_state(item, "only an ASSIGNED item can be started: claim again")
     old = item.grant
     assert old is not None
     grant = Grant(old.node_id, old.token, old.lease_ms, old.expires_log_ms, old.expires_wall_ms, at.log_ms, at.wall_ms)
@@ -309,7 +309,7 @@ def _renew_one(
             return {"work_id": ref.work_id, "ok": False, "code": "wrong_state"}
         extended, member = gang.renewed(item, ref.token, at)
         if ref.progress is not None and ref.token == item.grant.token:
-            # Rank 0 speaks for all of them.
+            # Only rank 0 reports the gang's progress.
             extended = extended._replace(progress=ref.progress)
         items[item.spec.id] = extended
         return {"work_id": ref.work_id, "ok": True, "expires_at_wall_ms": member.expires_wall_ms, "cancel": False}
@@ -328,7 +328,7 @@ def release(tables: Tables, op: ops.Release, at: EntryContext) -> Decision | Rej
     if item.grant.verdict == "released":
         return Decision(Done({"status": "released"}))
     if not item.is_leased:
-        return wrong_state(item, "only a lease that lives can be released")
+        return wrong_state(item, "only an active lease can be released")
     back = freed(item, at, tables.limits, "released")
     return Decision(
         Done({"status": "released"}), {item.spec.id: back}, (("WORK_RELEASED", lease_news(item.spec, item.grant)),)

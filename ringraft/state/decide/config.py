@@ -1,8 +1,8 @@
-"""What is known of configs: how new their games are, and which model plays.
+"""Per-config state: the newest games and the promoted model.
 
-A model is promoted by the completion of the plan that has judged it, in the same log entry: so whatever dies,
-there is no passed judgement without its consequence. The plan says which model was beaten. If another one has
-been promoted meanwhile the completion is refused, and the next attempt judges against that one.
+The completion of the plan that evaluated a model promotes it in the same log entry, so no crash can separate the two.
+The plan names the model that was beaten. If another model was promoted meanwhile, the completion is rejected and the
+next attempt evaluates against that model.
 """
 
 from __future__ import annotations
@@ -24,26 +24,26 @@ GAMES = "selfplay"
 """The work type whose completed items are new games."""
 
 JUDGED_BY = "plan"
-"""The work type whose completed items may promote."""
+"""The work type whose completed items may promote a model."""
 
 MODEL_BYTES = 32
-"""Of a SHA-256."""
+"""Length of a SHA-256."""
 
 GAMES_STEP_MS = 60_000
-"""How exactly it is known when they came: a record that changed with every item would cost each of them."""
+"""Resolution of ``games_wall_ms``. A finer one would rewrite the record at every completion."""
 
 CONFIGS_SINCE = 5
-"""The version of the rules from which on anything is kept of configs."""
+"""The version that introduced ``ConfigRecord``."""
 
 FILES_MAX = 256
-"""The most files of games that are remembered of a config."""
+"""The most game files kept per config."""
 
 CONFIGS_MAX = 1024
-"""Configs of which something is kept; beyond it the one without a model whose games are oldest makes room."""
+"""The most config records. Beyond it, the config with the oldest games and no model is evicted."""
 
 
 def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRecord | None]:
-    """What the completion of an item says of the games of its config."""
+    """Update a config's record after a self-play item completed."""
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != GAMES or not class_key or tables.version < CONFIGS_SINCE:
         return {}
@@ -59,7 +59,7 @@ def with_games(tables: Tables, item: Item, end: End) -> dict[RecordId, ConfigRec
 
 
 def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord | None]:
-    """The record, and another one gone if there is no room; nothing when all others have models."""
+    """The changes that store ``record``, evicting another if necessary; empty if every other config has a model."""
     changed: dict[RecordId, ConfigRecord | None] = {("config", record.class_key): record}
     if record.class_key in tables.configs or len(tables.configs) < CONFIGS_MAX:
         return changed
@@ -68,8 +68,10 @@ def _with(tables: Tables, record: ConfigRecord) -> dict[RecordId, ConfigRecord |
 
 
 def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext) -> Decision | Rejected | None:
-    """What the completion of an item promotes: its result's ``promote`` is ``{model, over}``, SHA-256 in hex, and
-    ``over`` null for the first of a config."""
+    """The promotion that an item's result requests, if any.
+
+    The result's ``promote`` is ``{model, over}``, both SHA-256 in hex. ``over`` is null for a config's first model.
+    """
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != JUDGED_BY or not class_key or not result or tables.version < CONFIGS_SINCE:
         return None
@@ -104,7 +106,7 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
     )
     records: dict[RecordId, Any] = dict(_with(tables, record))
     if not records:
-        return Rejected("queue_full", f"{CONFIGS_MAX} configs have a model each, the most there may be")
+        return Rejected("queue_full", f"{CONFIGS_MAX} configs already have a model, which is the limit")
     if bool(known.model) != bool(model):
         records |= _unpaced(tables, class_key)
     names = {"model": model.hex() or None, "over": known.model.hex() or None}
@@ -113,7 +115,7 @@ def _promote(tables: Tables, class_key: str, model: bytes, work_id: str, at: Ent
 
 
 def _unpaced(tables: Tables, class_key: str) -> dict[RecordId, Any]:
-    """How fast nodes play a config is to be measured anew: with a network a game takes many times as long."""
+    """Discard the measured self-play paces of a config, because games with a network take many times as long."""
     key = GAMES, class_key
     return {
         ("pace", name): replace(record, paces=tuple(one for one in record.paces if one[:2] != key))
@@ -123,7 +125,7 @@ def _unpaced(tables: Tables, class_key: str) -> dict[RecordId, Any]:
 
 
 def _promotion_of(result: bytes) -> tuple[bytes, bytes] | None:
-    """(the model, the one it has beaten) of a result; anything else says nothing."""
+    """(new model, beaten model) from a result; None if the result has any other form."""
     try:
         found = msgpack.unpackb(result, strict_map_key=False)
         said = found.get("promote") if isinstance(found, dict) else None

@@ -1,4 +1,7 @@
-"""What a user says about work that waits: priorities, shares, and which types are held back."""
+"""Queue controls: priorities, weights and paused work types.
+
+Pausing a type only stops new grants. Revoking its leases would discard hours of running work.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +16,13 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 PRIORITY_MAX = 100
 
 WEIGHT_MAX = 100
-"""Of a type and of a config, each at least 1: no class can have more than ten thousand times the share of another."""
+"""The largest weight of a type or config. The smallest is 1, so shares differ by a factor of 10,000 at most."""
 
 WEIGHTS_MAX = 1024
-"""Weights other than the usual one; part of what apply does, as ``PAUSED_TYPES_MAX`` is."""
+"""The most weights that differ from the default."""
 
 PAUSED_TYPES_MAX = 1024
-"""Types held back at once. Part of what apply does: another value needs another version of commands."""
+"""The most work types that can be paused at once."""
 
 
 def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decision | Rejected:
@@ -33,7 +36,7 @@ def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decis
         if chosen[0].is_final:
             return already_final(chosen[0])
         if chosen[0].is_leased:
-            told = f"{op.work_id} is {chosen[0].state.value}; only a PENDING or BLOCKED item can go sooner or later"
+            told = f"{op.work_id} is {chosen[0].state.value}; only the priority of a PENDING or BLOCKED item can be changed"
             return Rejected("wrong_state", told, members={"state": chosen[0].state.value})
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
@@ -51,7 +54,7 @@ def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision 
     if op.work_type in tables.paused:
         return Decision(answer, remembered=remembered(tables, at))
     if len(tables.paused) >= PAUSED_TYPES_MAX:
-        told = f"{PAUSED_TYPES_MAX} work types are paused, the most there may be: resume one first"
+        told = f"{PAUSED_TYPES_MAX} work types are paused, which is the limit: resume one first"
         return Rejected("conflict", told)
     record = PausedRecord(op.work_type, at.wall_ms)
     events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
@@ -94,5 +97,5 @@ def set_weights(tables: Tables, op: ops.SetWeights, at: EntryContext) -> Decisio
 
 
 def remembered(tables: Tables, at: EntryContext) -> KeyRecord:
-    """How long a repeat finds the outcome: it must not undo what somebody else has said since."""
+    """The idempotency record of a control command. It stops a late repeat from undoing a newer command."""
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.retention_ms)

@@ -1,4 +1,4 @@
-"""Tokens that open the API: the log knows their digests only."""
+"""API tokens. The log stores only their hashes."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
 
 TOKENS_MAX = 4096
-"""Tokens at once; part of what apply does."""
+"""The most API tokens at once."""
 
 OVER_PER_CREATE = 64
-"""Expired tokens that one creation clears away at most."""
+"""The most expired tokens that one creation removes."""
 
 DIGEST_BYTES = 32
 
@@ -25,15 +25,17 @@ def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | 
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
     if op.role == "developer" and tables.version < GAMES_SINCE:
-        return Rejected("upgrading", f"the role developer came with version {GAMES_SINCE}: upgrade every voter first")
+        return Rejected(
+            "upgrading", f"the role developer needs command version {GAMES_SINCE}: upgrade every voter first"
+        )
     known = tables.tokens.get(op.token_id)
     if known is not None:
         if (known.sha256, known.role, known.node_id) != (op.sha256, op.role, op.node_id):
-            return Rejected("conflict", f"there is another token {op.token_id}: choose another token_id")
+            return Rejected("conflict", f"a different token already has the id {op.token_id}: choose another token_id")
         return Decision(_created(known), remembered=remembered(tables, at))
     over = [one.token_id for one in tables.tokens.values() if is_over(one, at.wall_ms)][:OVER_PER_CREATE]
     if len(tables.tokens) - len(over) >= TOKENS_MAX:
-        return Rejected("conflict", f"there are {TOKENS_MAX} tokens, the most there may be: revoke one first")
+        return Rejected("conflict", f"there are {TOKENS_MAX} tokens, which is the limit: revoke one first")
     expires_wall_ms = None if op.ttl_ms is None else at.wall_ms + op.ttl_ms
     record = TokenRecord(op.token_id, op.sha256, op.role, op.node_id, op.name, at.wall_ms, expires_wall_ms, op.by)
     records: dict[RecordId, TokenRecord | None] = {("token", token_id): None for token_id in over}
@@ -53,7 +55,7 @@ def revoke(tables: Tables, op: ops.RevokeToken, at: EntryContext) -> Decision | 
 
 
 def is_over(token: TokenRecord, wall_ms: int) -> bool:
-    """Whether its time has passed."""
+    """Whether the token has expired."""
     return token.expires_wall_ms is not None and token.expires_wall_ms <= wall_ms
 
 
@@ -63,12 +65,12 @@ def _fault(op: ops.CreateToken) -> tuple[str, str] | None:
     if len(op.sha256) != DIGEST_BYTES:
         return "/sha256", f"has {len(op.sha256)} bytes, not {DIGEST_BYTES}"
     if (op.role == "worker") != bool(op.node_id):
-        return "/node_id", "is for a worker's token, and needed there"
+        return "/node_id", "is required for a worker token and not allowed for other roles"
     if op.ttl_ms is not None and op.ttl_ms <= 0:
         return "/expires_in_s", "must be above 0"
     return None
 
 
 def _created(token: TokenRecord) -> Done:
-    """Without what the digest is of: nobody but who made it knows that."""
+    """The answer to a creation. Only the creator knows the token itself."""
     return Done({"token_id": token.token_id, "sha256": token.sha256, "expires_at_wall_ms": token.expires_wall_ms})

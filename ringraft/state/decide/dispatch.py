@@ -1,4 +1,4 @@
-"""Which function decides which command."""
+"""The table of deciders, by command type."""
 
 from __future__ import annotations
 
@@ -111,4 +111,4 @@ KEYED = (
     ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
     ops.AddGame, ops.RemoveGame,
 )  # fmt: skip
-"""The verbs that remember an idempotency key; the others are idempotent by their token."""
+"""The commands that store an idempotency key. The others are idempotent through their fencing token."""

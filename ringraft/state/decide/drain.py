@@ -1,4 +1,7 @@
-"""Nodes that are to have no more work: before an update, or because something is wrong with them."""
+"""Draining nodes: a drained node is granted no new work.
+
+The drain is replicated, so it survives the node's restart and every leader sees it.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,18 @@ from ringraft.state.records import DrainedRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 DRAINED_MAX = 4096
-"""Nodes drained at once; part of what apply does."""
+"""The most nodes that can be drained at once."""
 
 
 def drain(tables: Tables, op: ops.DrainNode, at: EntryContext) -> Decision | Rejected:
     known = spelled(tables, op.node_id)
     if known is None:
-        return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists those that are")
+        return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
     answer, name = Done({"status": "drained", "node_id": known}), known.lower()
     if name in tables.drained:
         return Decision(answer, remembered=remembered(tables, at))
     if len(tables.drained) >= DRAINED_MAX:
-        return Rejected("conflict", f"{DRAINED_MAX} nodes are drained, the most there may be: undrain one first")
+        return Rejected("conflict", f"{DRAINED_MAX} nodes are drained, which is the limit: undrain one first")
     record = DrainedRecord(known, at.wall_ms, op.by)
     events = (("NODE_DRAINED", {"node_id": known, "by": op.by}),)
     return Decision(answer, events=events, records={("drained", name): record}, remembered=remembered(tables, at))
@@ -32,7 +35,7 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
     if drained is None:
         known = spelled(tables, op.node_id)
         if known is None:
-            return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists those that are")
+            return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
         return Decision(Done({"status": "undrained", "node_id": known}), remembered=remembered(tables, at))
     answer = Done({"status": "undrained", "node_id": drained.node_id})
     events = (("NODE_UNDRAINED", {"node_id": drained.node_id}),)
@@ -40,7 +43,7 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
 
 
 def spelled(tables: Tables, node_id: str) -> str | None:
-    """The id of a node or voter as it writes it itself; None when neither is known."""
+    """The id of a node or voter in its original letter case; None if it is unknown."""
     name = node_id.lower()
     record = tables.nodes.get(name) or tables.voters.get(name)
     return None if record is None else record.node_id

@@ -1,4 +1,7 @@
-"""Weights that a duty computes from what is known outside the log, and what an operator says to it."""
+"""Computed weights, curriculum weights and the campaign hold.
+
+The leader computes weights from data outside the log and proposes them as commands.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from ringraft.state.records import FactorRecord, HeldRecord
 from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 
 CURRICULUM_MAX = 1000
-"""Thousandths: the most that the curriculum can give a config."""
+"""The largest curriculum weight, in thousandths."""
 
 
 def hold(tables: Tables, op: ops.HoldCampaigns, at: EntryContext) -> Decision | Rejected:
@@ -50,7 +53,7 @@ def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: EntryContext) -> D
     changed = {key: record for key, record in said.items() if tables.factors.get(key) != record}
     kept = sum(1 for of, _ in tables.factors.keys() | changed.keys() if of == "curriculum")
     if kept > WEIGHTS_MAX:
-        return Rejected("conflict", f"there would be {kept} places in the curriculum: at most {WEIGHTS_MAX}")
+        return Rejected("conflict", f"there would be {kept} configs in the curriculum: at most {WEIGHTS_MAX}")
     answer = Done({"status": "set", "count": len(changed)})
     return Decision(answer, records=_named(changed), remembered=remembered(tables, at))
 

@@ -1,6 +1,6 @@
-"""Files that stay whatever their age: those that somebody pinned, and the newest models of each config.
+"""Files protected from garbage collection: pinned files and the newest models of each config.
 
-What an item names stays for as long as the item is there; that needs no record.
+A file that an item refers to is protected while the item exists, and needs no record here.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 from ringraft.state.training import SHA256_BYTES, sha256_of, trained_model, unpacked, unpacked_map
 
 PINS_MAX = 10_000
-"""Part of what an image holds."""
+"""The most pinned files. Each pin is part of every snapshot."""
 NOTE_CHARS_MAX = 200
 MODELS_KEPT = 10
-"""Of each config: to go back to, and to play against."""
+"""Models kept per config, for rollback and as opponents."""
 SET_FILES_MAX = 4096
 LINEAGES_MAX = 1000
-"""Configs whose models are kept; of more, those that were trained last."""
+"""The most configs whose models are kept. The least recently trained config is evicted."""
 LINEAGES_SINCE = 5
-"""The version of the rules from which on a completed training changes them."""
+"""Since this version, a completed training updates its config's lineage."""
 TRAINING = "training"
 
 
@@ -33,7 +33,7 @@ def pin(tables: Tables, op: ops.PinFile, at: EntryContext) -> Decision | Rejecte
     answer = Done({"status": "pinned", "sha256": op.sha256})
     known = tables.pins.get(op.sha256)
     if known is None and len(tables.pins) >= PINS_MAX:
-        return Rejected("conflict", f"{PINS_MAX} files are pinned, the most there may be: unpin one first")
+        return Rejected("conflict", f"{PINS_MAX} files are pinned, which is the limit: unpin one first")
     if known is not None and known.note == op.note:
         return Decision(answer, remembered=remembered(tables, at))
     record = PinRecord(op.sha256, op.note, op.by, at.wall_ms)
@@ -50,14 +50,14 @@ def unpin(tables: Tables, op: ops.UnpinFile, at: EntryContext) -> Decision | Rej
 
 
 def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes | None) -> bytes | None:
-    """The model that a training has made; None for any other item."""
+    """The model that a training produced; None for any other item."""
     if item.spec.new.work_type != TRAINING or tables.version < LINEAGES_SINCE:
         return None
     return trained_model(unpacked(result), unpacked(artifacts) if tables.version >= GAMES_SINCE else None)
 
 
 def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> dict[RecordId, LineageRecord | None]:
-    """The models of a config with the one that this training has made."""
+    """Append a training's model to its config's lineage."""
     said = unpacked_map(item.spec.new.config).get("files")
     files = [sha256_of(name) for name in said[:SET_FILES_MAX]] if isinstance(said, list) else []
     key = item.spec.new.class_key

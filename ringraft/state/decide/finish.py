@@ -1,4 +1,4 @@
-"""Complete and fail: how an attempt ends by its worker's word; and items that tell of what has ended elsewhere."""
+"""Completing and failing an attempt, and recording work that was done elsewhere."""
 
 from __future__ import annotations
 
@@ -122,9 +122,9 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
 
 
 def _own_part(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
-    """A member of a gang other than rank 0 is done: its own lease is over, and the item goes on."""
+    """Complete the part of a gang member other than rank 0. Its lease ends and the item continues."""
     if op.spawn or op.then is not None:
-        told = f"rank 0 of {op.work_id} speaks for its gang: only its completion adds items"
+        told = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
         return Rejected("conflict", told)
     answer = Done({"status": "completed", "spawned": [], "then": None})
     if not item.is_leased:
@@ -138,7 +138,7 @@ def _completed(end: End) -> Done:
 
 
 def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejected:
-    """What waits for nothing and nobody runs: planned as any item is, and ended in the same breath."""
+    """Validate the item like any other and add it as COMPLETED."""
     births = NewItems(tables, at, parent=None)
     fault = births.plan((op.item,), ("",))
     if fault is not None:
@@ -156,14 +156,14 @@ def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejec
 
 
 def may_finish(item: Item) -> bool:
-    """Leased, or waiting after its lease ran out and granted to nobody since."""
+    """Whether a result is accepted: the item is leased, or its lease expired and it has not been granted since."""
     if item.is_leased:
         return True
     return item.state is WorkState.PENDING and item.grant is not None and item.grant.verdict == "expired"
 
 
 def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:
-    """What of the result itself is over its limit."""
+    """The size errors of a completion's result and artifacts."""
     limit = limits.payload_bytes_max
     if len(op.result or b"") <= limit and len(op.artifacts or b"") <= limit:
         return []
@@ -175,9 +175,9 @@ def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:
 
 
 def plan_follow_ups(tables: Tables, op: ops.Complete, births: NewItems, found: list[Fault]) -> Rejected | None:
-    """What ``spawn`` and ``then`` add; ``then`` depends on all of the spawned besides what it names.
+    """Prepare the items in ``spawn`` and ``then``. ``then`` also depends on all spawned items.
 
-    ``found`` are the faults of the rest of the request.
+    ``found`` are the errors in the rest of the request.
     """
     limit = tables.limits.batch_items_max
     if len(op.spawn) > limit:
@@ -197,8 +197,8 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     if grant.verdict == "retry":
         return Decision(_retried(grant.verdict_wall_ms))
     if not may_finish(item):
-        return wrong_state(item, "there is nothing to fail: claim again")
-    # A long error is cut, not refused: the report of the failure matters more than its last line.
+        return wrong_state(item, "it has no attempt to fail: claim again")
+    # A long error is truncated, not rejected: recording the failure matters more than the end of its text.
     error = _told_by(item, op)[: limits.error_chars_max]
     after = spent(item, at, limits, "failed", reason=error, is_last=not op.retryable, is_delayed=True, verb="fail")
     data = lease_news(item.spec, grant)
@@ -211,7 +211,7 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
 
 
 def _told_by(item: Item, op: ops.Fail) -> str:
-    """The error, with who of a gang has had it."""
+    """The error text, prefixed with the rank and node if it comes from a gang member."""
     for rank, member in enumerate(item.members):
         if member.token == op.token:
             return f"rank {rank} on {member.node_id}: {op.error}"

@@ -25,7 +25,7 @@ def add(tables: Tables, op: ops.AddGame, at: EntryContext) -> Decision | Rejecte
         answer = Done({"status": "exists", "name": op.name, "version": known.version})
         return Decision(answer, remembered=remembered(tables, at))
     if known is None and len(tables.games) >= GAMES_MAX:
-        return Rejected("conflict", f"{GAMES_MAX} games are registered, the most there may be; remove one first")
+        return Rejected("conflict", f"{GAMES_MAX} games are registered, which is the limit; remove one first")
     version = 1 if known is None else known.version + 1
     record = GameRecord(op.name, version, op.bundle, op.agents, op.stages, op.description, op.by, at.wall_ms, op.graces)
     faults, lifted = after_new_version(tables, op.name)
@@ -70,7 +70,7 @@ def _fault(tables: Tables, op: ops.AddGame) -> str | None:
         return f"a bundle is named by {SHA256_BYTES} bytes, not {len(op.bundle)}"
     if len(op.description) > tables.limits.payload_bytes_max:
         limit = tables.limits.payload_bytes_max
-        return f"game.yaml has {len(op.description)} bytes of settings, the most is {limit}; move some into a file"
+        return f"game.yaml has {len(op.description)} bytes of settings, the limit is {limit}; move some into a file"
     for work_type, requirements, timeout_ms, max_attempts in op.stages:
         fault = requirements_fault(requirements)
         if fault is not None:

@@ -1,4 +1,4 @@
-"""Gang scheduling: offers, the grant to all members, and timeouts. See ``state/scheduling/gang.py``."""
+"""Gang decisions: offers, the grant to all members, and timeouts. ``scheduling.gang`` describes the protocol."""
 
 from __future__ import annotations
 
@@ -41,23 +41,25 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 RESTS_SINCE = 5
-"""The version of the rules since which all gangs rest after a gathering in vain, which counts as a turn of its class.
-Before, two gangs that never came together took turns, and nobody else had any."""
+"""Since this version, a gathering that times out counts as its class's turn and starts a cooldown for all gangs.
+
+Before, two gangs that never formed could alternate and starve all other work.
+"""
 
 GATHER_MS_MAX = 900_000
-"""The longest that workers are gathered for a gang that asked for less: most items are made to take ten minutes."""
+"""Upper bound of the doubled gathering timeout. Most items are sized to take ten minutes."""
 
 OTHERS_TIMES = 2
-"""After a rest, gangs whose workers were in vain let others go first for so many times as long."""
+"""After a cooldown, a shape that timed out yields to other gangs for this multiple of the cooldown."""
 
 VAIN_MAX = 64
-"""Shapes that are known to have been in vain; the oldest counts as one that comes."""
+"""The most timed-out shapes that are remembered. A forgotten shape is treated as new."""
 
 
 def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision:
-    """The node that claims is one of those that the item needs; with the last of them it is granted to all.
+    """Record the claiming node's offer for a gang item. The last offer needed grants the item to all members.
 
-    A gathering for another item, which binds nobody, gives way.
+    A non-binding gathering for another item is dropped.
     """
     record, records = begun(tables, item, at)
     own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
@@ -69,9 +71,9 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
         return _granted_to_all(tables, with_late_game(tables, item), (*free, own)[-size:], op, spare, at)
     busy = [one for one in others if one not in free]
     if busy and len(others) >= size:
-        # Who is free takes the place of the newest that is not.
+        # A free node replaces the newest busy one.
         others.remove(busy[-1])
-    # Who is free has nothing left to promise; that something was ended for the gang is kept in mind.
+    # A free node has nothing left to promise, but a promise that it has already kept stays on record.
     is_busy = not spare.has(item.spec.shape)
     promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
@@ -82,8 +84,7 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
 def begun(
     tables: Tables, item: Item, at: EntryContext
 ) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
-    """The gathering for an item, which begins now unless it is under way; and what becomes of the others: they bind
-    nobody, and give way."""
+    """The item's gathering, started now if necessary, and the removal of any other (non-binding) gathering."""
     found = tables.gatherings.get(item.spec.id)
     if found is not None:
         return found, {}
@@ -92,7 +93,7 @@ def begun(
 
 
 def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
-    """What is told of a gathering that begins now, with these offers; nothing of one that is under way."""
+    """The event for a gathering that starts now; none if it is already under way."""
     if item.spec.id in tables.gatherings:
         return ()
     size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
@@ -146,7 +147,7 @@ def _granted_to_all(
 
 
 def with_members(item: Item, members: tuple[Member, ...], grant: Grant) -> Item:
-    """The item with these members: its grant is rank 0's, and lasts until the first of them is over."""
+    """Set a gang's members. The item's grant is rank 0's and expires with the earliest active member."""
     first = members[0]
     live = [member for member in members if not member.is_done]
     return item._replace(
@@ -162,7 +163,7 @@ def with_members(item: Item, members: tuple[Member, ...], grant: Grant) -> Item:
 
 
 def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) -> tuple[Item, Member]:
-    """The item with one member's lease extended from now; or ended, as far as that member goes."""
+    """Extend one member's lease from now, or end it with ``is_done``."""
     assert item.grant is not None
     members = tuple(
         member
@@ -179,10 +180,12 @@ def renewed(item: Item, token: int, at: EntryContext, *, is_done: bool = False) 
 
 
 def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
-    """What was granted to the node that claims while it waited; its lease begins anew. None when nothing was."""
+    """Hand the claiming node a gang item that was granted while it waited, and restart its lease; None if there is
+    none.
+    """
     node_id = op.node_id.lower()
     untold = [tables.items[work_id] for work_id in tables.indexes.untold.get(node_id, ())]
-    # Oldest first: the index has them in another order after a restore.
+    # Sort by age, because the index's order differs after a restore.
     for item in sorted(untold, key=lambda one: one.spec.seq):
         if op.work_types is not None and item.spec.shape[0] not in op.work_types:
             continue
@@ -195,7 +198,7 @@ def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
 
 
 def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | None]:
-    """A node (lower-case id) was granted something else: its offer is gone."""
+    """Withdraw the offer of a node (lower-case id) that was granted other work."""
     for work_id, record in tables.gatherings.items():
         if has_offered(record, node_id):
             left = tuple(one for one in record.offers if one[0].lower() != node_id)
@@ -205,8 +208,10 @@ def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | N
 
 
 def over(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """The gathering's time is over, and the item steps back. If workers were held back for it, its class has had its
-    turn, and they are let be for as long."""
+    """End a gathering that timed out and make its item back off.
+
+    If the gathering was binding, it counts as the class's turn and starts a cooldown of the same length.
+    """
     item, record = tables.items[work_id], tables.gatherings[work_id]
     gathered_ms, shape = gather_ms(tables, item), item.spec.shape
     nodes = [one[0] for one in standing_offers(tables, record, at.log_ms)]
@@ -227,8 +232,7 @@ def over(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
 
 def gather_ms(tables: Tables, item: Item) -> int:
-    """For how long workers are gathered for the item: twice as long as for the last of its shape, if that was in vain.
-    Who runs long items is free some time."""
+    """The gathering timeout of an item. It doubles after each timeout of its shape, to outlast long-running items."""
     vain, first_ms = vain_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
     return first_ms if vain is None else max(first_ms, min(2 * vain[2], GATHER_MS_MAX))
 
@@ -242,11 +246,11 @@ def _back(item: Item, pause_ms: int, at: EntryContext) -> Item:
 
 
 def in_vain(tables: Tables) -> list[str]:
-    """The ids of items that are gathered for and cannot be granted, whatever became of them."""
+    """The ids of gatherings whose item is gone or no longer ready."""
     return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
 
 
 def remembered_grant(tables: Tables, item: Item, token: int, at: EntryContext) -> KeyRecord:
-    """How long a repeat of the claim is to find the one lease that it was granted."""
+    """The idempotency record of a claim that was granted one lease."""
     until_log_ms = at.log_ms + tables.limits.key_grace_ms
     return KeyRecord("", "", b"", b"", until_log_ms=until_log_ms, leases=((item.spec.id, token),))

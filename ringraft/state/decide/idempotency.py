@@ -1,4 +1,4 @@
-"""What an idempotency key stands for, and what a repeat with it finds."""
+"""Idempotency keys: storing a command's outcome and replaying it for a repeat."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from ringraft.state.tables import Decision, EntryContext, Tables
 
 
 def again(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
-    """The first outcome again; of a claim what is still leased so, of a lock the grant as it stands."""
+    """The outcome for a repeated command. A claim or lock request returns only the grants that are still held."""
     if known.body != key.body:
         return Rejected("idempotency_mismatch", f"the key {key.key} was used for another request: use a new one")
     if known.lock is not None:
         return lock.again(tables, *known.lock, at)
     if not known.leases:
-        return Done(unpack(known.answer, "the kept outcome"))
+        return Done(unpack(known.answer, "the stored outcome"))
     held = [(name, token) for name, token in known.leases if time.is_leased_as(tables, name, token)]
     claimed = [tables.items[name].spec.work_id for name, _ in held]
     return Done({"claimed": claimed, "tokens": [token for _, token in held], "reasons": {}})
 
 
 def kept(decision: Decision, key: Key) -> KeyRecord:
-    """What to keep of a command for its repeats."""
+    """The record to store under a command's idempotency key."""
     life = decision.remembered
     assert life is not None
     assert isinstance(decision.outcome, Done)
-    # The repeat of a claim or a lock is answered from what is still held, so its first answer need not be kept.
+    # A repeated claim or lock request is answered from the current grants, so its answer is not stored.
     answer = b"" if life.leases or life.lock else pack_value(decision.outcome.value)
     return KeyRecord(key.principal, key.key, key.body, answer, life.until_log_ms, life.births, life.leases, life.lock)

@@ -1,4 +1,4 @@
-"""The steps in an item's life that more than one command takes."""
+"""Item state transitions that several commands share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringraft.state.tables import EntryContext, PendingEvent, Tables
 
 
 def news_of(spec: ItemSpec) -> dict[str, Any]:
-    """The data that every event about an item has."""
+    """The data of every event about an item."""
     data: dict[str, Any] = {"work_id": spec.work_id, "work_type": spec.new.work_type}
     if spec.new.group is not None:
         data["group"] = spec.new.group
@@ -21,7 +21,7 @@ def news_of(spec: ItemSpec) -> dict[str, Any]:
 
 
 def lease_news(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
-    """The data of an event about an item and the node that holds or held it."""
+    """The data of an event about an item and its lease."""
     new = spec.new
     if new.group is None:
         return {"work_id": spec.work_id, "work_type": new.work_type, "node_id": grant.node_id, "token": grant.token}
@@ -29,8 +29,10 @@ def lease_news(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
 
 
 def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkState | None]) -> WorkState:
-    """PENDING, BLOCKED or CANCELLED: what the present states of its dependencies make of a live item
-    without a lease. A dependency that is gone is nothing to wait for."""
+    """The state that its dependencies imply for a live item without a lease: PENDING, BLOCKED or CANCELLED.
+
+    A retired dependency counts as satisfied.
+    """
     policy = spec.new.on_dependency_failure
     result = WorkState.PENDING
     for name in spec.dependencies:
@@ -49,7 +51,7 @@ def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkStat
 
 
 def place(item: Item, state: WorkState, at: EntryContext) -> Item:
-    """The item as PENDING or BLOCKED; a PENDING one waits for its ``not_before`` if that lies ahead."""
+    """The item as PENDING or BLOCKED. A PENDING item waits for its ``not_before`` if that is in the future."""
     wake_wall_ms = None
     if state is WorkState.PENDING:
         not_before_ms = item.spec.new.not_before_wall_ms
@@ -61,7 +63,7 @@ def place(item: Item, state: WorkState, at: EntryContext) -> Item:
 
 
 def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None = None) -> tuple[Item, PendingEvent]:
-    """The item as CANCELLED, whatever live state it is in."""
+    """Cancel a live item. Returns the item and its event."""
     grant, history, error = item.grant, item.history, item.error
     data = news_of(item.spec)
     if grant is not None:
@@ -69,7 +71,7 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
             history = longer(item, at, limits, "cancelled", reason)
             data = lease_news(item.spec, grant)
         if grant.verdict in ("", "expired"):
-            # A late result is for an item that still waits through expiry, not for one taken back later.
+            # A late result is accepted after an expiry, but not once the item has been cancelled and retried.
             grant = grant._replace(verdict="cancelled")
     if reason is not None:
         error = reason
@@ -93,7 +95,7 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
 
 
 def ordinal(item: Item) -> int:
-    """Which attempt the newest grant is, from 1. An expiry that found it started has spent it already."""
+    """The attempt number of the newest grant, from 1. A lease that expired after its start is already counted."""
     grant = item.grant
     assert grant is not None
     is_spent = grant.verdict == "expired" and grant.started_log_ms is not None
@@ -103,7 +105,7 @@ def ordinal(item: Item) -> int:
 def longer(
     item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None
 ) -> tuple[HistoryEntry, ...]:
-    """The item's history with the end of its newest grant; the oldest entries go beyond the limit."""
+    """The item's history plus the end of its newest grant, truncated to the newest ``history_max`` entries."""
     grant = item.grant
     assert grant is not None
     entry = HistoryEntry(ordinal(item), grant.node_id, grant.token, outcome, reason, at.wall_ms)
@@ -111,7 +113,7 @@ def longer(
 
 
 def freed(item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None) -> Item:
-    """The lease ended without spending an attempt: PENDING again, at once."""
+    """End the lease without using an attempt. The item is PENDING again immediately."""
     grant = item.grant
     assert grant is not None
     back = item._replace(grant=grant._replace(verdict=outcome), history=longer(item, at, limits, outcome, reason))
@@ -129,7 +131,7 @@ def spent(
     is_delayed: bool = False,
     verb: str = "",
 ) -> Item:
-    """An attempt went wrong: PENDING again, after a back-off if ``is_delayed``, or FAILED when none is left."""
+    """Count a failed attempt. The item is FAILED if none is left, else PENDING (after a backoff if ``is_delayed``)."""
     grant = item.grant
     assert grant is not None
     history = longer(item, at, limits, outcome, reason)
@@ -175,8 +177,10 @@ def spent(
 
 
 def held(tables: Tables, work_id: str, token: int, holder: str | None, verb: str) -> Item | Rejected:
-    """The item whose newest token this is, or the refusal that all verbs share. An item that this very
-    verb and token made final is returned too: its first answer is to be given again."""
+    """The item, if ``token`` is its newest fencing token and belongs to ``holder``; otherwise the rejection.
+
+    An item that this verb and token made final is returned too, so that a repeat gets the first answer.
+    """
     item = tables.items.get(work_id.lower())
     if item is None:
         return Rejected("not_found", f"there is no work item {work_id}")
@@ -190,7 +194,7 @@ def held(tables: Tables, work_id: str, token: int, holder: str | None, verb: str
         return Rejected("stale_token", f"the newest token of {work_id} is {newest}, not {token}")
     node_id = grant.node_id if member is None else member.node_id
     if holder is not None and holder != node_id and holder.lower() != node_id.lower():
-        return Rejected("forbidden", f"the lease of {work_id} is {node_id}'s, not {holder}'s")
+        return Rejected("forbidden", f"the lease of {work_id} is held by {node_id}, not by {holder}")
     return item
 
 

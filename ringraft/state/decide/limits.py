@@ -1,4 +1,4 @@
-"""The bounds of the state: entered once by the first leader, changed by an administrator since."""
+"""The cluster's limits: set by the first leader, and changed later by administrators."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from ringraft.state.records import ConfiguredRecord
 from ringraft.state.tables import Decision, EntryContext, RecordId, Tables
 
 LIMIT_MAX = 1 << 50
-"""No limit is larger, so that sums of a few stay below 2**53."""
+"""Upper bound of every limit, so that sums of a few stay below 2**53."""
 
 MAY_BE_OFF = frozenset({"preempt_margin"})
-"""Limits that mean "never" as 0."""
+"""Limits for which 0 means disabled."""
 
 CONFIGURED_SINCE = 5
-"""The version of the rules from which on it is kept when the settings of the cluster were changed."""
+"""The version that introduced ``ConfiguredRecord``."""
 
 
 def changed_settings(tables: Tables, at: EntryContext) -> dict[RecordId, ConfiguredRecord]:
-    """What a decision that changes limits or a mode keeps beside them."""
+    """The record that notes the index at which the limits or a mode changed."""
     return {("configured", ""): ConfiguredRecord(at.index)} if tables.version >= CONFIGURED_SINCE else {}
 
 
@@ -32,10 +32,10 @@ def configure(tables: Tables, op: ops.Configure, at: EntryContext) -> Decision |
 
 def change_limits(tables: Tables, op: ops.ChangeLimits, at: EntryContext) -> Decision | Rejected:
     if not tables.is_configured:
-        return try_again("the first leader has not entered the limits yet")
+        return try_again("the first leader has not set the limits yet")
     later = later_fields(Limits)
     known = {one.name for one in fields(Limits) if one.name not in later or later[one.name].version <= tables.version}
-    if faults := [(f"/limits/{name}", "is no limit") for name, _ in op.changes if name not in known]:
+    if faults := [(f"/limits/{name}", "is not a known limit") for name, _ in op.changes if name not in known]:
         return Rejected("invalid_field", f"{faults[0][0][8:]} {faults[0][1]}", tuple(faults))
     changes = {name: value for name, value in op.changes if getattr(tables.limits, name) != value}
     limits = replace(tables.limits, **changes)
@@ -57,7 +57,7 @@ def _refused(limits: Limits) -> Rejected | None:
         if not least <= value <= LIMIT_MAX:
             faults.append((f"/limits/{one.name}", f"{value} is not from {least} to {LIMIT_MAX}"))
     if not limits.lease_min_ms <= limits.lease_default_ms <= limits.lease_max_ms:
-        faults.append(("/limits/lease_default_ms", "must lie from lease_min_ms to lease_max_ms"))
+        faults.append(("/limits/lease_default_ms", "must be between lease_min_ms and lease_max_ms"))
     if limits.lock_ttl_min_ms > limits.lock_ttl_max_ms:
         faults.append(("/limits/lock_ttl_min_ms", "must not exceed lock_ttl_max_ms"))
     return Rejected("invalid_field", f"{faults[0][0][8:]}: {faults[0][1]}", tuple(faults)) if faults else None

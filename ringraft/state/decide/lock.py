@@ -1,7 +1,7 @@
-"""Named locks: who holds one, until when, and with which token.
+"""Named locks with a TTL and a fencing token.
 
-A lock that ends leaves nothing behind: a token comes from the log index of its grant, so the next one is
-higher by itself. Whatever the lock protects compares tokens and refuses one below the highest it has seen.
+A lock that is not held has no record. Tokens are derived from the log index, so they increase without a counter. The
+resource that a lock protects must reject any token below the highest that it has seen.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
     if len(tables.locks) >= limit:
         return Rejected("queue_full", f"locks_max of {limit} is reached: wait until some are released")
     if at.grants >= TOKENS_PER_ENTRY:
-        return Rejected("queue_full", "the log entry has granted as many leases as it may: send the request again")
+        return Rejected("queue_full", "the log entry has reached its limit of grants: send the request again")
     token = at.index * TOKENS_PER_ENTRY + at.grants
     lock = LockRecord(op.name, op.holder, token, op.ttl_ms, at.log_ms + op.ttl_ms, op.lease_id, at.wall_ms)
     events = (_news("LOCK_GRANTED", lock),)
@@ -35,13 +35,13 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
 
 
 def _key(tables: Tables, at: EntryContext, name: str = "", token: int = 0) -> KeyRecord:
-    """How long a repeat finds the outcome: at least the grace, and while the grant lives."""
+    """The idempotency record of a lock command. It lasts for the grace period, and longer while the lock is held."""
     lock = (name, token) if name else None
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, lock=lock)
 
 
 def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
-    """The same grant for who names it, a refusal for everybody else."""
+    """Return the existing grant if the request has its ``lease_id`` and holder; otherwise reject the request."""
     if op.lease_id is None or (op.lease_id, op.holder) != (held.lease_id, held.holder):
         return _held(held, at)
     if op.ttl_ms != held.ttl_ms:
@@ -51,10 +51,13 @@ def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at
 
 
 def again(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Rejected:
-    """The answer to a repeat of the request that was granted ``token``; never another grant."""
+    """The outcome for a repeat of the request that was granted ``token``.
+
+    A repeat never gets a new grant: a forwarded request that arrives twice must not leave an orphaned lock.
+    """
     held = tables.locks.get(name)
     if held is None or held.token != token:
-        told = f"the grant of {name} that this key was given has ended: request the lock with a new key"
+        told = f"the grant of {name} for this idempotency key has ended: request the lock with a new key"
         return Rejected("conflict", told)
     return _granted(held, at)
 
@@ -75,7 +78,7 @@ def renew(tables: Tables, op: ops.LockRenew, at: EntryContext) -> Decision | Rej
 
 def release(tables: Tables, op: ops.LockRelease, at: EntryContext) -> Decision | Rejected:
     if op.name not in tables.locks and 0 < op.token < at.index * TOKENS_PER_ENTRY:
-        # Released before, or over: a repeat whose first answer was lost must not look like a fault.
+        # Already released or expired. A repeat whose first answer was lost must not get an error.
         return Decision(_released(op.name, op.holder, op.token), remembered=_key(tables, at))
     lock = _own(tables, op, at)
     if isinstance(lock, Rejected):
@@ -86,19 +89,19 @@ def release(tables: Tables, op: ops.LockRelease, at: EntryContext) -> Decision |
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
-    """The lock's time is over."""
+    """Expire a lock."""
     return Decision(Done({}), events=(_news("LOCK_EXPIRED", tables.locks[name]),), locks={name: None})
 
 
 def page(tables: Tables, cursor: str | None, limit: int) -> tuple[list[LockRecord], str | None]:
-    """Locks by name, after ``cursor``, and the cursor of the next page. Looks at each lock: at most ``locks_max``."""
+    """A page of locks by name, and the next cursor. Scans all locks, which ``locks_max`` bounds."""
     names = nsmallest(limit + 1, (name for name in tables.locks if cursor is None or name > cursor))
     following = names[limit - 1] if len(names) > limit else None
     return [tables.locks[name] for name in names[:limit]], following
 
 
 def _own(tables: Tables, op: ops.LockRenew | ops.LockRelease, at: EntryContext) -> LockRecord | Rejected:
-    """The lock, if it is held with the token of ``op`` by whom ``op`` names."""
+    """The lock, if its token, holder and ``lease_id`` match those in ``op``."""
     lock = tables.locks.get(op.name)
     if lock is None or lock.token != op.token:
         by = "nobody holds it now" if lock is None else f"{lock.holder} holds it with token {lock.token}"

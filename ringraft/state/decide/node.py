@@ -1,4 +1,7 @@
-"""Nodes that present themselves, leaders that begin, and the limits."""
+"""Node registration, status and expiry; leader epochs; and the consensus and membership modes.
+
+Rented machines get new names every day, so a node that stays down is forgotten after the retention period.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,12 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId
 
 MODES = ("raft", "bully", "hybrid")
 MEMBERSHIP_MODES = ("http", "swim", "hybrid")
-"""The ways to decide who leads."""
 
 
 RETIRES_SINCE = 5
-"""The version of rules since which nodes that stay away are forgotten."""
+"""Since this version, nodes that stay down are forgotten."""
 GONE_LOOKS_MAX = 64
-"""Nodes that are down and looked at when a new one needs the place of one."""
+"""The most down nodes that are examined to make room for a new node."""
 
 
 def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Decision | Rejected:
@@ -60,7 +62,7 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
         games=op.games,
     )
     if not record.is_up:
-        # Whoever says who he is is not gone.
+        # A registration shows that the node still exists.
         record = replace(record, retire_log_ms=_retire_log_ms(tables, at))
     if old is not None and replace(record, changed_wall_ms=old.changed_wall_ms) == old:
         record = old
@@ -71,13 +73,13 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
 def _known(
     tables: Tables, record: NodeRecord, answer: Done, items: dict[str, Item | None], events: list[PendingEvent]
 ) -> Decision | Rejected:
-    """The node is known from now on; where there is no place for another, one that is gone is forgotten for it."""
+    """Store a node's record. If the table is full, evict a node that is down."""
     name, limit = record.node_id.lower(), tables.limits.nodes_max
     if name in tables.nodes or len(tables.nodes) < limit:
         return Decision(answer, items, events, nodes={name: record})
     gone = _longest_gone(tables)
     if gone is None:
-        return full("nodes_max", limit, "nodes are known, and none of them is gone")
+        return full("nodes_max", limit, "no known node is down and can be forgotten")
     nodes, paces, told = _forgotten(tables, gone)
     return Decision(answer, items, [told, *events], nodes={**nodes, name: record}, records=paces)
 
@@ -87,7 +89,7 @@ def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
 
 
 def _longest_gone(tables: Tables) -> str | None:
-    """The node (lower-case id) that has been down for longest, of those that may be forgotten."""
+    """The lower-case id of the node that has been down longest, among those that may be forgotten."""
     if tables.version >= RETIRES_SINCE:
         for entry in islice(tables.indexes.node_timers.walk(), GONE_LOOKS_MAX):
             if _may_go(tables, entry[-1]):
@@ -96,18 +98,18 @@ def _longest_gone(tables: Tables) -> str | None:
 
 
 def _may_go(tables: Tables, name: str) -> bool:
-    """A node that holds a lease may come back with its result, and a drained one must not come back undrained."""
+    """A node with a lease may return with its result, and a drained node must not return undrained."""
     return name not in tables.indexes.leases and name not in tables.drained
 
 
 def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None], dict[RecordId, None], PendingEvent]:
-    """What goes with a node, and the news of it."""
+    """The records to remove with a node, and its event."""
     paces: dict[RecordId, None] = {("pace", name): None} if name in tables.paces else {}
     return {name: None}, paces, ("HOST_FORGOTTEN", {"node_id": tables.nodes[name].node_id})
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
-    """A node has been down for as long as final items are kept; one that may not go yet is looked at again later."""
+    """Forget a node that has been down for the retention period. If it must be kept, check again later."""
     record = tables.nodes[name]
     if record.retire_log_ms is None or not _may_go(tables, name):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})
@@ -116,8 +118,7 @@ def due(tables: Tables, name: str, at: EntryContext) -> Decision:
 
 
 def still_there(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRecord | None]:
-    """A node that asks for work is not gone, though the membership does not hear it: its time begins anew, at most
-    twice in that time."""
+    """Postpone the expiry of a node that is marked down but still claims work. Writes at most twice per period."""
     record = tables.nodes.get(name)
     if record is None or record.retire_log_ms is None:
         return {}
@@ -127,13 +128,13 @@ def still_there(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRe
 
 
 def held_by(tables: Tables, node_id: str) -> list[Item]:
-    """What a node (lower-case id) holds, oldest first."""
+    """The items leased to a node (lower-case id), oldest first."""
     held = [tables.items[name] for name in tables.indexes.leases.get(node_id, ())]
     return sorted(held, key=lambda item: item.spec.seq)
 
 
 def _superseded(tables: Tables, item: Item, node_id: str, at: EntryContext) -> tuple[Item, list[PendingEvent]]:
-    """The holder's older self is gone: an attempt is spent only if it had started."""
+    """End a lease of a node's previous incarnation. The attempt counts only if it had started."""
     assert item.grant is not None
     data = lease_news(item.spec, item.grant) | {"reason": "superseded"}
     if item.state is not WorkState.RUNNING:
@@ -166,12 +167,12 @@ def node_status(tables: Tables, op: ops.NodeStatus, at: EntryContext) -> Decisio
 
 
 def _was_told_online(old: NodeRecord | None) -> bool:
-    """The verdict that the node is up came before its first registration, and told it."""
+    """Whether HOST_ONLINE was already emitted by a status change before the node's first registration."""
     return old is not None and old.is_up and old.incarnation == 0
 
 
 def _will_register(old: NodeRecord, op: ops.NodeStatus) -> bool:
-    """A restarted worker is heard before it registers again, and its registration tells that it is online."""
+    """Whether this is a restarted worker, whose coming registration will emit HOST_ONLINE."""
     return 0 < old.incarnation < op.incarnation
 
 
@@ -184,7 +185,7 @@ def begin(tables: Tables, op: ops.Begin, at: EntryContext) -> Decision | Rejecte
 
 
 def _leader_lost(tables: Tables) -> tuple[PendingEvent, ...]:
-    """While nobody leads nobody can say so: it is told by the entry that ends the epoch."""
+    """The LEADER_LOST event. No entry can be written without a leader, so the entry that ends the epoch emits it."""
     if not tables.begun_by:
         return ()
     return (("LEADER_LOST", {"leader_id": tables.begun_by, "term": tables.epoch.number}),)
@@ -197,7 +198,7 @@ def set_mode(tables: Tables, op: ops.SetMode, at: EntryContext) -> Decision | Re
     if op.mode == tables.mode:
         return Decision(Done({"status": "exists", "mode": op.mode}))
     if at.epoch != tables.epoch or op.before != tables.mode:
-        return try_again(f"decided on mode {op.before or 'none'}, and it is {tables.mode or 'none'} by now")
+        return try_again(f"the change expected mode {op.before or 'none'}, but the mode is {tables.mode or 'none'}")
     answer, records = Done({"status": "set", "mode": op.mode}), changed_settings(tables, at)
     if not tables.mode:
         return Decision(answer, mode=op.mode, records=records)
@@ -214,7 +215,7 @@ def set_membership(tables: Tables, op: ops.SetMembership, at: EntryContext) -> D
     if op.mode == before:
         return Decision(Done({"status": "exists", "mode": op.mode}))
     if op.before != before:
-        return try_again(f"decided on membership {op.before or 'none'}, and it is {before or 'none'} by now")
+        return try_again(f"the change expected membership {op.before or 'none'}, but it is {before or 'none'}")
     events = (("MEMBERSHIP_MODE_CHANGED", {"mode": op.mode, "before": before}),) if before else ()
     answer = Done({"status": "set", "mode": op.mode})
     return Decision(answer, events=events, membership=op.mode, records=changed_settings(tables, at))

@@ -1,4 +1,7 @@
-"""How many items of a work type a node holds at once, counted by leases and not by what a node reports."""
+"""Limits on how many items of a work type a node may hold.
+
+They count leases, not the node's own load reports: an overloaded node may report nothing and look idle.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,10 @@ from ringraft.state.scheduling.policy import EVERY_NODE
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 NODE_LIMIT_MAX = 4096
-"""Of one node and type; a limit of 0 keeps the type away from the node."""
+"""The largest limit for one node and type. A limit of 0 keeps the type off the node."""
 
 NODE_LIMITS_MAX = 4096
-"""Limits at once. Part of what apply does: another value needs another version of commands."""
+"""The most limits that can be set."""
 
 
 def set_limits(tables: Tables, op: ops.SetNodeLimits, at: EntryContext) -> Decision | Rejected:

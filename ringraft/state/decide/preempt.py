@@ -1,17 +1,15 @@
-"""Preemption: lower work that can go on from its checkpoint makes room for what waits.
+"""Preemption: a running item with a checkpoint makes room for a waiting item of higher priority.
 
-Theory of operation. It is off unless ``preempt_margin`` is set. When a worker renews its leases, and something waits
-for it whose priority is higher by that margin, the lowest item that stands in its way and has named its checkpoint is
-taken back: no attempt is spent, its progress stays, and the answer to this very renewal tells the worker, which ends
-it. It is PENDING then, so whoever has it next has the only lease.
+Preemption is off unless ``preempt_margin`` is set. It happens when a worker renews its leases. If a waiting item's
+priority is higher by the margin, the lowest item that blocks it and has a checkpoint is requeued. That item uses no
+attempt and keeps its progress. The answer to the renewal tells the worker to stop it, so there is never a second lease.
 
-Classes take turns, so the worker's next claim might bring anything, be it the item that was taken back. So a *place* is
-kept in the state: that claim has the one for which room was made, unless another worker was faster.
+With fair-share scheduling the worker's next claim could return anything, even the preempted item. So the state holds a
+reservation (``PlaceRecord``): that claim gets the waiting item, unless another worker took it first.
 
-A gang needs several workers. Whoever runs lower work promises to end it, and does so once all others are there, free or
-by their word; then they are held back for it as ever (``state/scheduling/gang.py``).
-A gang that runs makes room as a whole, after
-what one worker runs.
+A gang needs several workers. Each worker with lower-priority work promises to preempt it, and does so once all other
+members have offered or promised (see ``scheduling.gang``). A running gang is preempted as a whole, and only after
+single-worker items.
 """
 
 from __future__ import annotations
@@ -48,16 +46,16 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId
 from ringraft.state.training import unpacked_map
 
 PLACE_MS = 60_000
-"""How long a place is kept: longer than a worker takes to end a process and to claim."""
+"""How long a reservation lasts: longer than a worker needs to stop a process and claim again."""
 
 PLACES_MAX = 64
-"""Places kept at once; as many items wait for the room that was made for them."""
+"""The most reservations at once."""
 
 PATIENCE_MS = 10_000
-"""An item that is younger may still be claimed by a worker that has nothing to do."""
+"""An item must wait this long before it preempts, because an idle worker may still claim it."""
 
 PREEMPTED = "preempted"
-"""How the lease ended, and what its holder is told."""
+"""The outcome of a preempted lease, and the code that its holder receives."""
 
 
 def has_checkpoint(item: Item) -> bool:
@@ -66,13 +64,13 @@ def has_checkpoint(item: Item) -> bool:
 
 
 def able_to_yield(renewed: Iterable[Item | None]) -> list[Item]:
-    """What runs and can go on from a checkpoint, the lowest first; a gang after what one worker runs."""
+    """The running items that have a checkpoint, lowest priority first; gangs after single-worker items."""
     running = [one for one in renewed if one is not None and one.state is WorkState.RUNNING and has_checkpoint(one)]
     return sorted(running, key=lambda one: (one.priority, size_of(one.spec.shape), -one.spec.seq))
 
 
 def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
-    """Whether the end of one item on a node makes room for another, which may have that."""
+    """Whether ``other`` outranks ``one`` by the margin and would fit on the node once ``one`` is stopped."""
     if other.priority < one.priority + tables.limits.preempt_margin:
         return False
     spare = Spare(tables, node.node_id.lower(), node.capabilities)
@@ -84,7 +82,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
 def _lowest_for_one(
     tables: Tables, node: NodeRecord, running: list[Item], at: EntryContext
 ) -> tuple[Item, Item] | None:
-    """The lowest of what a node runs that stands in the way of a higher item for one worker, and that one."""
+    """The node's lowest running item that blocks a higher single-worker item, and that waiting item."""
     places = {one.work_id for one in tables.places.values() if one.until_log_ms > at.log_ms}
     if len(places) >= PLACES_MAX:
         return None
@@ -95,7 +93,7 @@ def _lowest_for_one(
 
 
 def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> list[Item]:
-    """The first of each shape that the idle node could run, has this priority and was not taken at once; best first."""
+    """The first item of each shape that suits the node, has ``priority_min`` and has waited long enough; best first."""
     found: list[tuple[int, str]] = []
     for _, of_class in offered_classes(tables, node.work_types):
         for shape in of_class.shapes.values():
@@ -113,8 +111,10 @@ def _is_old(item: Item, at: EntryContext) -> bool:
 
 
 def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> Item | None:
-    """The gang of this priority that the node could be one of: the one that workers are held back for, else the
-    highest; those that are to let others go first come last."""
+    """A gang of at least ``priority_min`` that the node could join.
+
+    A binding gathering goes first, then the highest priority. Gangs that must yield after a timeout come last.
+    """
     if rests_until(tables) > at.log_ms:
         return None
     found = gathering(tables)
@@ -143,7 +143,7 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
 def make_room(
     tables: Tables, op: ops.Renew, renewed: dict[str, Item | None], answers: list[dict[str, Any]], at: EntryContext
 ) -> Decision | None:
-    """The renewal, with one item taken back to make room for what waits; None when there is no need."""
+    """The decision for a renewal that preempts an item or promises to; None if no preemption is needed."""
     margin, node = tables.limits.preempt_margin, tables.nodes.get(op.node_id.lower())
     if not margin or node is None or is_drained(tables, op.node_id):
         return None
@@ -169,8 +169,10 @@ def make_room(
 def _promise(
     tables: Tables, node: NodeRecord, running: list[Item], gang: Item, at: EntryContext
 ) -> tuple[Item | None, dict[RecordId, Any], tuple[PendingEvent, ...]] | None:
-    """What a node that runs lower work does for a gang: (the item to take back, if all others are there; records;
-    news). None: it has nothing to do with it."""
+    """Promise a node's lower-priority work to a gang; None if the node cannot help the gang.
+
+    Returns the item to preempt now (only if all other members are ready), the records and the events.
+    """
     name, lowest = node.node_id.lower(), next((one for one in running if yields_to(tables, node, one, gang)), None)
     record, records = begun(tables, gang, at)
     free = {one[0].lower() for one in standing_offers(tables, record, at.log_ms) if is_free(tables, one[0], gang)}
@@ -188,7 +190,7 @@ def _promise(
 
 
 def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
-    """The renewal without one of its leases, which ends for what waits."""
+    """Change a renewal so that it preempts ``lowest`` in favour of ``waiting``."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
     back = with_notice(freed(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
     told = [
@@ -203,7 +205,7 @@ def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, 
 
 
 def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
-    """The item for which room was made at the node that claims; None if it cannot have it now."""
+    """Grant the item that is reserved for the claiming node; None if there is none or it cannot be granted now."""
     place = tables.places.get(spare.node_id)
     if place is None or place.until_log_ms <= at.log_ms:
         return None
@@ -237,7 +239,7 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: E
 
 
 def in_vain(tables: Tables) -> list[str]:
-    """The nodes whose places nobody waits for any more."""
+    """The nodes whose reservation has expired, or whose reserved item is no longer ready."""
     return [
         node_id
         for node_id, place in tables.places.items()

@@ -1,7 +1,8 @@
-"""Configs that fail fast wherever they run: suspected, then granted to nobody until somebody lifts it.
+"""Quarantine: a config whose items fail quickly on several nodes is not granted until an operator releases it.
 
-Counted are failures that came fast after the start of their attempt, in a row: the completion of any item of
-the class ends the suspicion. Work without a config is never suspected, for it has nothing but its type in common.
+Only consecutive failures soon after the start of an attempt count, and any completion resets the count. Several nodes
+are required because one node with a full disk fails everything. Items without a config are never quarantined, because
+they share nothing but their work type.
 """
 
 from __future__ import annotations
@@ -15,16 +16,16 @@ from ringraft.state.scheduling.policy import is_quarantined
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 FAULTS_MAX = 4096
-"""Classes suspected or in quarantine; beyond it no further one is suspected. Part of what apply does."""
+"""The most configs that are tracked or quarantined. Failures of further configs are not counted."""
 
 ERROR_CHARS_MAX = 200
-"""Of the error that is shown with a quarantine; the items have the whole."""
+"""Length of the error excerpt kept with a quarantine. The items keep the full text."""
 
 
 def after_failure(
     tables: Tables, item: Item, error: str, at: EntryContext
 ) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
-    """What a failure of the item's present attempt makes of its class."""
+    """Count the failure of the item's current attempt against its config."""
     new, grant, limits = item.spec.new, item.grant, tables.limits
     if not new.class_key or grant is None:
         return {}, []
@@ -32,8 +33,8 @@ def after_failure(
         return {}, []
     game = game_of(tables, new.work_type, new.class_key)
     if game is not None and (grant.started_log_ms is None or (new.game is not None and new.game[2] != game.bundle)):
-        # A bundle's setup runs before the start, and its items have to end FAILED with its output instead of being
-        # held. Nor does an earlier version of a game hold back the current one.
+        # A bundle's setup runs before the start. If it fails, the items must become FAILED with its output instead of
+        # being held. Failures of an earlier version of a game do not count against the current one either.
         return {}, []
     key = new.work_type, new.class_key
     known = tables.faults.get(key)
@@ -55,7 +56,7 @@ def after_failure(
 
 
 def after_success(tables: Tables, item: Item) -> dict[RecordId, FaultRecord | None]:
-    """What a completion makes of the item's class: no longer suspected; a quarantine stays."""
+    """Reset the failure count of the item's config. An existing quarantine remains."""
     if not tables.faults:
         return {}
     key = item.spec.shape[:2]
@@ -64,7 +65,7 @@ def after_success(tables: Tables, item: Item) -> dict[RecordId, FaultRecord | No
 
 
 def after_new_version(tables: Tables, name: str) -> tuple[dict[RecordId, FaultRecord | None], list[PendingEvent]]:
-    """A new version of a game starts without the failures and quarantines of the earlier ones."""
+    """Clear a game's failure counts and quarantines when a new version is registered."""
     keys = sorted(key for key in tables.faults if key[0] in STAGE_TYPES and game_name(key[1]) == name)
     held = (key for key in keys if is_quarantined(tables, key))
     events: list[PendingEvent] = [("CONFIG_QUARANTINE_LIFTED", {"work_type": key[0], "config": key[1]}) for key in held]
@@ -74,7 +75,7 @@ def after_new_version(tables: Tables, name: str) -> tuple[dict[RecordId, FaultRe
 def lift(tables: Tables, op: ops.LiftQuarantine, at: EntryContext) -> Decision | Rejected:
     key = op.work_type, op.class_key
     if not is_quarantined(tables, key):
-        return Rejected("not_found", f"{op.work_type}/{op.class_key} is in no quarantine")
+        return Rejected("not_found", f"{op.work_type}/{op.class_key} is not in quarantine")
     data = {"work_type": op.work_type, "config": op.class_key}
     answer, events = Done({"status": "lifted", **data}), (("CONFIG_QUARANTINE_LIFTED", data),)
     return Decision(answer, events=events, records={("fault", key): None}, remembered=remembered(tables, at))

@@ -1,7 +1,7 @@
-"""Schedules: what is added again and again, each time once, whoever leads.
+"""Schedules: adding an item repeatedly, once per due time even across leader changes.
 
-The times come from outside, because time zones change with every release of their table: a firing names the
-time it is for and the one after it, and counts only for the time that the schedule waits for.
+The leader computes the times, because replicas may have different time zone databases. A firing names its due time and
+the next one, and takes effect only if the schedule is waiting for that due time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 OVERLAPS = ("skip", "queue", "cancel", "allow")
 EVERY_MIN_MS = 1_000
 SPAN_MAX_MS = 366 * 86_400_000
-"""The longest interval and the longest window of catching up."""
+"""The longest interval, and the longest catch-up window."""
 WHY_CHARS_MAX = 500
 
 
@@ -35,10 +35,10 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
     if known is not None:
         if known.order == op.order:
             return Decision(Done({"status": "exists", "schedule_id": known.schedule_id}))
-        return Rejected("conflict", f"{schedule_id} is the name of another schedule: delete it, or take another name")
+        return Rejected("conflict", f"a different schedule is named {schedule_id}: delete it, or choose another name")
     if len(tables.schedules) >= tables.limits.schedules_max:
         return full("schedules_max", tables.limits.schedules_max, "schedules")
-    # What could never be added is refused now and not at the first firing.
+    # Reject an invalid item now instead of at the first firing.
     births = NewItems(tables, at, parent=None)
     refused = births.plan((op.order.item,), ("/item",))
     if refused is not None and refused.code != "queue_full":
@@ -56,16 +56,16 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
 def _fault(order: ScheduleOrder) -> Rejected | None:
     faults = []
     if bool(order.cron) == (order.every_ms is not None):
-        faults.append(("", "give cron or every_s, one of them"))
+        faults.append(("", "give either cron or every_s"))
     if order.every_ms is not None and not EVERY_MIN_MS <= order.every_ms <= SPAN_MAX_MS:
         told = f"{order.every_ms / 1000} s is not from {EVERY_MIN_MS / 1000} to {SPAN_MAX_MS / 1000} s"
         faults.append(("/every_s", told))
     if order.overlap not in OVERLAPS:
-        faults.append(("/overlap", f"{order.overlap} is none of {', '.join(OVERLAPS)}"))
+        faults.append(("/overlap", f"{order.overlap} is not one of {', '.join(OVERLAPS)}"))
     if not 0 <= order.catch_up_ms <= SPAN_MAX_MS:
         faults.append(("/catch_up_s", f"{order.catch_up_ms / 1000} s is not from 0 to {SPAN_MAX_MS / 1000} s"))
     if order.item.work_id is not None:
-        faults.append(("/item/work_id", "leave it out: each time makes another item"))
+        faults.append(("/item/work_id", "leave it out: each firing creates an item with its own id"))
     return Rejected("invalid_field", faults[0][1], tuple(faults)) if faults else None
 
 
@@ -108,7 +108,9 @@ def delete(tables: Tables, op: ops.DeleteSchedule, at: EntryContext) -> Decision
 def fire(tables: Tables, op: ops.FireSchedule, at: EntryContext) -> Decision | Rejected:
     found = tables.schedules.get(op.schedule_id.lower())
     if found is None or found.born != op.born or found.is_paused or found.due_wall_ms != op.due_wall_ms:
-        return Rejected("conflict", f"{op.schedule_id} does not wait for this time: it was fired, paused or changed")
+        return Rejected(
+            "conflict", f"{op.schedule_id} is not due at this time: it was already fired, paused or changed"
+        )
     if at.wall_ms < op.due_wall_ms:
         told = f"the leader's clock is {op.due_wall_ms - at.wall_ms} ms before the time"
         return Rejected("conflict", f"{op.schedule_id} is not due: {told}")
@@ -121,7 +123,7 @@ def fire(tables: Tables, op: ops.FireSchedule, at: EntryContext) -> Decision | R
 
 
 GRACE_MS = 60_000
-"""A time is not missed yet when an election, or a busy leader, made it this late."""
+"""A firing may be this late, after an election or on a busy leader, without counting as missed."""
 
 
 def run(tables: Tables, op: ops.RunSchedule, at: EntryContext) -> Decision | Rejected:
@@ -134,13 +136,13 @@ def run(tables: Tables, op: ops.RunSchedule, at: EntryContext) -> Decision | Rej
 
 
 def _add(tables: Tables, record: ScheduleRecord, at: EntryContext) -> Decision:
-    """Its item, as the overlap with the one before allows. A refusal is counted, and the next time comes."""
+    """Add the schedule's item, subject to its overlap policy. A rejected item is counted and the schedule continues."""
     order, before = record.order, _live(tables, record.last_work_id)
     new: NewItem = order.item
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     if before is not None:
-        # Of a queue that has one waiting already: a second would only be late as well.
+        # The ``queue`` policy keeps at most one item waiting; a second one would only be late too.
         if order.overlap == "skip" or (order.overlap == "queue" and before.state is WorkState.BLOCKED):
             return _told(replace(record, skipped=record.skipped + 1), "skipped", None)
         if order.overlap == "queue":
@@ -177,7 +179,7 @@ def _told(record: ScheduleRecord, status: str, work_id: str | None) -> Decision:
 
 
 def page(records: dict[str, Any], cursor: str | None, limit: int) -> tuple[list[Any], str | None]:
-    """Records by name, after ``cursor``, and the cursor of the next page."""
+    """A page of records by name, and the next cursor."""
     names = nsmallest(limit + 1, (name for name in records if cursor is None or name > cursor))
     following = names[limit - 1] if len(names) > limit else None
     return [records[name] for name in names[:limit]], following

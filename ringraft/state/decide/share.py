@@ -1,4 +1,4 @@
-"""What a submitter may have beside the others: its weight, and how much at once."""
+"""Submitters' weights and quotas."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from ringraft.state.scheduling.policy import OPERATOR
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 SHARES_MAX = 1024
-"""Submitters of whom something is said. Part of what apply does: another value needs another version of commands."""
+"""The most submitters with a weight or quota of their own."""
 
 BOUNDS = {"weight": (1, WEIGHT_MAX), "items": (0, 1 << 32), "leases": (0, TOKENS_PER_ENTRY)}
-"""Least and most of each part of a share."""
+"""The range of each field of a share."""
 
 
 def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision | Rejected:
@@ -22,7 +22,7 @@ def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision 
     for number, (submitter, part, value) in enumerate(op.changes):
         least, most = BOUNDS.get(part, (0, -1))
         if value is not None and not least <= value <= most:
-            told = f"{value} is not from {least} to {most}" if part in BOUNDS else f"is none of {', '.join(BOUNDS)}"
+            told = f"{value} is not from {least} to {most}" if part in BOUNDS else f"is not one of {', '.join(BOUNDS)}"
             faults.append((f"/changes/{number}/{part}", told))
             continue
         name = "" if submitter == OPERATOR else submitter

@@ -1,5 +1,4 @@
-"""What time brings: leases and time limits that end, back-offs that are over, retirement, and the
-news of final items travelling to those that depend on them."""
+"""Timers and deferred work: lease expiry, timeouts, backoff, retirement, and notifying dependents of final items."""
 
 from __future__ import annotations
 
@@ -17,15 +16,18 @@ from ringraft.state.scheduling.gang import member_with
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 KEY_RECHECK_MS = 1_000
-"""A key whose leases should be over, but are not yet taken back, is looked at again after this."""
+"""Delay before rechecking an idempotency key whose leases are overdue but not yet expired."""
 
 TWINS_HEAR_SINCE = 5
-"""The version of the rules since which the end of an item that is cancelled as it comes, or comes back, is told to
-those that came with it and depend on it. Before, they waited for ever."""
+"""Since this version, an item that is cancelled as it is added or retried also notifies dependents from the same
+command.
+
+Before, those dependents stayed BLOCKED forever.
+"""
 
 
 def next_due(tables: Tables) -> tuple[int | None, int | None]:
-    """(log_ms, wall_ms) of the earliest timers; log_ms is now when there is work left over."""
+    """(log_ms, wall_ms) of the earliest timers. ``log_ms`` is the current log time if deferred work remains."""
     indexes = tables.indexes
     if tables.agenda:
         log_ms: int | None = tables.log_ms
@@ -41,7 +43,7 @@ def next_due(tables: Tables) -> tuple[int | None, int | None]:
 
 
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """The log time of an item has come."""
+    """Fire an item's log-time timer."""
     item = tables.items[work_id]
     if item.is_leased:
         return _lease_over(tables, item, at)
@@ -51,7 +53,7 @@ def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
 
 def item_due_by_wall(tables: Tables, work_id: str, at: EntryContext) -> Decision:
-    """The ``not_before`` of an item has come."""
+    """Fire an item's ``not_before`` timer."""
     return _wake(tables.items[work_id], at)
 
 
@@ -78,7 +80,7 @@ def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
 
 
 def _silent(item: Item, grant: Grant) -> str:
-    """Whose lease was not renewed."""
+    """Describe the holder whose lease expired."""
     for rank, member in enumerate(item.members):
         if not member.is_done and member.expires_log_ms == grant.expires_log_ms:
             return f"rank {rank} on {member.node_id}"
@@ -93,7 +95,7 @@ def _ended(item: Item, after: Item, told: str, data: dict[str, object]) -> Decis
 
 
 def _retire(tables: Tables, item: Item) -> Decision:
-    """The item goes, and with it the key it was added with, unless others of the same command are still there."""
+    """Remove a final item. The idempotency key that added it is removed with the last item of that command."""
     key_id = tables.indexes.key_with(item.spec)
     keys = {} if key_id is None else {key_id: None}
     return Decision(Done({}), {item.spec.id: None}, (("WORK_RETIRED", news_of(item.spec)),), keys=keys)
@@ -109,7 +111,7 @@ def lives(tables: Tables, record: KeyRecord, log_ms: int) -> bool:
 
 
 def is_leased_as(tables: Tables, work_id: str, token: int) -> bool:
-    """Whether the lease that was granted with this token lives."""
+    """Whether the lease with this token is active."""
     item = tables.items.get(work_id)
     if item is None or not item.is_leased or item.grant is None:
         return False
@@ -117,13 +119,13 @@ def is_leased_as(tables: Tables, work_id: str, token: int) -> bool:
 
 
 def is_locked_as(tables: Tables, name: str, token: int) -> bool:
-    """Whether the lock that was granted with this token is still held so."""
+    """Whether the lock is still held with this token."""
     held = tables.locks.get(name)
     return held is not None and held.token == token
 
 
 def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
-    """A key's time has come; a claim's key waits for the last of its leases, a lock's for the end of its grant."""
+    """Expire an idempotency key, or postpone that while its leases or its lock are held."""
     record = tables.keys[key_id]
     if not lives(tables, record, at.log_ms):
         return Decision(Done({}), keys={key_id: None})
@@ -139,14 +141,17 @@ def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
 
 
 def is_heard(tables: Tables, old: Item | None, new: Item) -> bool:
-    """Whether a final item has just ended, and that may concern others; those that come with it are not there yet."""
+    """Whether the item has just become final and may have dependents.
+
+    Those from the same command are not indexed yet.
+    """
     if tables.version >= TWINS_HEAR_SINCE:
         return old is None or old.end is not new.end
     return (old is None or old.end is None) and new.spec.id in tables.indexes.dependents
 
 
 def to_settle(tables: Tables, finished: list[str]) -> list[AgendaRecord]:
-    """What is to be told of items that have just become final, now that all that came with them are there."""
+    """The agenda records for items that just became final. Call it after all items of the command are installed."""
     if tables.version >= TWINS_HEAR_SINCE:
         finished = [work_id for work_id in finished if work_id in tables.indexes.dependents]
     first = next(reversed(tables.agenda)) + 1 if tables.agenda else 0
@@ -154,14 +159,14 @@ def to_settle(tables: Tables, finished: list[str]) -> list[AgendaRecord]:
 
 
 def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContext) -> tuple[Decision, int]:
-    """Tell up to ``count_max`` dependents, oldest first, that an item is final. Also: how many were told."""
+    """Re-evaluate up to ``count_max`` dependents of a final item, oldest first. Also returns how many were examined."""
     order = agenda.order
     waiting = tables.indexes.dependents.get(agenda.work_id, [])
     source = tables.items.get(agenda.work_id)
     first = bisect_right(waiting, (agenda.after_seq + 1, ""))
     told = waiting[first : first + count_max]
     if source is None or source.end is None or not told:
-        # Gone or taken back by a retry meanwhile: who has not heard of the end need not.
+        # The item was retired or retried meanwhile, so the remaining dependents need no notification.
         return Decision(Done({}), agenda={order: None}), 0
 
     state_of = tables.dependency_state
@@ -186,5 +191,5 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContex
 
 
 def tick(tables: Tables, op: ops.Tick, at: EntryContext) -> Decision | Rejected:
-    """Nothing but time, which has been taken in already."""
+    """Do nothing: the entry has already advanced log time and fired the timers."""
     return Decision(Done({}))

@@ -1,9 +1,8 @@
-"""Who keeps the log and votes on it: one change at a time, each decided on the table as it stands.
+"""Changes to the voter configuration, one at a time.
 
-A change names the table it was decided on (``basis``), so of two that were proposed at once only the
-first has an effect, and none takes effect before the leader that proposed it has begun its term.
-That keeps any two tables that can be in force at the same time one change apart, so their
-majorities share a voter.
+A change names the configuration that it was based on (``basis``), so of two concurrent changes only the first takes
+effect. No change takes effect before the proposing leader has begun its term. Any two configurations that can be in
+force at once therefore differ by one change, and their majorities overlap.
 """
 
 from __future__ import annotations
@@ -18,22 +17,22 @@ from ringraft.state.records import VoterRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 VOTERS_MAX = 15
-"""Rows of the table, learners too. A majority of more would be slower than any of its voters is likely to fail."""
+"""The most voters and learners. More would slow commits without a useful gain in availability."""
 
 
 def try_again(detail: str) -> Rejected:
-    """A refusal that is over soon: decided anew on the table as it is then, the change may go through."""
+    """A temporary rejection: the change may succeed if it is proposed again on the current state."""
     return Rejected("conflict", f"{detail}; try again", members={"try_again": True})
 
 
 def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
-    """Why no voter may be changed now, or None."""
+    """The reason why the configuration cannot be changed now, or None."""
     if at.epoch != tables.epoch or at.index <= tables.begun_index:
         return try_again("the leader's term has not begun in the log")
     if at.index == tables.voters_index:
         return try_again("this entry has changed the voters already: one change at a time")
     if basis != tables.voters_index:
-        told = f"decided on the voters as of entry {basis}, and entry {tables.voters_index} has changed them"
+        told = f"the change was based on the voters at entry {basis}, but entry {tables.voters_index} changed them"
         return try_again(told)
     return None
 
@@ -43,13 +42,13 @@ def form(tables: Tables, op: ops.FormVoters, at: EntryContext) -> Decision | Rej
     if fault is not None:
         return fault
     if tables.voters:
-        return Rejected("conflict", f"the cluster is formed: {_names(tables)}")
+        return Rejected("conflict", f"the cluster is already formed: {_names(tables)}")
     rows = {founder.node_id.lower(): founder for founder in op.founders}
     if not 0 < len(op.founders) <= VOTERS_MAX or len(rows) != len(op.founders):
-        told = f"founders are 1 to {VOTERS_MAX} nodes with different ids, not {len(op.founders)}"
+        told = f"a cluster needs 1 to {VOTERS_MAX} initial voters with different ids, not {len(op.founders)}"
         return Rejected("invalid_field", told, (("/founders", told),))
     if not op.formation_id or not all(founder.is_voter for founder in op.founders):
-        told = "a formation has an id, and its founders are voters"
+        told = "a new cluster needs a formation id, and all its initial nodes must be voters"
         return Rejected("invalid_field", told, (("/founders", told),))
     events = ("VOTERS_FORMED", {"voters": [founder.node_id for founder in op.founders]})
     return _changed(at, rows, "formed", events, formation_id=op.formation_id)
@@ -60,17 +59,17 @@ def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rej
         return Rejected("conflict", f"generation {at.epoch.generation} is not newer than {tables.epoch.generation}")
     rows: dict[str, VoterRecord | None] = {record.node_id.lower(): record for record in op.voters}
     if not 0 < len(op.voters) <= VOTERS_MAX or len(rows) != len(op.voters):
-        told = f"those who keep the log are 1 to {VOTERS_MAX} nodes with different ids, not {len(op.voters)}"
+        told = f"a cluster needs 1 to {VOTERS_MAX} voters and learners with different ids, not {len(op.voters)}"
         return Rejected("invalid_field", told)
     if not op.formation_id or not any(record.is_voter for record in op.voters):
-        return Rejected("invalid_field", "a formation has an id, and at least one voter")
+        return Rejected("invalid_field", "a cluster needs a formation id and at least one voter")
     gone: dict[str, VoterRecord | None] = {name: None for name in tables.voters}
     events = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
     return _changed(at, gone | rows, "refounded", events, formation_id=op.formation_id, epoch=at.epoch)
 
 
 def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decision | Rejected:
-    """What a node says of itself changes neither who votes nor, once its directory is known, whose copy counts."""
+    """Update a node's row. This never changes who votes, nor a data directory id that is already recorded."""
     record = tables.voters.get(op.node_id.lower())
     if record is None:
         return _not_a_voter(tables, op.node_id)
@@ -111,7 +110,7 @@ def add_learner(tables: Tables, op: ops.AddLearner, at: EntryContext) -> Decisio
             return Decision(Done({"status": "exists"}))
         record = replace(record, address=op.address)
     elif len(tables.voters) >= VOTERS_MAX:
-        return Rejected("conflict", f"{VOTERS_MAX} nodes keep the log already; remove one first")
+        return Rejected("conflict", f"the cluster already has {VOTERS_MAX} voters and learners; remove one first")
     elif not tables.voters:
         return try_again("the cluster is not formed yet")
     else:
@@ -146,7 +145,7 @@ def _changed(
 
 
 def _said(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: EntryContext) -> VoterRecord:
-    """The row with what the node says of itself."""
+    """The row updated with the node's announcement."""
     said = replace(
         record,
         address=op.address or record.address,
@@ -165,7 +164,9 @@ def _older(record: VoterRecord, op: ops.AnnounceVoter) -> Rejected | None:
 
 
 def _not_a_voter(tables: Tables, node_id: str) -> Rejected:
-    return Rejected("not_found", f"{node_id} does not keep this log; those who do are {_names(tables)}")
+    return Rejected(
+        "not_found", f"{node_id} is not a voter or learner of this cluster; its members are {_names(tables)}"
+    )
 
 
 def _names(tables: Tables) -> str:

@@ -1,9 +1,8 @@
 """Entries, commands and records as versioned msgpack.
 
-Commands and their parts are maps that leave out what has its default value, so that an entry stays
-short and a reader that meets a field it does not know says which. Records, which are encoded at
-every step for the digest, are lists whose layout belongs to the snapshot's version. Decoding
-checks every type and raises ``CodecError``, nothing else, whatever the bytes are.
+Commands are maps that omit default values. That keeps entries short, and lets a reader name a field that it does not
+know. Records are encoded constantly for the digest, so they are lists whose layout is fixed by the snapshot version.
+Decoding checks every type and raises only ``CodecError``, whatever the input.
 """
 
 from __future__ import annotations
@@ -76,7 +75,7 @@ _pack: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def unpack(data: bytes, what: str) -> Any:
-    """One msgpack value and nothing after it."""
+    """Decode exactly one msgpack value. ``what`` names it in errors."""
     try:
         return msgpack.unpackb(data, strict_map_key=False)
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as error:
@@ -84,9 +83,10 @@ def unpack(data: bytes, what: str) -> Any:
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """The entry as it travels in the log. CodecError, or UnicodeEncodeError for half a surrogate pair.
+    """Encode a log entry. Raises CodecError, or UnicodeEncodeError for a lone surrogate.
 
-    Whatever this writes ``decode_entry`` reads, as an equal entry: each type is checked on its way out.
+    An undecodable entry would stop every replica. The encoder therefore checks the same types as ``decode_entry``,
+    which is cheaper than decoding each entry again.
     """
     commands = [_command_to_list(command) for command in entry.commands]
     times = _INT.encode(entry.log_ms), _INT.encode(entry.wall_ms)
@@ -94,20 +94,20 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def encode_command(command: Command) -> bytes:
-    """One command alone: its share of an entry's size."""
+    """Encode one command, as it appears in an entry."""
     return _pack(_command_to_list(command))
 
 
 def _command_to_list(command: Command) -> list[Any]:
     tag = TAGS.get(type(command.op))
     if tag is None:
-        raise CodecError(f"{type(command.op).__name__} is no command")
+        raise CodecError(f"{type(command.op).__name__} is not a command")
     parts = _OP_FORMS[tag].to_map(command.op)
     return [tag, parts] if command.key is None else [tag, parts, _KEY.to_list(command.key)]
 
 
 def decode_entry(data: bytes) -> Entry:
-    """The reverse of ``encode_entry``; CodecError names what is unknown or wrong."""
+    """Decode a log entry. A CodecError names the unknown or invalid part."""
     parts = unpack(data, "the entry")
     if type(parts) is not list or not parts:
         raise CodecError("the entry is not a list")
@@ -171,9 +171,9 @@ KINDS: dict[str, type[Any]] = {
     "configured": ConfiguredRecord,
     "game": GameRecord,
 }
-"""Every record but an item's two, by the word that its encoding begins with."""
+"""Every record type except ``ItemSpec`` and ``Item``, by the tag that starts its encoding."""
 NESTED = frozenset({"campaign", "schedule"})
-"""Records with a record inside."""
+"""The records that contain another record."""
 _OTHERS = {tag: RecordCodec(kind) for tag, kind in KINDS.items()}
 _OTHER_TAGS = {kind: tag for tag, kind in KINDS.items()}
 Record = (
@@ -185,18 +185,18 @@ Record = (
 )  # fmt: skip
 
 SPEC_PARTS_MIN = 5
-"""What ``pack_spec`` always writes of an item's fixed part."""
+"""Number of ``ItemSpec`` fields that are always written."""
 ITEM_PARTS_MIN = 9
-"""What ``pack_item`` always writes; what follows in ``Item`` is left out of the end while it has its default."""
+"""Number of ``Item`` fields that are always written. Later fields are omitted while they have their defaults."""
 UNTOUCHED = [WorkState.PENDING.value, 0, None, None, None, None, None, [], None]
-"""These parts of an item that nothing has happened to since it was added, as they are read."""
+"""The decoded fields of an item that has not changed since it was added."""
 _HISTORY, _GRANT, _END, _MEMBER = RecordCodec(HistoryEntry), RecordCodec(Grant), RecordCodec(End), RecordCodec(Member)
 
 
 def pack_spec(spec: ItemSpec) -> bytes:
-    """The canonical form of what is fixed about an item."""
+    """The canonical encoding of an item's immutable part."""
     parts = ["spec", spec.work_id, spec.seq, _NEW.encode(spec.new), spec.parent, spec.created_wall_ms]
-    # Only what a campaign made, or a submitter with a name, or what is traced, says so.
+    # The trailing fields are written only when set.
     if spec.trace:
         return _pack([*parts, spec.minted, spec.submitter, spec.trace])
     if spec.submitter:
@@ -205,7 +205,7 @@ def pack_spec(spec: ItemSpec) -> bytes:
 
 
 def pack_item(item: Item) -> bytes:
-    """The canonical form of what changes about an item. Written out, because this is most of an apply."""
+    """The canonical encoding of an item's changing part. Unrolled because it is on the hot path."""
     grant, end = item.grant, item.end
     parts = (
         "item",
@@ -243,7 +243,7 @@ def pack_item(item: Item) -> bytes:
             end.then,
         ),
     )
-    # Few items ever get another priority, fewer are a gang's, and the others need not say so.
+    # The trailing fields are written only when set.
     if item.checkpoint is not None:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
     if item.shared_gpus:
@@ -254,40 +254,40 @@ def pack_item(item: Item) -> bytes:
 
 
 def pack_record(record: Record) -> bytes:
-    """The canonical form of any other record."""
+    """The canonical encoding of any other record."""
     tag = _OTHER_TAGS[type(record)]
     if tag in NESTED:
         return _pack((tag, *_OTHERS[tag].to_list(record)))
-    # All parts of the others are plain values and tuples of such, which are written as they are.
+    # The other records contain only scalars and tuples, which need no conversion.
     return _pack((tag, *_OTHERS[tag].listed(record)))
 
 
 def pack_value(value: Any) -> bytes:
-    """A plain value, such as an outcome to keep."""
+    """Encode a plain value, such as a stored outcome."""
     return _pack(value)
 
 
 def spec_from_list(value: list[Any], where: Place) -> ItemSpec:
-    """What ``pack_spec`` wrote."""
+    """Build an ``ItemSpec`` from the decoded output of ``pack_spec``."""
     parts = value[1:]
     if len(parts) == SPEC_PARTS_MIN:
-        parts.append(None)  # ``minted``, which most items are not
+        parts.append(None)  # ``minted`` is omitted when it is None.
     spec: ItemSpec = _SPEC.from_list(parts, where)
     return spec
 
 
 def item_from_list(value: list[Any], spec: ItemSpec, where: Place) -> Item:
-    """What ``pack_item`` wrote, with the spec that came before it."""
+    """Build an ``Item`` from the decoded output of ``pack_item`` and its spec."""
     if not ITEM_PARTS_MIN <= len(value) - 2 <= len(_ITEM_PARTS) or value[1] != spec.seq:
         raise CodecError(f"{told(where)} is not the item that belongs to {spec.work_id}")
-    # Most of a large state just waits.
+    # Fast path: most items in a large state are still waiting.
     if value[2:] == UNTOUCHED:
         return Item(spec, WorkState.PENDING)
     return Item(spec, *read_parts(value[2:], _ITEM_PARTS, where))
 
 
 def record_from_list(value: list[Any], where: Place) -> Record:
-    """What ``pack_record`` wrote."""
+    """Build a record from the decoded output of ``pack_record``."""
     form = _OTHERS.get(value[0])
     if form is None:
         raise CodecError(f"{told(where)} is of the unknown kind {value[0]!r}: it is from a newer version, or damaged")

@@ -1,4 +1,4 @@
-"""How a record is written and read: by the types of its fields, each checked on its way out and on its way in."""
+"""Codecs derived from the type annotations of records. They check every field when encoding and when decoding."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 from ringraft.state.model import Epoch, later_fields
 
 INT_MAX = 1 << 56
-"""Larger integers than any that the state machine makes; sums of a few stay inside 64 bits."""
+"""Bound of all encoded integers. It exceeds any that the state machine produces, and sums of a few fit 64 bits."""
 
 Place = str | tuple[Any, str | int]
-"""Where a value stands: a name, or (the place around it, its field or number). Put into words only for an error."""
+"""The location of a value: a name, or (parent location, field or position). It is formatted only for errors."""
 Encode = Callable[[Any], Any]
 Decode = Callable[[Any, Place], Any]
 Reader = tuple[str, Any, type[Any] | None, Decode]
-"""Of a record's field: name, default, plain type, and what reads anything else."""
+"""For one field of a record: its name, default, plain type and decoder."""
 
 
 class CodecError(ValueError):
-    """Bytes that are not what they should be; says where and what."""
+    """A value cannot be encoded or decoded. The message gives its location and the reason."""
 
 
 def told(where: Place) -> str:
-    """A place in words: ``entry.commands[3].add.item``."""
+    """Format a location, such as ``entry.commands[3].add.item``."""
     if isinstance(where, str):
         return where
     around, part = where
@@ -36,13 +36,12 @@ def told(where: Place) -> str:
 
 
 class FieldCodec(NamedTuple):
-    """How a type is written and read. Both ways check it, so that only what can be read is ever written."""
+    """The encoder and decoder of one type. Both validate, so everything that is written can be read."""
 
     encode: Encode
     decode: Decode
     plain: type[Any] | None = None
-    """A value of exactly this type is written and read as it is, a whole number unless it is beyond ``INT_MAX``: no
-    call is needed to say so."""
+    """A type whose values need no conversion, so callers may skip the codec. Integers still need the range check."""
 
 
 def plain_codec(kind: type[Any]) -> FieldCodec:
@@ -111,7 +110,7 @@ def _enum(kind: type[StrEnum]) -> FieldCodec:
 
     def decode(value: Any, where: Place) -> Any:
         if not isinstance(value, str) or value not in known:
-            raise CodecError(f"{told(where)} is {value!r}, which is no {kind.__name__}")
+            raise CodecError(f"{told(where)} is {value!r}, which is not a {kind.__name__}")
         return known[value]
 
     return FieldCodec(encode, decode)
@@ -134,18 +133,18 @@ def codec_for(hint: Any) -> FieldCodec:
     if is_dataclass(hint) or hasattr(hint, "_fields"):
         form = RecordCodec(hint)
         return FieldCodec(form.to_map, form.from_map)
-    raise TypeError(f"no coding for {hint}")
+    raise TypeError(f"no codec for {hint}")
 
 
 def _fields(kind: Any) -> list[tuple[str, Any]]:
-    """(name, default or MISSING) of what a dataclass or named tuple is made of."""
+    """(name, default or MISSING) of each field of a dataclass or named tuple."""
     if is_dataclass(kind):
         return [(one.name, one.default) for one in fields(kind) if one.init]
     return [(name, kind._field_defaults.get(name, MISSING)) for name in kind._fields]
 
 
 def read_parts(values: list[Any], readers: list[Reader], where: Place) -> list[Any]:
-    """The parts of a record. Most are the very default, or plain, and need no call to be read."""
+    """Decode a record's fields. Defaults and plain values skip the decoder call."""
     return [
         value
         if value is default or (type(value) is plain and (plain is not int or -INT_MAX <= value <= INT_MAX))
@@ -155,7 +154,7 @@ def read_parts(values: list[Any], readers: list[Reader], where: Place) -> list[A
 
 
 class RecordCodec:
-    """How one record is written, as a map by field name or as a list in field order."""
+    """Encodes and decodes one record type, as a map by field name or as a list in field order."""
 
     def __init__(self, kind: Any) -> None:
         hints = get_type_hints(kind)
@@ -171,20 +170,20 @@ class RecordCodec:
         self._readers = [(name, default, coding.plain, coding.decode) for name, default, coding in found]
         self._required = frozenset(name for name, default, _ in found if default is MISSING)
         self._shortest = len(found) - len(later_fields(kind))
-        """Of a list: fields that came later are left out of its end while they have their defaults."""
+        """Minimum length of the list form. Later fields are omitted from the end while they have their defaults."""
         names = [name for name, _, _ in found]
-        # One call for all fields; with a single name it would give the bare value.
+        # attrgetter reads all fields in one call, but returns a bare value for a single name.
         self.parts: Callable[[Any], tuple[Any, ...]] = (
             attrgetter(*names) if len(names) > 1 else lambda value: tuple([getattr(value, name) for name in names])
         )
 
     def to_map(self, value: Any) -> dict[str, Any]:
-        """Only what differs from its default."""
+        """The fields that differ from their defaults."""
         if type(value) is not self._kind:
             raise CodecError(f"{value!r:.80} is not {self._kind.__name__}")
         result = {}
         parts = self.parts(value)
-        # Most parts are the very default, which is found without a step of this loop for each.
+        # Most fields are identical to their defaults, and compress() skips those without a loop iteration.
         for number in compress(self._numbers, map(is_not, parts, self._defaults)):
             part, (name, default, plain, encode) = parts[number], self._fields[number]
             if part != default or type(part) is not type(default):
@@ -210,7 +209,7 @@ class RecordCodec:
         return self._kind(**parts)
 
     def listed(self, value: Any) -> tuple[Any, ...]:
-        """The parts of its list, as they are."""
+        """The fields of the list form, not yet encoded."""
         parts = self.parts(value)
         count = len(parts)
         while count > self._shortest and parts[count - 1] == self._defaults[count - 1]:

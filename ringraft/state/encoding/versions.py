@@ -1,8 +1,12 @@
-"""The version that all voters have agreed on, and what has to wait for it.
+"""Opcodes and command versions: what each version knows, and which commands must wait for an upgrade.
 
-Voters announce through the log what their programs know. The agreed version is part of the state and never falls.
-A command with a part that is newer is not proposed, and a rule that has changed asks ``Tables.version`` which of its
-two forms holds: so programs of different age apply every entry alike, and write images that the older ones read.
+Each voter announces the newest version that it supports through the log. The agreed version is the lowest of those. It
+is part of the state and never decreases. A command that uses anything newer is rejected as ``upgrading``, and a changed
+rule checks ``Tables.version``. Voters of different releases therefore apply every entry identically.
+
+There are no migrations. Commands and records only gain trailing fields, which are omitted while they have their
+defaults. Until a new feature is used, snapshots are identical to those of the older release. An upgrade can be rolled
+back until the last voter is upgraded, and after that only by restoring a backup.
 """
 
 from __future__ import annotations
@@ -99,21 +103,23 @@ SINCE: dict[type[Any], int] = {
     **dict.fromkeys((RestRecord, PlaceRecord), 5),
     **dict.fromkeys((ops.AddGame, ops.RemoveGame, GameRecord, ops.SaveCheckpoint), 6),
 }
-"""The version since which a kind exists, of those that came after ``BASELINE``. It is proposed only once every voter
-has announced that version; forming and announcing, by which versions become known, were there from the start."""
+"""The version that introduced each command or record type newer than ``BASELINE``.
+
+Such a command is proposed only after every voter has announced that version.
+"""
 TAGS = {op: tag for tag, op in OPS.items()}
 RUN_SINCE = 6
 """The command version that introduced ``ringraft run`` items."""
 
 
 def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
-    """What all voters have announced, ``before`` at least: one that was never there has no say."""
+    """The lowest version that the voters announced, and at least ``before``. Voters that never joined are ignored."""
     said = [one.command_version for one in voters if one.is_voter and one.data_id]
     return max(before, min(said, default=before))
 
 
 def fitted(command: Command, table: VoterTable) -> Command | Rejected:
-    """The command as every voter reads it: without hints that one of them does not know. Rejected: it has to wait."""
+    """Adapt a command to the agreed version: drop newer hints, or reject it if it needs anything else that is newer."""
     if table.version >= COMMAND_VERSION:
         return command
     op = _without_hints(command.op, table.version)
@@ -123,14 +129,14 @@ def fitted(command: Command, table: VoterTable) -> Command | Rejected:
     since = max(newer.values())
     rows = table.voters.values()
     behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)
-    told = f"{', '.join(newer)} came with version {since}, and the voters have agreed on {table.version}"
+    told = f"{', '.join(newer)} needs command version {since}, but the voters have agreed on {table.version}"
     if not behind:
         return Rejected("starting", f"{told}: the cluster is being formed")
     return Rejected("upgrading", f"{told}: upgrade {', '.join(behind)}, then send it again")
 
 
 def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:
-    """(name, since when) of what a program of ``version`` would not know."""
+    """(name, version) of each part of ``value`` that is newer than ``version``."""
     if type(value) is tuple:
         for part in value:
             yield from _newer_parts(part, version)
@@ -162,7 +168,7 @@ def _has_gpu_fraction(requirements: bytes) -> bool:
 
 
 def _without_hints(value: Any, version: int) -> Any:
-    """The same without hints newer than ``version``; the very value when it has none."""
+    """Reset the hints that are newer than ``version``. Returns ``value`` itself if there are none."""
     if type(value) is tuple:
         parts = tuple([_without_hints(part, version) for part in value])
         return value if all(new is old for new, old in zip(parts, value, strict=True)) else parts
