@@ -1,8 +1,9 @@
-"""The records that make up the state: whatever is here is in the snapshot and in the digest.
+"""The records that make up the state. Each is part of the snapshot and the digest.
 
-An item is two records. ``ItemSpec`` is what was asked for and never changes, ``Item`` is what
-became of it and is replaced whole at every step, so it stays small. What is made at every step is a
-named tuple, which takes a quarter of the time that a frozen dataclass takes to make.
+An item is two records. ``ItemSpec`` is the request and never changes. ``Item`` is the current status and is replaced at
+every step, so it is kept small. Campaigns are split the same way.
+
+Class and field names are part of the closed command versions (``tests/golden/language_*``) and cannot be changed.
 """
 
 from __future__ import annotations
@@ -18,64 +19,64 @@ from ringraft.state.model import BASELINE, FINAL, LEASED, HistoryEntry, NewItem,
 from ringraft.state.training import unpacked_map
 
 Minted = tuple[str, int, int]
-"""(campaign in lower case, its ``born``, units): which campaign an item belongs to, and how much of it."""
+"""(lower-case campaign id, its ``born``, units): the campaign that an item belongs to, and the item's size."""
 
 ACTIVE, PAUSED = "ACTIVE", "PAUSED"
 DONE, CANCELLED = "DONE", "CANCELLED"
 
 HOLD = "campaigns"
-"""The name of the one hold there is."""
+"""The name of the only hold."""
 
 
 @record
 class CampaignOrder:
-    """What a campaign is to have done, as submitted and checked."""
+    """A campaign as submitted."""
 
     work_type: str
     config: bytes
-    """What each of its items is told, packed; the count of its units is added under the name ``unit``."""
+    """The packed config of its items. Each item's unit count is added under the key ``unit``."""
     class_key: str = ""
     priority: int = 50
     share: int = 10
-    """Beside other campaigns of its class and priority: units are minted in proportion."""
+    """Its weight among the campaigns of the same class and priority."""
     max_attempts: int = 3
     timeout_ms: int | None = None
     requirements: bytes = b""
     unit: str = "num_games"
-    """Empty: its items have no count, each is one unit."""
+    """The config key for the unit count. If empty, each item is one unit."""
     target: int | None = None
-    """Units in all, as first asked for; None: no end but by its stop rule."""
+    """The original total of units. With None, only a stop rule ends the campaign."""
     item_units: int | None = None
-    """Units of each item; None: as many as the claiming node is expected to finish in ``campaign_item_ms``."""
+    """Units per item. With None, as many as the claiming node should finish in ``campaign_item_ms``."""
     target_elo: int | None = None
-    """It ends when somebody of its config is rated so high."""
+    """Stop rule: end when an agent of the config reaches this rating."""
     sprt: tuple[int, int, int, int] | None = None
-    """(elo0, elo1, alpha, beta), the last two in millionths: it ends when the test over its items' games does."""
+    """Stop rule: (elo0, elo1, alpha, beta) of an SPRT over the items' games. The last two are in millionths."""
     games: int | None = None
-    """Set for trainings by rule: so many new games of its config for each; its unit is one training."""
+    """Set for a training campaign: the number of new games that trigger a training. Its unit is one training."""
     cooldown_ms: int = 0
-    """Of a rule: from one training's grant to the next."""
+    """Training campaigns: the minimum time between two grants."""
     window: int = 0
-    """Of a rule: how many of the newest files a training's frozen set has."""
+    """Training campaigns: the number of recent self-play items whose files form the training set."""
     units_max: Annotated[int | None, Since(5, is_hint=True)] = None
-    """The most units of one item that whoever runs it takes; None: ``campaign_units_max`` alone bounds them."""
+    """The most units per item that the executor accepts. ``campaign_units_max`` always applies."""
     takes_best: Annotated[bool, Since(5, is_hint=True)] = False
-    """Its items are told the model of their config that was promoted last, as ``model``."""
+    """Whether the items' config includes the most recently promoted model, as ``model``."""
 
 
 @record
 class CampaignRecord:
-    """A campaign, and what was said about it since."""
+    """A campaign and its current status."""
 
     campaign_id: str
-    """As submitted, or minted; found by its lower-case form."""
+    """As submitted or generated. Lookups use the lower-case form."""
     born: int
-    """Tells it from an earlier one of the same name; as an item's ``seq``."""
+    """A sequence number like an item's ``seq``. It distinguishes campaigns that reuse a name."""
     order: CampaignOrder
     state: str
     target: int | None
     why: str
-    """Why it is as it is, for people: who paused or ended it."""
+    """The reason why it was paused or ended, for display."""
     created_wall_ms: int
     changed_wall_ms: int
 
@@ -86,7 +87,7 @@ class CampaignRecord:
 
 @record
 class TallyRecord:
-    """How far a campaign is. Units are counted by transitions of its items, each once."""
+    """A campaign's progress. Each state change of an item is counted once."""
 
     campaign_id: str
     done: int = 0
@@ -94,71 +95,71 @@ class TallyRecord:
     open: int = 0
     """Units of its live items."""
     minted: int = 0
-    """Items it has made: the number of the next."""
+    """Number of items minted, which is also the number of the next item."""
     completed: int = 0
     failed: int = 0
-    """Items that are FAILED; what they were to do is minted anew."""
+    """Number of FAILED items. Their units are minted again."""
     failures: int = 0
-    """Of those, how many since the newest completion."""
+    """Failures since the last completion."""
     spent: int = 0
-    """Virtual time among the campaigns of its class: the least goes first."""
+    """Virtual time among the campaigns of its class; the lowest goes first."""
     wins: int = 0
     draws: int = 0
     losses: int = 0
     fresh: int = 0
-    """Of a rule: games that no completed training has learned from."""
+    """Training campaigns: the games that no completed training has used."""
     files: tuple[bytes, ...] = ()
-    """Of a rule: SHA-256 of the newest files of games, the newest last."""
+    """Training campaigns: SHA-256 of the newest game files, oldest first."""
     minted_log_ms: int | None = None
     """When the newest item was minted."""
     newest_wall_ms: int | None = None
     """When the newest item was completed."""
     taken: Annotated[int, Since(5)] = 0
-    """Of a rule: those of ``fresh`` that were there when the newest training was minted; its completion uses them."""
+    """Training campaigns: ``fresh`` when the newest training was minted. Its completion subtracts this."""
     error: Annotated[str, Since(5)] = ""
-    """Of the newest failed item, until one is completed."""
+    """The error of the newest failed item, until an item completes."""
     file_counts: Annotated[tuple[int, ...], Since(6)] = ()
-    """Of a rule: how many files each self-play in the window has left; empty while each has left one."""
+    """Training campaigns: the number of files of each self-play item in the window; empty if each has one."""
 
 
 @record
 class PaceRecord:
-    """How fast a node does the units of campaigns, measured in log time from start to completion."""
+    """A node's speed at campaign units, measured in log time from start to completion."""
 
     node_id: str
     paces: tuple[tuple[str, str, int], ...]
-    """(work_type, class_key, microseconds a unit), the one measured last at the end."""
+    """(work_type, class_key, microseconds per unit), most recently measured last."""
 
 
 @record
 class HeldRecord:
-    """Campaigns mint nothing: the queue is deep enough without them. Not there while they mint."""
+    """Present while the queue is deep enough without campaigns. They then mint only for otherwise idle nodes."""
 
     since_wall_ms: int
     pending: int
-    """Items that waited when it was said; for people only."""
+    """Number of pending items when the hold began, for display only."""
 
 
 @record
 class FactorRecord:
-    """A weight that a duty has computed, or what an operator says of a config's place in the curriculum."""
+    """A weight computed by the leader, or a curriculum weight set by an operator."""
 
     of: str
     """``type``, ``config`` or ``curriculum``."""
     name: str
     weight: int
-    """Of a type or config: as an operator's, which goes before it. Of the curriculum: 0 to 1000."""
+    """For a type or config: used unless a ``WeightRecord`` overrides it. For the curriculum: 0 to 1000."""
     points: tuple[tuple[str, int], ...] = ()
-    """(factor, thousandths of what it can have at most), for people only."""
+    """(factor, its value in thousandths of its maximum), for display only."""
 
 
 @record
 class ConfigRecord:
-    """What is known of one config beyond its items: how new its games are, and the model that plays."""
+    """A config's newest games and promoted model."""
 
     class_key: str
     games_wall_ms: int | None = None
-    """When self-play of it was completed last, to ``GAMES_STEP_MS``."""
+    """When a self-play item last completed, to within ``GAMES_STEP_MS``."""
     model: bytes = b""
     """SHA-256 of the model that was promoted last; empty before the first."""
     promoted_by: str = ""
@@ -166,7 +167,7 @@ class ConfigRecord:
     promoted_wall_ms: int | None = None
     promotions: int = 0
     files: Annotated[tuple[bytes, ...], Since(6)] = ()
-    """SHA-256 of the newest files of games, the newest last."""
+    """SHA-256 of the newest game files, oldest first."""
 
 
 StageDefaults = tuple[str, bytes, int | None, int]
@@ -186,7 +187,7 @@ class GameRecord:
     """Its named opponents; the first anchors the ratings."""
     stages: tuple[StageDefaults, ...]
     description: bytes
-    """What the API shows and checks requests against, packed. The state machine does not read it."""
+    """The packed settings that the API shows and validates against. The state machine does not read them."""
     by: str
     added_wall_ms: int
     graces: tuple[tuple[str, int], ...] = ()
@@ -195,41 +196,41 @@ class GameRecord:
 
 @record
 class ScheduleOrder:
-    """When to add which item, as submitted and checked."""
+    """A schedule as submitted."""
 
     item: NewItem
     cron: str = ""
     every_ms: int | None = None
-    """The interval; of cron and this one is set."""
+    """The interval. Exactly one of ``cron`` and ``every_ms`` is set."""
     time_zone: str = "UTC"
     overlap: str = "skip"
-    """While the item before is live: ``skip``, ``queue`` one behind it, ``cancel`` it, or ``allow`` both."""
+    """The policy while the previous item is live: ``skip``, ``queue`` behind it, ``cancel`` it, or ``allow`` both."""
     catch_up_ms: int = 0
-    """How late a time that was missed still counts."""
+    """How late a missed time may still fire."""
 
 
 @record
 class ScheduleRecord:
-    """A schedule and where it stands. Which time comes next is computed outside and entered with each firing."""
+    """A schedule and its status. The leader computes the next due time and supplies it with each firing."""
 
     schedule_id: str
     born: int
     order: ScheduleOrder
     due_wall_ms: int | None
-    """The next time; None: it never comes again."""
+    """The next due time; None if there is none."""
     created_wall_ms: int
     is_paused: bool = False
     fired: int = 0
     skipped: int = 0
-    """Times at which the item before was still live."""
+    """Firings skipped because the previous item was still live."""
     missed: int = 0
-    """Times that were more than ``catch_up_ms`` ago when somebody could have fired them."""
+    """Firings missed by more than ``catch_up_ms``."""
     refused: int = 0
-    """Times at which the item was refused."""
+    """Firings whose item was rejected."""
     last_wall_ms: int | None = None
     last_work_id: str | None = None
     why: str = ""
-    """What was refused last."""
+    """The reason for the last rejection."""
 
 
 BIRTHS_PER_ENTRY = 1 << 20
@@ -239,33 +240,35 @@ ConfigKey = tuple[str, str]
 """(work_type, class_key), such as (selfplay, hex8_2p)."""
 
 ClassKey = tuple[str, str, str]
-"""(work_type, class_key, submitter): what fair turns are between, among those of one submitter."""
+"""(work_type, class_key, submitter): the unit of fair-share scheduling within one submitter."""
 
 ShapeKey = tuple[str, str, bytes, str | None, tuple[str, ...], int, str]
-"""(work_type, class_key, requirements, target_node, excluded_nodes, gang_size, submitter), node ids in lower case:
-items that agree in it can go to the same nodes, to as many of them at once, and on the same account."""
+"""(work_type, class_key, requirements, target_node, excluded_nodes, gang_size, submitter), with lower-case node ids.
+
+Items with equal shapes are interchangeable for scheduling.
+"""
 
 
 @lru_cache(maxsize=4096)
 def with_code(requirements: bytes) -> bytes:
-    """The requirements in the shape of an item that has a bundle."""
+    """The requirements as they appear in the shape of an item that has a bundle."""
     packed: bytes = msgpack.packb({"code": True} | unpacked_map(requirements))
     return packed
 
 
 @lru_cache(maxsize=4096)
 def needs_code(requirements: bytes) -> bool:
-    """Whether these are the requirements of a shape whose items have a bundle."""
+    """Whether these shape requirements belong to items with a bundle."""
     return unpacked_map(requirements).get("code") is True
 
 
 def class_of_shape(shape: ShapeKey) -> ClassKey:
-    """The class that items of this shape are of."""
+    """The class that a shape belongs to."""
     return (shape[0], shape[1], shape[6])
 
 
 Offer = tuple[str, int, int]
-"""(node id, lease_ms, until which log time): a node that would be one of a gang."""
+"""(node id, lease_ms, expiry in log time): a node's offer to join a gang."""
 
 KeyId = tuple[str, str]
 """(principal, key) of an idempotency key."""
@@ -273,25 +276,25 @@ KeyId = tuple[str, str]
 
 @record
 class ItemSpec:
-    """The part of an item that is fixed when it is added; only a game that came later is entered at a grant."""
+    """The part of an item that is fixed when it is added. Only a game registered later is filled in, at the grant."""
 
     work_id: str
-    """As submitted, or minted; the state finds it by its lower-case form."""
+    """As submitted or generated. Lookups use the lower-case form."""
     seq: int
-    """The item's age: lower is older. Kept over retry, release and expiry."""
+    """The item's age; lower is older. Retries, releases and expiries do not change it."""
     new: NewItem
     parent: str | None
     created_wall_ms: int
     minted: Minted | None = None
-    """Which campaign made it."""
+    """The campaign that minted it, if any."""
     submitter: Annotated[str, Since(5)] = ""
-    """Whose share and quota it counts against; empty: the cluster's own, as campaigns' and schedules' do."""
+    """The submitter whose share and quota it counts against; empty for the cluster, its campaigns and schedules."""
     trace: Annotated[str, Since(5)] = ""
-    """The place in a trace of the request that asked for it, ``TRACE-SPAN-FLAGS``; nobody asks for it by that."""
+    """Trace context of the request that added it, as ``TRACE-SPAN-FLAGS``."""
     id: str = field(init=False)
     shape: ShapeKey = field(init=False)
     dependencies: tuple[str, ...] = field(init=False)
-    """Lower-case ids, each once."""
+    """Lower-case ids, without duplicates."""
 
     def __post_init__(self) -> None:
         new = self.new
@@ -306,7 +309,7 @@ class ItemSpec:
         put(self, "dependencies", dependencies)
 
     def share(self, shape: ShapeKey) -> None:
-        """Hold an equal ``shape`` and its parts in place of the own ones: a million copies take 200 MiB."""
+        """Intern the shape and its parts by replacing them with an equal ``shape``. A million copies take 200 MiB."""
         assert shape == self.shape
         put, new = object.__setattr__, self.new
         put(self, "shape", shape)
@@ -318,24 +321,24 @@ class ItemSpec:
 
 
 class Grant(NamedTuple):
-    """The newest grant of an item. It stays when the lease ends, because its token still counts."""
+    """An item's newest grant. It is kept after the lease ends, because its token is still checked."""
 
     node_id: str
     token: int
     lease_ms: int
     expires_log_ms: int
     expires_wall_ms: int
-    """For people only: what ``expires_log_ms`` looked like on the leader's wall clock."""
+    """``expires_log_ms`` on the leader's wall clock, for display only."""
     started_log_ms: int | None = None
     started_wall_ms: int | None = None
     verdict: str = ""
-    """How the lease ended; empty while it lives. ``retry`` and ``failed`` are the two answers of fail."""
+    """How the lease ended; empty while it is active. ``retry`` and ``failed`` are the two outcomes of ``Fail``."""
     verdict_wall_ms: int | None = None
-    """The ``not_before`` that fail answered, for a repeat."""
+    """The ``not_before`` that ``Fail`` returned, kept to answer a repeat."""
 
 
 class Member(NamedTuple):
-    """One worker of a gang's newest grant; its rank is its place. The item's ``Grant`` is that of rank 0."""
+    """One worker in a gang's newest grant. Its rank is its position, and the item's ``Grant`` is rank 0's."""
 
     node_id: str
     token: int
@@ -343,9 +346,9 @@ class Member(NamedTuple):
     expires_log_ms: int
     expires_wall_ms: int
     is_told: bool = False
-    """It has claimed since, and so knows."""
+    """Whether the worker has received the grant in a claim."""
     is_done: bool = False
-    """It has completed its part; its lease is over."""
+    """Whether the worker has completed its part, which ends its lease."""
 
 
 class End(NamedTuple):
@@ -354,7 +357,7 @@ class End(NamedTuple):
     wall_ms: int
     retire_log_ms: int
     verb: str = ""
-    """``complete`` or ``fail`` when a worker's call made it final, ``record`` when it was added so, else empty."""
+    """``complete`` or ``fail`` if a worker's call made it final, ``record`` if it was added as final, else empty."""
     token: int | None = None
     result: bytes | None = None
     artifacts: bytes | None = None
@@ -383,19 +386,18 @@ class Item(NamedTuple):
     wake_log_ms: int | None = None
     """PENDING, but backing off until this log time."""
     wake_wall_ms: int | None = None
-    """PENDING, but held until this wall time; beside ``wake_log_ms`` only what to show."""
+    """PENDING, but held until this wall time. If ``wake_log_ms`` is set too, this is for display only."""
     grant: Grant | None = None
     progress: bytes | None = None
     error: str | None = None
     history: tuple[HistoryEntry, ...] = ()
     end: End | None = None
     set_priority: int | None = None
-    """Given to it since it was added; None: as submitted."""
+    """Overrides the submitted priority. The spec stays unchanged, because a repeated add is compared with it."""
     members: tuple[Member, ...] = ()
-    """Of a gang that was granted: the newest grant's. They stay when it ends, because their tokens still count."""
+    """The members of a gang's newest grant. They are kept after it ends, because their tokens are still checked."""
     shared_gpus: Annotated[tuple[int, ...], Since(6)] = ()
-    """Of a leased item that asks for a fraction of a GPU: the id of the shared GPU on its node; one for each member
-    of a gang. See ``load``."""
+    """For a lease on a GPU fraction: the id of the shared GPU, one per gang member. See ``matching``."""
     checkpoint: Annotated[Checkpoint | None, Since(6)] = None
     """Dropped when the item completes."""
 
@@ -416,7 +418,7 @@ class Item(NamedTuple):
         return self.state is WorkState.PENDING and self.wake_log_ms is None and self.wake_wall_ms is None
 
     def holders(self) -> tuple[str, ...]:
-        """The nodes whose leases on it live, in lower case; one unless it is a gang's."""
+        """The lower-case ids of the nodes with an active lease on the item. Only a gang has more than one."""
         if self.grant is None or self.state not in LEASED:
             return ()
         if not self.members:
@@ -424,14 +426,14 @@ class Item(NamedTuple):
         return tuple(member.node_id.lower() for member in self.members if not member.is_done)
 
     def shared_gpu_on(self, node_id: str) -> int | None:
-        """The id of the GPU that it shares on a node (lower-case id) that holds it; None when it shares none."""
+        """The id of the item's shared GPU on one of its holders (lower-case id); None if it has none."""
         if not self.shared_gpus:
             return None
         rank = next((rank for rank, member in enumerate(self.members) if member.node_id.lower() == node_id), 0)
         return self.shared_gpus[rank]
 
     def due_log_ms(self) -> int | None:
-        """The log time at which this item changes by itself. A final one may be kept longer by dependents."""
+        """The log time of the item's next timer. Live dependents postpone the retirement of a final item."""
         if self.state in LEASED:
             grant = self.grant
             assert grant is not None
@@ -444,17 +446,17 @@ class Item(NamedTuple):
         return self.wake_log_ms
 
     def due_wall_ms(self) -> int | None:
-        """The wall time at which this item becomes ready by itself."""
+        """The wall time at which the item becomes ready."""
         return self.wake_wall_ms if self.wake_log_ms is None else None
 
 
 @record
 class NodeRecord:
-    """A node as it presented itself, and what the membership last said about it."""
+    """A node's registration and its latest status from the failure detector."""
 
     node_id: str
     incarnation: int
-    """0: the membership has seen it, but it has not registered."""
+    """0 if the failure detector has seen the node but it has not registered."""
     roles: tuple[str, ...] = ()
     work_types: tuple[str, ...] | None = None
     capabilities: bytes = b""
@@ -463,54 +465,54 @@ class NodeRecord:
     is_up: bool = True
     changed_wall_ms: int = 0
     retire_log_ms: Annotated[int | None, Since(5)] = None
-    """When it is forgotten, if it stays down until then; None while it is up."""
+    """When the node is forgotten if it stays down; None while it is up."""
     games: Annotated[bytes, Since(6)] = b""
-    """The games that it plays (``games.offer_of``); empty: any."""
+    """The games that it plays (``games.offer_of``); empty for any."""
 
     @property
     def is_worker(self) -> bool:
         return "worker" in self.roles
 
     def due_log_ms(self) -> int | None:
-        """The log time at which something is to be decided about it: at once, for one that went down unnoticed."""
+        """The log time of the node's expiry timer. A down node without ``retire_log_ms`` is due immediately."""
         return None if self.is_up else self.retire_log_ms or 0
 
 
 @record
 class VoterRecord:
-    """A node that keeps the log, as the log knows it."""
+    """A voter or learner in the replicated voter configuration."""
 
     node_id: str
     address: str
     """``host:port``."""
     data_id: str = ""
-    """Of the data directory whose copy counts; empty: a founder that was not heard yet."""
+    """The id of its data directory; empty for an initial voter that has not announced itself."""
     incarnation: int = 0
     is_voter: bool = False
-    """False: a learner, which is sent the log and counts for nothing."""
+    """False for a learner, which receives the log but counts toward no majority."""
     command_version: int = 0
-    """The newest version of commands that its program knows; 0: it has not said."""
+    """The newest command version that it supports; 0 until it announces one."""
     changed_wall_ms: int = 0
 
 
 class VoterTable(NamedTuple):
-    """Who keeps the log, as of one instant; another object as soon as any of it changes."""
+    """An immutable view of the voter configuration. Each change creates a new object."""
 
     voters: Mapping[str, VoterRecord]
     """By id; empty until the cluster is formed."""
     formation_id: str
     changed_index: int
-    """The entry that changed the voters last: the basis of the next change."""
+    """Index of the entry that last changed the voters: the ``basis`` of the next change."""
     version: int = BASELINE
-    """The newest version of commands, records and rules that all of them have agreed on."""
+    """The agreed command version."""
 
 
 @record
 class KeyRecord:
-    """What an idempotency key stands for, and how long.
+    """The stored outcome and lifetime of an idempotency key.
 
-    A key of an add lives as long as one of the items in ``births`` is held. Every other key ends at
-    ``until_log_ms``, a claim's not before the last of its ``leases`` has ended, a lock's not before its grant has.
+    The key of an add lasts while any item in ``births`` exists. Every other key expires at ``until_log_ms``, but not
+    while one of its ``leases`` or its ``lock`` is held.
     """
 
     principal: str
@@ -526,40 +528,40 @@ class KeyRecord:
     lock: tuple[str, int] | None = None
     """(name, token) of the lock that the command granted."""
     recheck_log_ms: int | None = None
-    """After ``until_log_ms``, while a lease or the lock lives: when to look again."""
+    """When to check again, if a lease or the lock outlasted ``until_log_ms``."""
 
     def due_log_ms(self) -> int | None:
-        """The log time at which the key may have ended."""
+        """The log time at which the key may expire."""
         return self.until_log_ms if self.recheck_log_ms is None else self.recheck_log_ms
 
 
 @record
 class LockRecord:
-    """A named lock while somebody holds it; one that nobody holds leaves nothing behind."""
+    """A named lock that is currently held."""
 
     name: str
     holder: str
     token: int
     ttl_ms: int
-    """As requested: what a renewal that says nothing else extends by."""
+    """The requested TTL, which is also the default for renewals."""
     expires_log_ms: int
     lease_id: str | None = None
     granted_wall_ms: int = 0
-    """For people only."""
+    """For display only."""
 
 
 @record
 class PausedRecord:
-    """A work type that is held back; one that is not leaves nothing behind."""
+    """A paused work type."""
 
     work_type: str
     since_wall_ms: int
-    """For people only."""
+    """For display only."""
 
 
 @record
 class WeightRecord:
-    """A share other than the usual one, of a work type or of a config."""
+    """An operator's fair-share weight for a work type or config. The default weight has no record."""
 
     of: str
     """``type`` or ``config``."""
@@ -569,94 +571,93 @@ class WeightRecord:
 
 @record
 class DrainedRecord:
-    """A node that is granted nothing and leads only where no other voter can; one that is not leaves nothing behind."""
+    """A drained node. It is granted no work, and leads only if no other voter can."""
 
     node_id: str
     since_wall_ms: int
-    """For people only."""
+    """For display only."""
     by: str = ""
-    """Who asked for it; for people only."""
+    """The requester, for display only."""
 
 
 @record
 class NodeLimitRecord:
-    """How many items of a work type a node holds at most at once."""
+    """The most items of a work type that a node may hold at once."""
 
     node_id: str
-    """In lower case; ``*``: each node that has no limit of its own."""
+    """In lower case; ``*`` applies to each node without a limit of its own."""
     work_type: str
     limit: int
 
 
 Promise = tuple[str, int, bool]
-"""(node id in lower case, until which log time, whether it has done so): a node that ends lower work to be one of a
-gang as soon as all others are there."""
+"""(lower-case node id, expiry in log time, whether it was kept): a node's promise to preempt work for a gang."""
 
 
 @record
 class GatheringRecord:
-    """A gang that comes together; one that nobody gathers for leaves nothing behind."""
+    """The offers and promises collected so far for a gang item."""
 
     work_id: str
     """In lower case."""
     until_log_ms: int
     offers: tuple[Offer, ...]
-    """First come first."""
+    """Oldest first."""
     promises: Annotated[tuple[Promise, ...], Since(5)] = ()
 
 
 Vain = tuple[ShapeKey, int, int]
-"""(shape, entry, gathered_ms): until this entry workers were held back in vain for a gang of this shape, so long."""
+"""(shape, entry index, duration in ms) of a binding gathering that timed out."""
 
 
 @record
 class RestRecord:
-    """Workers were held back for a gang in vain: they are held back for none for a while."""
+    """The cooldown after a binding gathering timed out. No gathering is binding until it ends."""
 
     until_log_ms: int
     others_until_log_ms: int
-    """Until then shapes for which that happened let those go first that have waited for longer."""
+    """Until this time, shapes that timed out yield to gangs that have waited longer."""
     vain: tuple[Vain, ...]
-    """Each shape once, the newest last; one goes when a gang of it has come together."""
+    """The shapes that timed out, each once, oldest first. A shape is removed when one of its gangs forms."""
 
 
 @record
 class PlaceRecord:
-    """A node that has room for an item because another one was taken back there."""
+    """A reservation: the node preempted an item to make room for ``work_id``."""
 
     node_id: str
-    """In lower case, as ``work_id``."""
+    """In lower case, like ``work_id``."""
     work_id: str
     until_log_ms: int
 
 
 @record
 class FaultRecord:
-    """A class whose items fail fast: suspected until one is completed, or in quarantine until it is lifted."""
+    """The consecutive fast failures of a config, and whether they put it in quarantine."""
 
     work_type: str
     class_key: str
     failures: int
     nodes: tuple[str, ...]
-    """On which nodes, in the order in which they joined; at most as many as it takes."""
+    """The nodes on which it failed, in order; at most ``quarantine_nodes``."""
     error: str
-    """Of the newest failure."""
+    """The error of the newest failure."""
     since_wall_ms: int | None = None
-    """Since when it is in quarantine; None: it is only suspected."""
+    """When the quarantine began; None if the config is not quarantined."""
 
 
 @record
 class TokenRecord:
-    """A credential that an administrator has made; what it is made of is nowhere in the state."""
+    """An API token. The state holds only its hash."""
 
     token_id: str
     sha256: bytes
-    """Of the whole token."""
+    """The hash of the whole token."""
     role: str
     node_id: str
-    """Whom a worker's token speaks for; empty for other roles."""
+    """The node that a worker token acts for; empty for other roles."""
     name: str
-    """What it is for; for people, and several tokens of one role and name are one principal."""
+    """A label. Tokens with the same role and name are one principal."""
     created_wall_ms: int
     expires_wall_ms: int | None
     by: str
@@ -664,7 +665,7 @@ class TokenRecord:
 
 @record
 class AuditRecord:
-    """What an administrator asked for."""
+    """One request in the audit trail."""
 
     number: int
     at_wall_ms: int
@@ -672,44 +673,47 @@ class AuditRecord:
     action: str
     detail: str
     node_id: str
-    """Where it was asked."""
+    """The node that received the request."""
     request_id: str
 
 
 @record
 class PinRecord:
-    """A file that somebody wants to keep."""
+    """A file that is protected from garbage collection."""
 
     sha256: bytes
     note: str
-    """What it is, for people."""
+    """A description, for display only."""
     by: str
     at_wall_ms: int
 
 
 @record
 class LineageRecord:
-    """The newest models of a config, and what the newest was trained on: they stay, whatever their age."""
+    """A config's newest models and its newest training set, which are protected from garbage collection."""
 
     class_key: str
     models: tuple[bytes, ...]
-    """SHA-256 of each, the newest last."""
+    """SHA-256 of each model, oldest first."""
     files: tuple[bytes, ...]
-    """The frozen set of the newest training."""
+    """The training set of the newest training."""
     newest_wall_ms: int
 
 
 @record
 class ConfiguredRecord:
-    """Since when the settings of the whole cluster are as they are: its limits and its two modes."""
+    """When the cluster-wide settings (limits, consensus mode and membership mode) last changed."""
 
     index: int
-    """The entry that changed them last."""
+    """The index of the entry that changed them."""
 
 
 @record
 class ClassRecord:
-    """A class with live items, and the virtual time of its newest grant, or of its coming, by its submitter's clock."""
+    """A class with live items.
+
+    ``turn`` is the virtual time of its last grant or its creation, on its submitter's clock.
+    """
 
     work_type: str
     class_key: str
@@ -723,31 +727,31 @@ class ClassRecord:
 
 @record
 class SubmitterRecord:
-    """A submitter with live items; the cluster's own has one too."""
+    """A submitter with live items. The cluster itself has one too, with an empty name."""
 
     name: str
     turn: int
-    """The virtual time of its newest grant among all submitters, or of its coming."""
+    """The virtual time of its last grant or its creation, on the global clock."""
     clock: int
-    """The virtual clock that its classes take turns by: when the newest grant to one of them was due."""
+    """The virtual clock of its classes: the time at which their last grant was due."""
 
 
 @record
 class ShareRecord:
-    """What a submitter may have; None: the usual."""
+    """A submitter's weight and quotas; None means the default."""
 
     submitter: str
-    """``*``: each that has no share of its own."""
+    """``*`` applies to each submitter without a value of its own."""
     weight: int | None = None
     items: int | None = None
-    """Live items at once; more are refused when they are added."""
+    """The most live items. Further adds are rejected."""
     leases: int | None = None
-    """Items leased at once; more wait."""
+    """The most leases. Further items wait."""
 
 
 @record
 class AgendaRecord:
-    """An item became final and its dependents past ``after_seq`` have not been told yet."""
+    """A final item whose dependents after ``after_seq`` have not been re-evaluated yet."""
 
     order: int
     work_id: str

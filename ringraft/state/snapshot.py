@@ -1,8 +1,10 @@
-"""The snapshot's bytes: a header, every record in canonical encoding, and the digest at the end.
+"""The snapshot format: a header, every record in its canonical encoding, and the digest.
 
-The records are immutable, so an image that has begun stays as it is while apply goes on: it is
-encoded slice by slice, and ``FrozenState`` keeps what changes before it is written. Reading one back goes
-in steps as well.
+A snapshot is encoded in slices while entries continue to be applied. Records are immutable, and ``FrozenState`` keeps
+the old version of any record that changes before it is written. A restore is incremental too.
+
+Encoding a million items in one step would block the event loop for seconds. Forking would copy a process that has
+threads and double its memory.
 """
 
 from __future__ import annotations
@@ -42,15 +44,18 @@ from ringraft.state.tables import RECORD_IDS, Tables
 
 MAGIC = "ringraft state"
 SLICE_BYTES = 64 * 1024
-"""About 210 items of 200-byte configs, 1 ms of encoding. Also what travels to a follower in one piece, and
-nothing overtakes a piece: at 10 Mbit/s one takes 50 ms, less than a heartbeat."""
+"""About 210 items with 200-byte configs, or 1 ms of encoding.
+
+A slice is also the unit sent to a follower, and delays other messages on the link. At 10 Mbit/s it takes 50 ms, which
+is less than a heartbeat interval.
+"""
 PAGE_ITEMS = 64
 STEP_VALUES = 64
-"""About a millisecond of reading."""
+"""Values read per step: about a millisecond."""
 
 
 def pack_clock(tables: Tables) -> bytes:
-    """What is no record and not in the digest's own head; most of it changes with every entry."""
+    """Encode the state's scalar values for the digest. Most of them change with every entry."""
     later = [tables.version] if tables.version > BASELINE else []
     return pack_value(
         [
@@ -62,11 +67,10 @@ def pack_clock(tables: Tables) -> bytes:
 
 
 class FrozenState:
-    """The records as they are when it is made, however long after that they are written.
+    """A point-in-time view of the records, valid however long it takes to write.
 
-    Nothing is copied: it walks the records in order of age and is told what changes meanwhile
-    (``keep``), of which it keeps the old version if it has not come to it yet. So making it takes the
-    same short time whatever the number of items; two lists of a million references would take 50 ms.
+    It copies no items. It iterates them in order of age, and ``keep`` saves the old version of each item that changes
+    before the iteration reaches it. Creating the view therefore takes constant time in the number of items.
     """
 
     def __init__(self, tables: Tables, digest: str) -> None:
@@ -86,17 +90,17 @@ class FrozenState:
         self._tables = tables
         self._last = tables.items.newest_seq
         self._at = -1
-        """Items up to this age are written."""
+        """Items up to this ``seq`` have been written."""
         self._items: dict[int, Item] = {}
-        """As they were, by age: changed since, and not written yet."""
+        """The old versions of changed items that have not been written, by ``seq``."""
         self._gone: list[int] = []
-        """A heap of those of them that are no longer there."""
+        """A heap of the ``seq`` values in ``_items`` whose item has been removed."""
         self._keys: dict[KeyId, KeyRecord | None] = {}
-        """As they were, of those changed since; None for a new one."""
+        """The old versions of changed keys; None for a key that is new."""
         self._are_keys_taken = False
 
     def keep(self, digest: Digest) -> None:
-        """Take note of what an entry has just changed."""
+        """Save the old versions of the records that the last entry changed."""
         for seq, (old_item, new_item) in digest.touched_items():
             if old_item is not None and self._at < seq <= self._last:
                 self._items.setdefault(seq, old_item)
@@ -110,7 +114,7 @@ class FrozenState:
                     self._keys.setdefault((record.principal, record.key), old)
 
     def page(self) -> list[Item]:
-        """The next items, oldest first; none at the end."""
+        """The next items, oldest first; empty at the end."""
         page: list[Item] = []
         gone, kept = self._gone, self._items
         walk = self._tables.items.after(self._at)
@@ -129,8 +133,10 @@ class FrozenState:
         return page
 
     def keys(self) -> Iterator[KeyRecord]:
-        """All keys; to be asked for after the items. They have no order of age to walk, so their references
-        are listed, 25 ns each."""
+        """Yield all idempotency keys.
+
+        Call this after the items. Keys have no order to resume, so they are listed at once.
+        """
         self._are_keys_taken = True
         kept = self._keys
         for record in list(self._tables.keys.values()):
@@ -142,7 +148,7 @@ class FrozenState:
 
 
 def slices(frozen: FrozenState) -> Iterator[bytes]:
-    """The image, in slices; ``frozen`` is told of every entry that is applied between them."""
+    """Encode a snapshot in slices. ``frozen.keep`` must be called for every entry applied in between."""
     buffer = bytearray(pack_value(frozen.head))
     while page := frozen.page():
         for item in page:
@@ -169,13 +175,13 @@ def _full_slices(buffer: bytearray) -> Iterator[bytes]:
 
 
 def join_one(version: int, spec: bytes, item: bytes) -> bytes:
-    """One packed item by itself, for whoever keeps it beyond the state; ``version`` is the agreed one."""
+    """Combine one item's encodings with the agreed ``version``, for storage outside the state."""
     return pack_value(version) + spec + item
 
 
 def unpack_one(data: bytes) -> Item:
-    """What ``join_one`` wrote. CodecError for anything else."""
-    where = "the kept item"
+    """Decode the output of ``join_one``. Raises CodecError for anything else."""
+    where = "the archived item"
     unpacker = msgpack.Unpacker(strict_map_key=False)
     unpacker.feed(data)
     try:
@@ -183,13 +189,13 @@ def unpack_one(data: bytes) -> Item:
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException) as error:
         raise CodecError(f"{where} is not msgpack: {error or type(error).__name__}") from error
     if unpacker.tell() != len(data) or len(values) != 3:
-        raise CodecError(f"{where} is not whole")
+        raise CodecError(f"{where} is incomplete")
     _check_version(values[0], where)
     return item_from_list(values[2], spec_from_list(values[1], where), where)
 
 
 class Reader:
-    """Fills fresh ``tables`` from an image, chunk by chunk, so that whoever drives it can do else in between."""
+    """Fills empty ``tables`` from a snapshot, chunk by chunk, so that the caller can do other work in between."""
 
     def __init__(self, tables: Tables) -> None:
         self.digest = Digest()
@@ -197,16 +203,16 @@ class Reader:
         self._unpacker = msgpack.Unpacker(strict_map_key=False)
         self._fed = 0
         self._number = 0
-        """Of the next value."""
+        """The position of the next value."""
         self._count = 0
-        """How many items there are to be."""
+        """The number of items that the header announced."""
         self._halves: list[tuple[Place, list[Any]]] = []
-        """Specs and their items, in turns, that are still to be taken."""
+        """Alternating specs and items that have been read but not yet installed."""
         self._newest = -1
         self._taken_with: str | None = None
 
     def take(self, chunk: bytes) -> Iterator[None]:
-        """Take the next bytes; a step is ``STEP_VALUES`` of their values. Raises CodecError."""
+        """Read the next chunk, yielding after every ``STEP_VALUES`` values. Raises CodecError."""
         values = self._values(chunk)
         while page := list(islice(values, STEP_VALUES)):
             for value in page:
@@ -216,16 +222,16 @@ class Reader:
             yield
 
     def end(self) -> None:
-        """Nothing follows. Raises CodecError unless it was one whole image."""
+        """Finish reading. Raises CodecError unless the input was exactly one intact snapshot."""
         if self._unpacker.tell() != self._fed:
-            raise CodecError("the snapshot breaks off inside a value")
+            raise CodecError("the snapshot is truncated inside a value")
         if self._taken_with is None:
-            raise CodecError("the snapshot breaks off before its end")
+            raise CodecError("the snapshot is truncated before its end marker")
         tables = self._tables
         self.digest.add(pack_record(tables.limits))
         self.digest.fold(pack_clock(tables))
         if self.digest.hexdigest(tables.index, tables.log_ms) != self._taken_with:
-            why = f"the snapshot's records do not have the digest {self._taken_with} that it was taken with"
+            why = f"the snapshot's records do not match its digest {self._taken_with}"
             raise CodecError(why)
         tables.indexes.changed_classes.clear()
 
@@ -243,7 +249,7 @@ class Reader:
             self._count = _load_header(tables, value)
             return
         if self._taken_with is not None:
-            raise CodecError("the snapshot goes on after its end")
+            raise CodecError("the snapshot has data after its end marker")
         if type(value) is not list or not value or type(value[0]) is not str:
             raise CodecError(f"{told(where)} is not a record")
         kind = value[0]
@@ -251,18 +257,17 @@ class Reader:
             self._halves.append((where, value))
             return
         if kind in ("spec", "item") or len(self._halves) % 2:
-            raise CodecError(f"{told(where)} is not what follows there: each spec has its item after it")
+            raise CodecError(f"{told(where)} is out of place: each spec must be followed by its item")
         self._take_items()
         if kind == "end":
             if len(value) != 2 or type(value[1]) is not str or len(tables.items) != self._count:
-                raise CodecError(f"the snapshot has {len(tables.items)} items where {self._count} were taken")
+                raise CodecError(f"the snapshot has {len(tables.items)} items, but its header says {self._count}")
             self._taken_with = value[1]
         else:
             self._take_record(record_from_list(value, where))
 
     def _take_items(self) -> None:
-        """Take those that are whole. One thing is done for all of them after the other, which takes half the time
-        of all things for each: the processor has the code at hand."""
+        """Install the complete (spec, item) pairs. Running each stage over all of them takes half the time."""
         halves, self._halves = self._halves, []
         if len(halves) % 2:
             self._halves.append(halves.pop())
@@ -274,10 +279,10 @@ class Reader:
             if spec.id in tables.items or spec.seq <= self._newest:
                 raise CodecError(f"{told(where)}: {spec.work_id} is out of order")
             if (item.state in LEASED and item.grant is None) or (item.state in FINAL) != (item.end is not None):
-                raise CodecError(f"{told(where)}: {spec.work_id} is not whole")
+                raise CodecError(f"{told(where)}: {spec.work_id} has an inconsistent state")
             self._newest = spec.seq
             tables.items.put(item)
-        # Of what was decoded, not the bytes that came: so the codec's two directions check each other.
+        # Hash the re-encoded records, not the input, so that the encoder and decoder check each other.
         for encoded in (*map(pack_spec, specs), *map(pack_item, items)):
             self.digest.add(encoded)
         for item in items:
@@ -312,7 +317,7 @@ class Reader:
 
 
 def _check_version(version: Any, what: str) -> None:
-    """Images of all versions since ``BASELINE`` are read: records have only grown since, at their ends."""
+    """Accept every version since ``BASELINE``. Records have only gained trailing fields since then."""
     if type(version) is int and version > COMMAND_VERSION:
         told = f"{what} has version {version}, and this program knows {COMMAND_VERSION} at most"
         raise CodecError(f"{told}: start a release at least as new as the one that wrote it")

@@ -1,7 +1,7 @@
-"""The whole state, as deciders read it, and what a decider answers with.
+"""The tables that hold the state, and the types that deciders receive and return.
 
-A decider is a function (tables, op, at) -> Decision | Rejected. It only reads. What should change
-is in the decision, and ``machine`` installs it: no command can be left half done.
+A decider is a function (tables, op, at) -> Decision | Rejected that only reads. ``machine`` installs the decision, so
+no command can be left half done.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from ringraft.state.records import (
 DISMANTLE_STEP = 1000
 
 RecordId = tuple[str, Any]
-"""The kind of a record, as the codec names it, and its name in the table of its kind."""
+"""(the record's tag in the codec, its key in that tag's table)."""
 
 RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     PausedRecord: lambda one: ("paused", one.work_type),
@@ -82,22 +82,22 @@ RECORD_IDS: dict[type[Any], Callable[[Any], RecordId]] = {
     ConfiguredRecord: lambda one: ("configured", ""),
     GameRecord: lambda one: ("game", one.name),
 }
-"""Records that a decision installs as ``records`` and an image has all of; ``Indexes.follow`` is told of each."""
+"""The id of each record type that is installed through ``Decision.records`` and stored in ``Tables.by_kind``."""
 
 
 class Offers(NamedTuple):
-    """What the registered workers offer together."""
+    """The combined offers of the registered workers."""
 
     work_types: frozenset[str] | None
-    """None: one of them takes every type."""
+    """None if a worker accepts every type."""
     names: Mapping[str, frozenset[str] | None]
-    """By work type, the games that they name; None: one of them takes any game."""
+    """The offered games by work type; None if a worker accepts any game."""
     games: frozenset[str]
-    """All that they name, without the prefix of OpenSpiel's."""
+    """All offered games, without the OpenSpiel prefix."""
 
 
 class Tables:
-    """The records and their indexes. Only ``machine`` assigns; everyone else reads."""
+    """The records and their indexes. Only ``machine`` and ``snapshot`` change them."""
 
     __slots__ = (
         "agenda",
@@ -155,74 +155,74 @@ class Tables:
         self.index = self.log_ms = self.wall_ms = 0
         self.epoch, self.limits = Epoch(0, 0), Limits()
         self.begun_index = 0
-        """The entry in which the newest epoch began."""
+        """The index of the entry that began the newest epoch."""
         self.begun_by = ""
-        """The leader whose epoch it is; empty for one that a change of mode or another life of the log began."""
+        """The leader of that epoch; empty if a mode change, restore or recovery began it."""
         self.mode = self.membership = ""
-        """How it is decided who leads, and who is alive; empty until the log says so, and the configuration holds."""
+        """The consensus and membership modes. While they are empty, the node's settings apply."""
         self.is_configured = False
-        """Whether the limits were entered into the log, be it the ones that hold without."""
+        """Whether the log has set the limits, even if only to the defaults."""
         self.clock = 0
-        """The virtual clock: when the newest grant was due. It never goes back. A class that comes starts here."""
+        """The global virtual clock of fair-share scheduling: when the last grant was due. It never decreases."""
         self.items = Items()
         self.nodes: dict[str, NodeRecord] = {}
         """By lower-case id."""
         self.voters: dict[str, VoterRecord] = {}
-        """Who keeps the log, by lower-case id; empty until the cluster is formed."""
+        """Voters and learners by lower-case id; empty until the cluster is formed."""
         self.voters_index = 0
-        """The entry that changed the voters last."""
+        """The index of the entry that last changed the voters."""
         self.version = version
-        """What all voters have agreed on: a rule that changed asks whether its new form holds. It never falls."""
+        """The agreed command version, which selects between old and new rules. It never decreases."""
         self.formation_id = ""
         self.classes: dict[ClassKey, ClassRecord] = {}
         self.keys: dict[KeyId, KeyRecord] = {}
         self.locks: dict[str, LockRecord] = {}
-        """Those that somebody holds, by name."""
+        """The held locks, by name."""
         self.paused: dict[str, PausedRecord] = {}
-        """Work types of which nothing is granted."""
+        """By work type."""
         self.weights: dict[tuple[str, str], WeightRecord] = {}
-        """By (``type`` or ``config``, name): shares other than the usual one."""
+        """By (``type`` or ``config``, name)."""
         self.drained: dict[str, DrainedRecord] = {}
-        """Nodes that are granted nothing, by lower-case id."""
+        """By lower-case node id."""
         self.tokens: dict[str, TokenRecord] = {}
-        """By id; those that are over stay until room is needed."""
+        """By id. Expired tokens are removed when the next token is created."""
         self.node_limits: dict[tuple[str, str], NodeLimitRecord] = {}
         """By (node id in lower case or ``*``, work type)."""
         self.faults: dict[ConfigKey, FaultRecord] = {}
-        """Configs that fail fast: suspected, or in quarantine."""
+        """The configs that have fast failures or are in quarantine."""
         self.submitters: dict[str, SubmitterRecord] = {}
         self.shares: dict[str, ShareRecord] = {}
         self.gatherings: dict[str, GatheringRecord] = {}
-        """The gang that comes together, by lower-case id: one at a time, so that no two hold half of theirs each."""
+        """By lower-case work id. There is at most one, so that two gangs cannot each hold half of their workers."""
         self.rests: dict[str, RestRecord] = {}
-        """One record at most, of the newest; one that is over stays until the next."""
+        """At most one record: the newest gang cooldown, even if it has ended."""
         self.campaigns: dict[str, CampaignRecord] = {}
-        """By lower-case id, as ``tallies`` and ``schedules``."""
+        """By lower-case id, like ``tallies`` and ``schedules``."""
         self.tallies: dict[str, TallyRecord] = {}
         self.paces: dict[str, PaceRecord] = {}
-        """By lower-case node id, as ``places``."""
+        """By lower-case node id, like ``places``."""
         self.places: dict[str, PlaceRecord] = {}
         self.held: dict[str, HeldRecord] = {}
-        """Not empty: campaigns mint nothing."""
+        """One record while campaigns are held."""
         self.factors: dict[tuple[str, str], FactorRecord] = {}
         """By (``type``, ``config`` or ``curriculum``, name)."""
         self.configs: dict[str, ConfigRecord] = {}
         self.schedules: dict[str, ScheduleRecord] = {}
         self.audit: dict[int, AuditRecord] = {}
-        """What administrators asked for, by number, oldest first."""
+        """The audit trail by number, oldest first."""
         self.pins: dict[bytes, PinRecord] = {}
         self.lineages: dict[str, LineageRecord] = {}
         self.configured: dict[str, ConfiguredRecord] = {}
-        """One record, once the voters have agreed on a version that knows it."""
+        """One record, from version 5 on."""
         self.games: dict[str, GameRecord] = {}
         self.by_kind = self._by_kind()
         self.agenda: dict[int, AgendaRecord] = {}
-        """Items that became final and whose dependents wait to hear of it, first come first."""
+        """The final items whose dependents have not been re-evaluated, oldest first."""
         self.indexes = Indexes(self.items)
         self.forget_matches()
 
     def forget_matches(self) -> None:
-        """Empty the caches of ``policy`` and ``games`` after a change of nodes or games. They are not replicated."""
+        """Clear the caches of ``policy`` and ``games`` after nodes or games changed. The caches are not replicated."""
         self.satisfiable: dict[ShapeKey, str | None] = {}
         self.strength: dict[ShapeKey, int] = {}
         self.offers: Offers | None = None
@@ -256,7 +256,7 @@ class Tables:
         }
 
     def dismantle(self) -> Iterator[None]:
-        """Let go of everything, in steps of ``DISMANTLE_STEP`` references."""
+        """Free all records, in steps of ``DISMANTLE_STEP`` references."""
         holders: list[dict[Any, Any] | list[Any]] = [
             *self.items.holders(),
             self.keys,
@@ -274,23 +274,23 @@ class Tables:
                 yield
 
     def voter_table(self) -> VoterTable:
-        """Who keeps the log, as the consensus reads it."""
+        """The voter configuration, for the consensus layer."""
         voters = {record.node_id: record for record in self.voters.values()}
         return VoterTable(voters, self.formation_id, self.voters_index, self.version)
 
     @property
     def config_version(self) -> int:
-        """The entry that changed the settings of the cluster last; 0 while nobody knows it."""
+        """The index of the entry that last changed the cluster-wide settings; 0 if it is unknown."""
         return next((one.index for one in self.configured.values()), 0)
 
     def item(self, work_id: str) -> Item | None:
         return self.items.get(work_id.lower())
 
     def dependency(self, spec: ItemSpec, name: str) -> Item | None:
-        """The item that ``spec`` depends on under this name; None when it has retired.
+        """The dependency of ``spec`` with this name; None if it has been retired.
 
-        A dependency was there when the dependent was added, or came with it. A younger item is another
-        one that took the name of a retired one: waiting for it could close a circle.
+        A dependency was added no later than its dependent. A newer item with that name has reused the id of a retired
+        one, and waiting for it could create a cycle.
         """
         item = self.items.get(name)
         if item is None or item.spec.seq // BIRTHS_PER_ENTRY > spec.seq // BIRTHS_PER_ENTRY:
@@ -304,7 +304,7 @@ class Tables:
 
 
 class EntryContext:
-    """Where a command stands: the entry it is in and what that entry has used up so far."""
+    """The entry that a command is applied in, and the counters that the entry has used so far."""
 
     __slots__ = ("births", "epoch", "events", "grants", "index", "log_ms", "wall_ms")
 
@@ -313,22 +313,21 @@ class EntryContext:
         self.log_ms = log_ms
         self.wall_ms = wall_ms
         self.epoch = epoch
-        """The entry's."""
         self.births = 0
         """Items added by the entry so far."""
         self.grants = 0
-        """Leases and locks granted by the entry so far: the position in the next token."""
+        """Leases and locks granted by the entry so far, which is the position of the next token."""
         self.events = 0
 
 
 PendingEvent = tuple[str, dict[str, Any]]
-"""(type, data) of an event to come."""
+"""(type, data) of an event that has no sequence number yet."""
 
 NOTHING: Mapping[Any, Any] = {}
 
 
 class Decision:
-    """What one command comes to: its answer, the records to install and the events to tell."""
+    """The effect of one command: its outcome, the records to install and the events to emit."""
 
     __slots__ = (
         "agenda",
@@ -381,7 +380,7 @@ class Decision:
     ) -> None:
         self.outcome = outcome
         self.items = items
-        """By lower-case id, new ones in order of age; None removes."""
+        """By lower-case id, with new items oldest first. None removes an item."""
         self.events = events
         self.classes = classes
         self.keys = keys
@@ -392,11 +391,11 @@ class Decision:
         self.agenda = agenda
         self.locks = locks
         self.records = records
-        """Those of ``RECORD_IDS``; None removes."""
+        """Records of the types in ``RECORD_IDS``. None removes a record."""
         self.births = births
-        """Items added."""
+        """Number of items added."""
         self.grants = grants
-        """Leases and locks granted."""
+        """Number of leases and locks granted."""
         self.clock = clock
         self.epoch = epoch
         self.begun_by = begun_by
@@ -404,4 +403,4 @@ class Decision:
         self.membership = membership
         self.limits = limits
         self.remembered = remembered
-        """How long a repeat of the command is to find this outcome; ``machine`` adds key and answer."""
+        """The lifetime of the command's idempotency record. ``machine`` fills in the key and the answer."""

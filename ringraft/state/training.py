@@ -1,6 +1,6 @@
-"""What a completed self-play or training means for its config, whichever program ran it.
+"""Extracts games and models from the results of self-play and training items.
 
-Results and artifacts come from users' programs: anything of another form counts as nothing.
+Results and artifacts come from users' programs, so values of an unexpected form are ignored.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import msgpack
 
 SHA256_BYTES = 32
 PLAN_PRIORITY = 90
-"""A plan's step is quick, and other items wait for it."""
+"""A plan step is short and other items wait for it, so it has a high priority."""
 PLAN_ATTEMPTS = 10
 
 
 def unpacked(packed: bytes | None) -> Any:
-    """The value of a payload; None when it is empty or no msgpack."""
+    """Decode a payload; None if it is empty or not msgpack."""
     try:
         return msgpack.unpackb(packed, strict_map_key=False) if packed else None
     except (ValueError, TypeError, RecursionError, msgpack.exceptions.UnpackException):
@@ -25,13 +25,13 @@ def unpacked(packed: bytes | None) -> Any:
 
 
 def unpacked_map(packed: bytes | None) -> dict[str, Any]:
-    """The value of a payload; empty unless it is a map."""
+    """Decode a payload; empty unless it is a map."""
     found = unpacked(packed)
     return found if isinstance(found, dict) else {}
 
 
 def sha256_of(value: Any) -> bytes | None:
-    """The digest that a hexadecimal text spells."""
+    """Parse a SHA-256 in hex; None for anything else."""
     if not isinstance(value, str) or len(value) != 2 * SHA256_BYTES:
         return None
     try:
@@ -47,13 +47,13 @@ def _stored(artifacts: Any) -> list[tuple[Mapping[str, Any], bytes]]:
 
 
 def game_files(result: Any, artifacts: Any) -> list[bytes]:
-    """The files of a self-play: the one that its result names as ``sha256``, or else all its artifacts."""
+    """The game files of a self-play item: the result's ``sha256``, or else all of its artifacts."""
     named = sha256_of(result.get("sha256")) if isinstance(result, Mapping) else None
     return [named] if named is not None else list(dict.fromkeys(digest for _, digest in _stored(artifacts)))
 
 
 def games_played(result: Any, config: Any) -> int:
-    """The games of a self-play: as many as its result says, or else as were asked for."""
+    """The number of games in a self-play item: the result's ``games``, or else the config's ``num_games``."""
     for said, name in ((result, "games"), (config, "num_games")):
         if isinstance(said, Mapping) and type(said.get(name)) is int:
             return max(0, int(said[name]))
@@ -61,7 +61,7 @@ def games_played(result: Any, config: Any) -> int:
 
 
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
-    """The model of a training: what its result names as ``model``, by hash or by name, or else its only artifact."""
+    """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
     said = result.get("model") if isinstance(result, Mapping) else None
     stored = _stored(artifacts)
     if said is None:
@@ -71,9 +71,9 @@ def trained_model(result: Any, artifacts: Any) -> bytes | None:
 
 
 def judgement(config: Any, model: bytes, *, is_of_campaign: bool) -> dict[str, Any] | None:
-    """The config of the plan that judges a trained model and promotes it; None when the training asks for none.
+    """The config of the plan that evaluates and promotes a trained model; None if the training requests none.
 
-    A campaign's trainings are judged unless their ``judge`` is null. Other trainings need a ``judge``.
+    A campaign's trainings are evaluated unless their ``judge`` is null. Other trainings need an explicit ``judge``.
     """
     judge = config.get("judge", {} if is_of_campaign else None) if isinstance(config, Mapping) else None
     if not isinstance(judge, Mapping) or not all(isinstance(name, str) for name in judge):

@@ -1,4 +1,4 @@
-"""The state in the API's shapes: plain dictionaries, times as RFC 3339 UTC, durations in seconds."""
+"""Renders the state for the API: plain dictionaries, times as RFC 3339 UTC, and durations in seconds."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from ringraft.state.scheduling.gang import member_on
 from ringraft.state.tables import Tables
 
 PAGE_LOOKS_MAX = 10_000
-"""Items that one page looks at."""
+"""The most items examined for one page."""
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @lru_cache(maxsize=4096)
 def rfc3339(wall_ms: int | None) -> str | None:
-    """``2026-11-23T18:47:52.123Z``; None for None. Kept, because what happened in one entry has one time."""
+    """Format a time as ``2026-11-23T18:47:52.123Z``. Cached, because everything in one entry has the same time."""
     if wall_ms is None:
         return None
     return f"{_to_the_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
@@ -31,7 +31,7 @@ def rfc3339(wall_ms: int | None) -> str | None:
 
 @lru_cache(maxsize=4096)
 def _to_the_second(wall_s: int) -> str:
-    """Kept, because the times of neighbouring items share their second and every item has five of them."""
+    """Cached, because neighbouring items have times within the same second."""
     return (EPOCH + timedelta(seconds=wall_s)).isoformat()[:-6]
 
 
@@ -49,8 +49,8 @@ def requirements_view(packed: bytes) -> dict[str, Any]:
 
 
 def item(one: Item, token: int | None = None) -> dict[str, Any]:
-    """A work item as GET /work/item shows it; with a token as that member of a gang sees it, with its own lease."""
-    # A claim of a hundred shows a hundred of these: what is mostly absent is asked for before it is called for.
+    """A work item as GET /work/item shows it. With a token, the lease is that of the matching gang member."""
+    # This runs for every claimed item, so fields that are usually empty are tested before any call.
     spec, state, grant, end = one.spec, one.state, one.grant, one.end
     new = spec.new
     lease = started_at = None
@@ -115,13 +115,13 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
 
 
 def item_on(one: Item, node_id: str) -> dict[str, Any]:
-    """A work item as a node (lower-case id) that holds it sees it."""
+    """A work item with the lease of one of its holders (lower-case id)."""
     member = member_on(one, node_id)
     return item(one, None if member is None else member.token)
 
 
 def _gang(one: Item, lease: dict[str, Any] | None, token: int | None) -> dict[str, Any]:
-    """How many workers it needs and which it has; ``lease`` becomes that of the member who asks."""
+    """The gang's size and members. Updates ``lease`` to that of the member with ``token``."""
     new, rank = one.spec.new, None
     if lease is not None:
         for number, member in enumerate(one.members):
@@ -147,14 +147,14 @@ def _attempt(entry: HistoryEntry) -> dict[str, Any]:
 
 
 class Filter(NamedTuple):
-    """Which items a list is to have; None leaves a question open."""
+    """The conditions of an item listing. None matches everything."""
 
     state: str | None
     work_type: str | None
     group: str | None
     node_id: str | None
     prefix: str | None = None
-    """How their ids begin."""
+    """A prefix of the work id."""
     grouped: bool | None = None
     arrays: bool | None = None
     """Only the items of arrays (see ``groups``), or only the others."""
@@ -176,11 +176,11 @@ class Filter(NamedTuple):
 
 
 def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tuple[list[Item], str | None]:
-    """Up to ``limit`` items, oldest first, and where to go on. ValueError for a cursor that is none."""
+    """Up to ``limit`` items, oldest first, and the next cursor. Raises ValueError for an invalid cursor."""
     after = -1
     if cursor is not None:
         if not cursor.isascii() or not cursor.isdigit():
-            raise ValueError(f"{cursor!r} is no cursor: take next_cursor of the page before")
+            raise ValueError(f"{cursor!r} is not a valid cursor: use next_cursor from the previous page")
         after = int(cursor)
     found: list[Item] = []
     for looks, one in enumerate(_candidates(tables, wanted, after)):
@@ -198,7 +198,7 @@ def _is_in_array(tables: Tables, one: Item) -> bool:
 
 
 def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[Item]:
-    """The items to look at: the smallest set that an index knows, oldest first."""
+    """The items to examine, oldest first, narrowed by an index where possible."""
     indexes = tables.indexes
     names: dict[str, None] | None = None
     if wanted.node_id is not None:
@@ -215,11 +215,11 @@ QUEUE_OF = {
     READY: "ready", NOT_BEFORE: "delayed", RETRY_BACKOFF: "delayed", WorkState.BLOCKED.value: "blocked",
     WorkState.ASSIGNED.value: "leased", WorkState.RUNNING.value: "leased", WorkState.FAILED.value: "failed",
 }  # fmt: skip
-"""Where an item of each standing is counted in a queue's row; delayed is what waits for a time."""
+"""The column of a queue's row in which each substate is counted."""
 
 
 def work_status(tables: Tables) -> dict[str, Any]:
-    """GET /work/status, all but the rates."""
+    """The body of GET /work/status, without the rates."""
     by_status = {state.value: 0 for state in WorkState}
     by_type: dict[str, int] = {}
     queues: dict[str, dict[str, Any]] = {}
@@ -250,7 +250,7 @@ def work_status(tables: Tables) -> dict[str, Any]:
 
 
 def _empty_queue(tables: Tables, work_type: str) -> dict[str, Any]:
-    """The row of a type, with the age of what is PENDING for longest, and no counts yet."""
+    """A work type's row with the age of its oldest PENDING item and zero counts."""
     row: dict[str, Any] = dict.fromkeys(QUEUE_OF.values(), 0)
     pending = tables.indexes.pending.get(work_type)
     oldest = pending.top() if pending is not None else None
@@ -261,7 +261,7 @@ def _empty_queue(tables: Tables, work_type: str) -> dict[str, Any]:
 
 
 def _spelled(tables: Tables, node_id: str) -> str:
-    """A node id as the node writes it."""
+    """A node id in its original letter case."""
     record = tables.nodes.get(node_id)
     if record is not None:
         return record.node_id

@@ -1,8 +1,8 @@
-"""Campaigns as a claim meets them: which could mint something, how much, and for whom.
+"""Minting campaign items during a claim.
 
-A campaign's class takes its turns like any other. When a turn falls to it and its next item would be the
-campaign's, that item is made on the spot, sized to the node that claims and leased in the same log entry:
-so there is never an item that nobody holds waiting to be made twice, and none is made that nobody asked for.
+A campaign's class takes turns like any other. When the campaign is next, the claim creates an item sized for the
+claiming node and leases it in the same log entry. So the log holds no items that nobody asked for, and two leaders
+cannot create the same item. Live items count toward the target, so the target is never exceeded.
 """
 
 from __future__ import annotations
@@ -39,15 +39,16 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import EntryContext, RecordId, Tables
 
 MENDED_SINCE = 5
-"""The version of the rules from which on held campaigns feed idle nodes, items may have no count, and a training's
-games are used up by its completion. Before, its mere start took them."""
+"""Since this version, held campaigns still mint for idle nodes, items may lack a unit count, and a training consumes
+its games when it completes instead of when it starts.
+"""
 
 SHARE_TURN = 1 << 16
-"""Virtual time that one item costs a campaign of share 1 among those of its class."""
+"""The virtual time that one item costs a campaign with share 1, among the campaigns of its class."""
 
 
 def shape_of(tables: Tables, order: CampaignOrder) -> ShapeKey:
-    """That of the campaign's items."""
+    """The shape of a campaign's items."""
     shape: ShapeKey = (order.work_type, order.class_key, order.requirements, None, (), 0, "")
     if game_of(tables, order.work_type, order.class_key) is None:
         return shape
@@ -59,7 +60,7 @@ def class_of(order: CampaignOrder) -> ClassKey:
 
 
 def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> int | None:
-    """How many units it could mint now; None: as many as one likes. What is live counts as if it were done."""
+    """The number of units that the campaign could mint now; None if unlimited. Live items count as done."""
     order, left = campaign.order, None
     if campaign.state != ACTIVE:
         return 0
@@ -75,7 +76,7 @@ def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> i
 
 
 def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Spare) -> Iterator[CampaignRecord]:
-    """The campaigns that may mint for this node, as far as types, limits and requirements go."""
+    """The campaigns whose type, limits and requirements allow them to mint for this node."""
     for campaign in tables.campaigns.values():
         order = campaign.order
         if campaign.state != ACTIVE or (work_types is not None and order.work_type not in work_types):
@@ -90,7 +91,7 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Sp
 
 
 def could_mint(tables: Tables, op: Claim, spare: Spare) -> bool:
-    """Whether a claim would be given something by a campaign."""
+    """Whether any campaign would mint an item for this claim."""
     if not tables.campaigns or len(tables.items) >= tables.limits.items_max:
         return False
     if tables.held and tables.version < MENDED_SINCE:
@@ -103,7 +104,7 @@ def could_mint(tables: Tables, op: Claim, spare: Spare) -> bool:
 
 
 def able(tables: Tables) -> Iterator[CampaignRecord]:
-    """The campaigns that would mint something now for a node that fits, if need be after what waits."""
+    """The campaigns that could mint an item now for a suitable node, ignoring the hold."""
     if len(tables.items) >= tables.limits.items_max:
         return
     for name, campaign in tables.campaigns.items():
@@ -115,23 +116,23 @@ def able(tables: Tables) -> Iterator[CampaignRecord]:
 
 
 def competing(tables: Tables) -> Iterable[CampaignRecord]:
-    """The campaigns that take their turns beside what waits."""
+    """The campaigns that compete with queued items for turns; none during a hold."""
     return () if tables.held else able(tables)
 
 
 def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
-    """Those that would mint something now, and no registered worker could ever run it."""
+    """The campaigns that could mint an item now, but whose items no registered worker can run."""
     return [one for one in able(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
 
 
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
-    """Why an active campaign mints nothing now whoever claims, in words; empty when it would."""
+    """Explain why an active campaign mints nothing for any node; empty if it would mint."""
     order, tally = campaign.order, tables.tallies[campaign.campaign_id.lower()]
     if order.work_type in tables.paused:
         return f"the work type {order.work_type} is paused"
     if is_quarantined(tables, class_of(order)):
         told = f"{order.work_type}/{order.class_key} is in quarantine"
-        return f"{told} ({tables.faults[class_of(order)[:2]].error}): mend it and lift the quarantine"
+        return f"{told} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"
     why = unsatisfiable_because(tables, shape_of(tables, order))
     if why is not None:
         return why
@@ -141,13 +142,13 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
 
 
 def has_shape(tables: Tables, order: CampaignOrder) -> bool:
-    """Whether there may be one more shape if its items need one. Their class is there while it is open."""
+    """Whether ``shapes_max`` leaves room for the campaign's shape. Its class exists until it ends."""
     shapes = tables.indexes.shapes
     return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 
 
 class Mint:
-    """What campaigns make while one claim is decided. Nothing changes in the state: the decision has it all."""
+    """Mints campaign items for one claim. It changes no state; the claim's decision installs the results."""
 
     def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: Spare) -> None:
         self._tables = tables
@@ -159,14 +160,14 @@ class Mint:
         self._new_shapes: set[ShapeKey] = set()
         self._paces = {(work_type, class_key): unit_us for work_type, class_key, unit_us in op.paces}
         self.items: dict[str, Item] = {}
-        """What was made, PENDING, by id in order of age."""
+        """The minted items, still PENDING, by id and oldest first."""
         self.tallies: dict[str, TallyRecord] = {}
-        """The tallies that this changes."""
+        """The changed tallies."""
 
     def join(self, queues: dict[ClassKey, Queue]) -> Iterable[tuple[ClassKey, Queue | Source]]:
-        """The queues of ready items, with the campaigns of their class behind them.
+        """Combine each class's queue of ready items with the campaigns of that class.
 
-        While campaigns are held, what waits goes first: they mint for a node only what keeps it from being idle.
+        During a hold, campaigns mint only if the node would otherwise get nothing.
         """
         if not self._tables.campaigns or (self._tables.held and (queues or not self._is_mended)):
             return queues.items()
@@ -180,11 +181,11 @@ class Mint:
         return joined.items()
 
     def records(self) -> dict[RecordId, TallyRecord]:
-        """What the decision installs."""
+        """The changed tallies, as ``Decision.records``."""
         return {("tally", name): tally for name, tally in self.tallies.items()}
 
     def best(self, campaigns: list[CampaignRecord]) -> CampaignRecord | None:
-        """Whose item is next among campaigns of one class: the highest priority, then the least spent of its share."""
+        """The next campaign within a class: the highest priority, then the lowest virtual time."""
         able = [campaign for campaign in campaigns if self.units(campaign)]
         return min(able, key=self._place) if able else None
 
@@ -196,7 +197,7 @@ class Mint:
         return self.tallies.get(name) or self._tables.tallies[name]
 
     def units(self, campaign: CampaignRecord) -> int:
-        """How many units its next item for this node has; 0: it makes none."""
+        """The number of units in the campaign's next item for this node; 0 if it mints none."""
         if len(self.items) >= self._room or not self._has_room(campaign.order):
             return 0
         order = campaign.order
@@ -217,17 +218,20 @@ class Mint:
         return len(shapes) + len(self._new_shapes) < self._tables.limits.shapes_max
 
     def _expected(self, order: CampaignOrder) -> int:
-        """How many units the node does in ``campaign_item_ms``: by its own word, else as measured, else a first few."""
+        """The units that the node should finish in ``campaign_item_ms``.
+
+        Uses the pace in the claim, else the pace measured in the log, else ``campaign_first_units``.
+        """
         limits, key = self._tables.limits, class_of(order)
         units_max = min(limits.campaign_units_max, order.units_max or limits.campaign_units_max)
         unit_us = self._paces.get(key[:2]) or measured(self._tables, self._spare.node_id, key)
         if unit_us is None:
-            # Before, the most there may be did not bound the first ones.
+            # In earlier versions, ``units_max`` did not limit the first item.
             return min(units_max, limits.campaign_first_units) if self._is_mended else limits.campaign_first_units
         return max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
 
     def make(self, campaign: CampaignRecord) -> str:
-        """Make its next item; the id."""
+        """Mint the campaign's next item and return its id."""
         at, order, units = self._at, campaign.order, self.units(campaign)
         name = campaign.campaign_id.lower()
         tally = self._tally(name)
@@ -270,7 +274,7 @@ class Mint:
 
 
 class Source:
-    """The ready items of a class with its campaigns behind them; taken from like a ``turns.Queue``."""
+    """A class's ready items combined with its campaigns. It has the interface of ``fair_share.ClassQueue``."""
 
     __slots__ = ("_campaigns", "_mint", "_queue")
 
@@ -280,7 +284,7 @@ class Source:
         self._campaigns = campaigns
 
     def take(self) -> str:
-        """The id of the best: what a campaign makes is younger than all that is there."""
+        """The id of the best item. At equal priority, queued items go before newly minted ones."""
         best = self._mint.best(self._campaigns)
         if best is None or (self._queue and self._queue.priority() >= best.order.priority):
             assert self._queue is not None
@@ -292,7 +296,7 @@ class Source:
 
 
 def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:
-    """Microseconds a unit of this class takes on a node, or None before it has done any."""
+    """A node's microseconds per unit for this class, or None if it has not been measured."""
     record = tables.paces.get(node_id)
     if record is None:
         return None
@@ -300,8 +304,7 @@ def measured(tables: Tables, node_id: str, key: ClassKey) -> int | None:
 
 
 def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tables) -> bytes:
-    """What an item is told: the order's config, with its units or the frozen set of files, and the best model there
-    is now; names in order."""
+    """The config of a new item, with sorted keys: the campaign's config plus its units or files, and the best model."""
     config: dict[str, Any] = msgpack.unpackb(order.config, strict_map_key=False)
     if order.games is None:
         config |= {order.unit: units} if order.unit or tables.version < MENDED_SINCE else {}

@@ -1,4 +1,4 @@
-"""Why an item is where it is: GET /work/why."""
+"""Explains why an item is waiting, for GET /work/why and the counts by reason."""
 
 from __future__ import annotations
 
@@ -40,26 +40,26 @@ from ringraft.state.tables import Tables
 from ringraft.state.view import rfc3339
 
 POSITION_LOOKS_MAX = 10_000
-"""Ready items that are counted to find an item's place; beyond it the place is not told."""
+"""The most ready items that are counted to find an item's position. Beyond it, the position is unknown."""
 
 PAIR_LOOKS_MAX = 10_000
-"""Pairs of worker and shape that one answer compares to find what competes for the same workers."""
+"""The most (worker, shape) pairs that one answer compares to find competing classes."""
 
 NAMES_SHOWN = 3
-"""Of nodes and classes; a sentence counts the others."""
+"""The most nodes or classes that a message names. It gives a count of the rest."""
 
 DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
 FOR_NOW = frozenset({DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
-"""Why a worker that fits gets nothing now; the other rejections are those of ``worker_refused_because``."""
+"""The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
-"""Why a worker has no executor for an item."""
+"""The reasons that mean that a worker has no executor for an item."""
 
 Reason = tuple[str, str]
 """(code, detail)."""
 
 Unwell = Mapping[str, str]
-"""Workers (lower-case ids) that claim nothing because something is wrong with their machines, and what."""
+"""Lower-case id -> problem, for each worker that has stopped claiming because its machine is unhealthy."""
 NOBODY: Unwell = {}
 
 
@@ -68,18 +68,17 @@ LADDER = (
     *("NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded", "FairShare", "GangWait"),
     *("LowerPriority", "RetryBackoff", "Ready"),
 )
-"""Every reason, the one that decides first in front."""
+"""All reasons, in order of precedence."""
 
 NODE_LOOKS_MAX = 2_000
-"""Pairs of worker and shape that one count by reason looks at, about 2 µs each."""
+"""The most (worker, shape) pairs that ``pending_by_reason`` examines, at about 2 µs each."""
 
 
 def pending_by_reason(tables: Tables, unwell: Unwell = NOBODY) -> dict[str, int]:
-    """How many items that are not leased wait, by the reason that decides first as far as indexes know it. A
-    campaign that no worker can do anything for counts as one.
+    """Count the waiting items by their first reason, using only the indexes.
 
-    Of what a worker could take now, the class whose turn it is has one that is Ready; the others go after it.
-    Where ``NODE_LOOKS_MAX`` is not enough, the remaining shapes count as if workers were free.
+    A campaign that no worker can run counts as one item. Of the items that a worker could take now, one in the class
+    that is due counts as Ready. Shapes beyond ``NODE_LOOKS_MAX`` count as if workers were free.
     """
     found = dict.fromkeys(LADDER[1:], 0)
     standings = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
@@ -114,7 +113,7 @@ def pending_by_reason(tables: Tables, unwell: Unwell = NOBODY) -> dict[str, int]
 
 
 def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | None, int]:
-    """The reason why no worker takes items of this shape now, None if one does; and how many were asked."""
+    """The reason why no worker can take this shape now (None if one can), and the number of workers examined."""
     codes: set[str] = set()
     held = _held_for_a_gang(tables, None) if tables.gatherings and not size_of(shape) else None
     looks = 0
@@ -135,12 +134,12 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | 
 
 
 def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -> dict[str, Any]:
-    """The reasons in the order of the ladder, the one that decides first; each worker that would be refused.
+    """The reasons why an item is waiting, in the order of ``LADDER``, and why each worker would not get it.
 
-    The ladder is ``LADDER``. Who is leased has no reason; Ready stands alone.
+    A leased item has no reasons, and Ready is never combined with another reason.
 
-    ``grants_per_s`` is how fast items are granted at present, as measured: the estimate is how long it takes at
-    that speed until its turn comes. None where nothing was measured, or where more than turns stands in its way.
+    ``grants_per_s`` is the measured grant rate, from which the waiting time is estimated. The estimate is None if there
+    is no rate, or if the item waits for more than its turn.
     """
     is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
     rejections = _rejections(tables, one, unwell) if is_waiting else {}
@@ -157,12 +156,12 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -
         reasons += [*_turn_reasons(one, rivals), *_gang_reasons(tables, one), *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
-        spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are spent"
+        spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
         if size_of(one.spec.shape) and not one.attempt:
-            spent = f"its {size_of(one.spec.shape)} workers have not come together"
-        reasons.append(("RetryBackoff", f"{spent}, the next may begin at {rfc3339(one.wake_wall_ms)}"))
+            spent = f"its {size_of(one.spec.shape)} workers were not all available in time"
+        reasons.append(("RetryBackoff", f"{spent}; the next attempt can start at {rfc3339(one.wake_wall_ms)}"))
     if not reasons and is_waiting:
-        reasons.append(("Ready", "it is next: the first worker that fits and asks for work gets it"))
+        reasons.append(("Ready", "it is next: the first suitable worker that claims work gets it"))
     return {
         "work_id": one.spec.work_id,
         "state": one.state.value,
@@ -174,7 +173,7 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -
 
 
 def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
-    """What holds it back whatever else is waiting."""
+    """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
         yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
     if one.state in FINAL or one.state in LEASED:
@@ -182,8 +181,8 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwe
     fault = tables.faults.get(one.spec.shape[:2])
     if fault is not None and fault.since_wall_ms is not None:
         told = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
-        told += f": it failed fast on {_listed(fault.nodes)} ({fault.error})"
-        yield "Held", f"{told}; mend it and lift the quarantine"
+        told += f": it failed quickly on {_listed(fault.nodes)} ({fault.error})"
+        yield "Held", f"{told}; fix the cause and release the quarantine"
     paused = tables.paused.get(one.spec.new.work_type)
     if paused is not None:
         told = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
@@ -202,22 +201,22 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwe
 
 
 def _lease_reason(tables: Tables, one: Item) -> str:
-    """That its submitter has too few leases left for it."""
+    """Explain that the item's submitter has too few leases left in its quota."""
     shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
     most, size = share_of(tables, one.spec.submitter, "leases") or 0, size_of(shape)
-    told = f"{whose} may have {most} leases at once"
+    told = f"{whose} has a quota of {most} leases"
     if size > most:
-        return f"{told}, and it needs {size}: raise that"
+        return f"{told}, but the item needs {size}: raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
-        return f"{told} and {left} more now, and it needs {size}: wait for others to end, or raise it"
+        return f"{told} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
     is_kept = any(tables.items[name].spec.submitter == shape[6] for name in tables.gatherings)
-    how = "and has them, or they are kept for its gang" if is_kept else "and has them"
-    return f"{told}, {how}: wait for one to end, or raise it"
+    how = "all in use or reserved for its gang" if is_kept else "all in use"
+    return f"{told}, {how}: wait for one to end, or raise the quota"
 
 
 def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
-    """The ``not_before`` that still lies ahead. A waiting item is held until an entry brings the time."""
+    """The item's ``not_before``, if it is still held by it. The hold lasts until an entry carries a later time."""
     if one.wake_wall_ms is not None and one.wake_log_ms is None:
         return one.wake_wall_ms
     not_before_ms = one.spec.new.not_before_wall_ms
@@ -239,17 +238,17 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
     if waits:
         yield "DependencyWait", f"it waits for {', '.join(waits)}"
     if broken:
-        yield "DependencyFailed", f"{', '.join(broken)}: retry what failed, or cancel this one"
+        yield "DependencyFailed", f"{', '.join(broken)}: retry the failed dependency, or cancel this item"
     if not waits and not broken:
-        yield "DependencyWait", "what it waited for is over: one of the next log entries lets it go on"
+        yield "DependencyWait", "its dependencies have finished: one of the next log entries will unblock it"
 
 
 def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
-    """Why no registered worker could take it now, if none could."""
+    """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
     if any(node.node_id not in rejections for node in workers):
         if size_of(one.spec.shape) and (why := unsatisfiable_because(tables, one.spec.shape)) is not None:
-            yield "Unsatisfiable", f"{why}: start more of them"
+            yield "Unsatisfiable", f"{why}: start more workers"
         return
     new, codes = one.spec.new, set(rejections.values())
     if not workers:
@@ -264,29 +263,29 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
         yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {mend}"
     elif codes <= {"work_type", "target_node"}:
         told = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
-        yield "Unsatisfiable", f"{told}: start that one, or add the item for another"
+        yield "Unsatisfiable", f"{told}: start that node, or add the item with another target_node"
     elif not codes & FOR_NOW:
         told = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
-        yield "Unsatisfiable", f"{told}: start a worker that can, or add the item so that one of these can"
+        yield "Unsatisfiable", f"{told}: start a suitable worker, or add the item with other requirements"
     elif BUSY in codes:
         busy = [node_id for node_id, code in rejections.items() if code == BUSY]
-        told = f"every worker that fits and is up ({_listed(busy)}) runs items that leave too little of what it needs"
-        yield "WorkersBusy", f"{told}: wait for one to end, or start another worker"
+        told = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
+        yield "WorkersBusy", f"{told}: wait for an item to end, or start another worker"
     elif GANG in codes:
         held = [node_id for node_id, code in rejections.items() if code == GANG]
         yield (
             "GangWait",
-            f"every worker that fits and is free ({_listed(held)}) is held back while a gang comes together",
+            f"every suitable free worker ({_listed(held)}) is reserved for a gang that is gathering",
         )
     elif LEASES in codes:
         limit = tables.limits.node_leases_max
-        told = f"every worker that fits and is up holds all the leases it may have (node_leases_max of {limit})"
-        yield "QuotaExceeded", f"{told}: start another"
+        told = f"every suitable worker that is up has reached its lease limit (node_leases_max of {limit})"
+        yield "QuotaExceeded", f"{told}: start another worker"
     elif NODE_LIMIT in codes:
         full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
-        told = f"every worker that fits and is up ({_listed(full)}) holds all the {new.work_type} it may hold at once"
+        told = f"every suitable worker that is up ({_listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
-        yield "QuotaExceeded", f"{told} ({most} at {full[0]}): raise the limit, or start another"
+        yield "QuotaExceeded", f"{told} ({most} at {full[0]}): raise the limit, or start another worker"
     else:
         states = [
             f"{word} ({_listed(names)})"
@@ -294,49 +293,49 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
             if (names := [node_id for node_id, code in rejections.items() if code == of])
         ]
         sick = [f"{name} ({unwell[name.lower()]})" for name, of in rejections.items() if of == UNWELL]
-        states += [f"not well: {_listed(sick)}"] if sick else []
-        mend = "undrain one" if DRAINING in codes else "mend one" if sick else "bring one back"
-        yield "WorkersUnhealthy", f"every worker that fits is {' or '.join(states)}: {mend}, or start another"
+        states += [f"unhealthy: {_listed(sick)}"] if sick else []
+        mend = "undrain one" if DRAINING in codes else "repair one" if sick else "restart one"
+        yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {mend}, or start another"
 
 
 def _turn_reasons(one: Item, rivals: Sequence[ClassKey]) -> Iterator[Reason]:
-    """Whose turn comes first where a worker could take both."""
+    """The FairShare reason: the submitters or classes that are due first."""
     others = [key[2] or OPERATOR for key in rivals if key[2] != one.spec.submitter]
     if others:
-        yield "FairShare", f"submitters take turns, and it is the turn of {_listed(others)}"
+        yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
     elif rivals:
         names = _listed(["/".join(part for part in key[:2] if part) for key in rivals])
-        yield "FairShare", f"classes take turns, and it is the turn of {names}"
+        yield "FairShare", f"fair-share scheduling serves other classes first: {names}"
 
 
 def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
-    """How far its workers have come together, if it needs several."""
+    """The GangWait reason: how far the item's gang has gathered."""
     size = size_of(one.spec.shape)
     if not size:
         return
     record = tables.gatherings.get(one.spec.id)
     offers = [] if record is None else [offer[0] for offer in standing_offers(tables, record, tables.log_ms)]
-    told = f"it needs {size} workers at once, {len(offers)} of them wait for it"
+    told = f"it needs {size} workers at once and has {len(offers)}"
     if record is not None:
         left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
         told += f" ({_listed(offers)})" if offers else ""
         promises = sum(1 for *_, is_done in standing_promises(tables, record, tables.log_ms) if not is_done)
-        told += f", {promises} would end lower work for it" if promises else ""
-        yield "GangWait", f"{told}; they are gathered for {left_s:g} s more"
+        told += f", {promises} would preempt lower-priority work for it" if promises else ""
+        yield "GangWait", f"{told}; gathering times out in {left_s:g} s"
         return
     others = [tables.items[name].spec.work_id for name in tables.gatherings]
     rest_ms = rests_until(tables) - tables.log_ms
     if others:
-        told += f": those of {others[0]} come together first"
+        told += f": the gang of {others[0]} is gathering first"
     elif rest_ms > 0:
-        told += f": workers were held back for a gang in vain, and the next are in {rest_ms / 1000:g} s"
+        told += f": a gang timed out, and workers can be reserved again in {rest_ms / 1000:g} s"
     elif lets_others_first(tables, one.spec.shape):
-        told += ": they were held back in vain before, and another gang has its time first"
+        told += ": a gang like it timed out before, so another gang goes first"
     yield "GangWait", told
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
-    """What goes before it in its class."""
+    """The LowerPriority reason: the items ahead of it in its class."""
     if position is None:
         yield "LowerPriority", f"more than {POSITION_LOOKS_MAX} items of its class go first"
     elif position == 1:
@@ -346,7 +345,7 @@ def _order_reasons(position: int | None) -> Iterator[Reason]:
 
 
 def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> Iterator[Reason]:
-    """A campaign of its class whose items, though younger, go before it."""
+    """The LowerPriority reason for a campaign of its class that has a higher priority."""
     for campaign in competing(tables):
         order = campaign.order
         if class_of(order) == class_of_shape(one.spec.shape) and order.priority > one.priority:
@@ -356,8 +355,10 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
 
 
 def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
-    """The classes whose turn comes before its own at a worker that fits, the earliest first; of each other submitter
-    the first."""
+    """The classes that are due before the item's class on a suitable worker, earliest first.
+
+    Each other submitter is represented by its first class.
+    """
     own = class_of_shape(one.spec.shape)
     own_due = due_at(tables, own)
     standing: dict[ClassKey, list[ShapeKey]] = {}
@@ -382,7 +383,7 @@ def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[Cl
 
 
 def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, rivals: int) -> float:
-    """How many grants to workers that fit come first: those of its class, and the turns of others meanwhile."""
+    """Estimate the grants to suitable workers before this item's: those in its class, plus other classes' turns."""
     own = class_of_shape(one.spec.shape)
     own_cost, turns = cost_of(tables, own), 0.0
     ready_of: dict[str, int] = {}
@@ -413,7 +414,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def capable_workers(tables: Tables, one: Item, unwell: Unwell) -> list[dict[str, Any]]:
-    """The workers that could be granted the item now or when their work ends, with the number of leases of each."""
+    """The workers that could run the item now or after their current work, each with its number of leases."""
     return [
         {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
         for name, node in sorted(tables.nodes.items())
@@ -422,7 +423,7 @@ def capable_workers(tables: Tables, one: Item, unwell: Unwell) -> list[dict[str,
 
 
 def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
-    """node -> the first reason why it would not get the item, for the workers with one."""
+    """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
     held = _held_for_a_gang(tables, one) if tables.gatherings else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
     codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unwell) for node in workers}
@@ -430,7 +431,7 @@ def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
 
 
 def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unwell: Unwell) -> str | None:
-    """The first reason why a worker would not get an item of this shape; ``held``: those that a gang holds back."""
+    """The first reason why a worker would not get this shape. ``held`` are the workers reserved for a gang."""
     name = node.node_id.lower()
     code = worker_refused_because(tables, shape, node)
     if code is not None:
@@ -451,7 +452,7 @@ def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str]
 
 
 def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
-    """The nodes (lower-case ids) that are granted nothing else while a gang other than the item comes together."""
+    """The lower-case ids of the nodes that are reserved for a gang other than ``one``."""
     found = gathering(tables)
     if found is None or found[1] is one or not is_firm(tables, found[1].spec.shape):
         return set()
@@ -464,10 +465,9 @@ def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
 
 
 def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int | None:
-    """How many ready items of its class go before it; None when that is more than are counted.
+    """The number of ready items ahead of the item in its class; None above ``POSITION_LOOKS_MAX``.
 
-    What none of the workers that fit may have does not count, as long as there are such workers, and few
-    enough to ask.
+    Items that none of its suitable workers can run are not counted, unless there are no such workers or too many.
     """
     own = span_context_of(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes

@@ -1,4 +1,9 @@
-"""In which order a claim takes items: by turns of submitters and classes, in a class by priority and age."""
+"""Fair-share scheduling: the order in which a claim takes items.
+
+Submitters take turns first, so one with a hundred configs does not get a hundred turns. Each submitter's classes then
+take turns, and within a class items go by priority and age. A class earns no credit for turns in which no worker could
+run it.
+"""
 
 from __future__ import annotations
 
@@ -22,20 +27,20 @@ from ringraft.state.tables import RecordId, Tables
 
 
 class Queue:
-    """The items of one class that one node may have: strictly by priority, then age."""
+    """The ready items of one class that one node can run, strictly by priority and then age."""
 
     __slots__ = ("_heads", "_is_taken", "_left", "_shapes", "_spare")
 
     def __init__(self, shapes: list[Shape], spare: Spare) -> None:
-        """``shapes``: each has ready items that the node can run beside its leases."""
+        """Each of ``shapes`` has ready items that fit beside the node's leases."""
         self._spare = spare
         self._shapes: list[Shape] | None = shapes
-        """Until somebody asks for an item: a claim asks few of its queues."""
-        # (entry, shape number, shape, walk): the entry decides, because no two items share one.
+        """Set until the heap is built. Building is deferred because a claim reads few of its queues."""
+        # (entry, shape number, shape, iterator). Entries are unique, so they alone determine the order.
         self._heads: list[tuple[tuple[int, str], int, Shape, Iterator[tuple[int, str]] | None]] = []
         self._left = 0
         self._is_taken = False
-        """The first head is; what follows it is looked for when somebody asks for more."""
+        """Whether the first head has been taken. Its successor is looked up only when it is needed."""
 
     def _open(self, shapes: list[Shape]) -> None:
         for number, shape in enumerate(shapes):
@@ -47,7 +52,7 @@ class Queue:
         self._shapes = None
 
     def take(self) -> str:
-        """The id of the best; there must be one."""
+        """The id of the best item. The queue must not be empty."""
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
@@ -55,13 +60,13 @@ class Queue:
         self._is_taken = True
         self._left -= 1
         (_, name), _, shape, _ = self._heads[0]
-        # A gang takes what its workers have left when it comes together, and nothing follows it in a claim.
+        # A gang's resources are counted when it forms, and it is always the last item of a claim.
         if not shape.key[5]:
             self._spare.take(shape.key)
         return name
 
     def priority(self) -> int:
-        """Of the one that ``take`` would give; there must be one."""
+        """The priority of the item that ``take`` would return. The queue must not be empty."""
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
@@ -90,14 +95,14 @@ class Queue:
         if self._is_taken:
             self._go_on()
             self._is_taken = False
-        # A claim only takes: a shape that does not fit now is out of it.
+        # Capacity only shrinks during a claim, so a shape that does not fit now can be dropped.
         while self._heads and not self._spare.fits(self._heads[0][2].key):
             heappop(self._heads)
         return bool(self._heads)
 
 
 class Taken(Protocol):
-    """What a turn is taken from: a ``Queue``, or one with more behind it."""
+    """A source of items for one class: a ``ClassQueue``, possibly combined with campaigns."""
 
     def take(self) -> str: ...
 
@@ -105,7 +110,7 @@ class Taken(Protocol):
 
 
 class Account:
-    """A submitter's part of a claim: its classes that have something for who claims, by its own clock."""
+    """One submitter's state during a claim: its virtual clock and its classes with items for the node."""
 
     __slots__ = ("clock", "cost", "left", "name", "turn", "turns", "waiting")
 
@@ -116,20 +121,20 @@ class Account:
         self.clock = record.clock
         self.cost = cost_of_submitter(tables, name)
         self.left = leases_left(tables, name)
-        """How many more leases it may have."""
+        """The number of leases left in its quota."""
         self.waiting: list[tuple[int, ClassKey, Taken, int]] = []
         self.turns: dict[ClassKey, int] = {}
-        """The newest turn of each class that had one."""
+        """The virtual time of the last turn of each class that had one in this claim."""
 
 
 class FairQueue:
-    """Takes items by turns of submitters, and of each one's classes: who is due first, ties by name.
+    """Takes items by virtual time, first among submitters and then among a submitter's classes. Ties go by name.
 
-    A class is due one cost after its newest grant, or its coming; a grant sets the clock to when it was due
-    unless the clock is past that, and the class goes on from the clock. So nothing that happens to another class,
-    not even its end and new beginning, lets that one be due again within less than its cost of the clock. While a
-    class with cost c has work for those who claim, another one with cost d is granted at most floor(c / d) + 1 items.
-    The same holds for submitters by the clock of all, and for classes beside those of their own submitter.
+    A class is due one cost (the inverse of its weight) after its last grant or its creation. A grant advances the clock
+    to that due time, unless the clock is already later, and the class continues from the clock. So no class becomes due
+    again in less than its cost, even if it empties and returns. While a class with cost c has claimable work, a class
+    with cost d gets at most floor(c / d) + 1 grants before it. The same bound holds between submitters on the global
+    clock.
     """
 
     def __init__(
@@ -142,15 +147,18 @@ class FairQueue:
         *,
         only_gangs: bool = False,
     ) -> None:
-        """``join`` puts behind the ready items of each class what else a turn of it may give; ``may_muster`` says of
-        which gangs, if any, one may be the next; ``only_gangs``: nothing else may."""
+        """Build the queues for one claim.
+
+        ``join`` adds campaigns to each class's ready items. ``may_muster`` selects the gang shapes that may be taken.
+        With ``only_gangs``, nothing else may be.
+        """
         self._version = tables.version
         self._clock = tables.clock
         self._had_turns: list[Account] = []
         self._before: tuple[Account, int, int, int, ClassKey, int | None] | None = None
-        """Of the newest turn: whose it was, and what the clocks and turns were before it."""
+        """The submitter, class and clocks before the last turn, for ``give_back``."""
         self._left: dict[str, int] = {}
-        """How many more items of a work type the node may hold, where there is a limit."""
+        """work type -> how many more items the node may hold, for the types that have a limit."""
         self._spare = spare
         queues: dict[ClassKey, Queue] = {}
         for key, of_class in offered_classes(tables, work_types):
@@ -166,7 +174,7 @@ class FairQueue:
                 queues[key] = Queue(shapes, spare)
         accounts: dict[str, Account] = {}
         for key, queue in join(queues):
-            # Of a class without ready items nothing was asked yet.
+            # A class with only campaigns has not been checked yet.
             if key not in queues and not self._may_take(tables, spare.node_id, key[0]):
                 continue
             account = accounts.get(key[2])
@@ -180,7 +188,7 @@ class FairQueue:
             heapify(account.waiting)
 
     def _may_take(self, tables: Tables, node_id: str, work_type: str) -> bool:
-        """Whether the node has room for another item of this type; notes how much."""
+        """Whether the node's limit allows another item of this type. Records the remaining count."""
         if not tables.node_limits:
             return True
         if work_type not in self._left:
@@ -203,7 +211,7 @@ class FairQueue:
             if due > self._clock:
                 self._clock = due
             account.turn = self._clock
-            # Mostly there is one, and its place is the first again.
+            # With a single submitter, which is the common case, this moves nothing.
             heapreplace(accounts, (self._clock + account.cost, name, account))
             return work_id
         return None
@@ -212,7 +220,7 @@ class FairQueue:
         """The id of a submitter's next item, or None."""
         while account.waiting:
             due, key, queue, cost = heappop(account.waiting)
-            # What the claim has taken may have been the last that this one could give.
+            # Earlier grants in this claim may have exhausted the queue.
             if self._version >= SHARES_SINCE and not queue:
                 continue
             left = self._left.get(key[0])
@@ -232,7 +240,7 @@ class FairQueue:
         return None
 
     def give_back(self) -> None:
-        """The newest item is not granted after all: nobody had a turn, and nobody takes another one."""
+        """Undo the last turn, whose item is not granted after all. ``take`` must not be called afterwards."""
         assert self._before is not None
         account = self._before[0]
         _, self._clock, account.turn, account.clock, key, turn = self._before
@@ -242,18 +250,18 @@ class FairQueue:
             account.turns[key] = turn
 
     def clock(self) -> int:
-        """The clock after the turns that were taken."""
+        """The global virtual clock after the turns taken."""
         if self._version >= SHARES_SINCE or not self._had_turns:
             return self._clock
         return self._had_turns[0].clock
 
     def classes(self) -> dict[ClassKey, ClassRecord]:
-        """The classes that had turns."""
+        """The updated records of the classes that had turns."""
         turns = ((key, turn) for account in self._had_turns for key, turn in account.turns.items())
         return {key: ClassRecord(key[0], key[1], turn, key[2]) for key, turn in turns}
 
     def submitters(self) -> dict[RecordId, SubmitterRecord]:
-        """The submitters that had turns."""
+        """The updated records of the submitters that had turns."""
         if self._version < SHARES_SINCE:
             return {}
         return {

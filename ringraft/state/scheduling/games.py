@@ -1,8 +1,8 @@
-"""Games in scheduling: which version an item is made with, and which workers may play it.
+"""Games in scheduling: which game version an item uses, and which workers can play it.
 
-A worker names its games when it registers, as a packed map ``{"code": bool, "types": {work type: [name, …]}}``. A work
-type that is absent from the map takes any game, and so does a worker that names nothing. ``code`` says that the worker
-runs bundles. A name with the prefix ``open_spiel/`` is a game that the worker knows only as OpenSpiel's.
+A worker registers its games as a packed map ``{"code": bool, "types": {work type: [name, …]}}``, called its offer. A
+work type that is absent from the map accepts any game, as does a worker without an offer. ``code`` means that the
+worker runs bundles. A name with the prefix ``open_spiel/`` is a game that the worker has only through OpenSpiel.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from ringraft.state.records import GameRecord, Item, NodeRecord, ShapeKey, needs
 from ringraft.state.tables import Offers, Tables
 
 GAMES_SINCE = 6
-"""The command version that brought registered games."""
+"""The command version that introduced registered games."""
 STAGE_TYPES = frozenset({"selfplay", "training", "evaluation", "tournament", "cmaes"})
 """The work types that a game's bundle runs."""
 OPEN_SPIEL = "open_spiel/"
 NO_GAME, NO_CODE = "game", "allow_code"
-"""Why a worker is refused an item: it does not play the game, or it does not run bundles."""
+"""The reasons why a worker cannot play an item: it lacks the game, or it does not run bundles."""
 VARIANT = re.compile(r"([^.]+)\.(?:\w+-.*|[0-9a-f]{12})")
-"""The name of an OpenSpiel game with parameters, or with their hash, as a class key has it."""
+"""The name of an OpenSpiel game followed by its parameters or their hash, as in a class key."""
 UNNAMED_GAMES_RELEASES = ("0.1.", "0.2.")
-"""Releases whose workers may be registered without games; one of 0.2 registers again soon after the upgrade."""
+"""The releases whose workers may be registered without an offer. A 0.2 worker registers again soon after an upgrade."""
 FIRST_RELEASE_OFFER: bytes = msgpack.packb(
     {"first_release": True, "types": {"plan": ["hex5", "hex8", "hex11", "connect_four", "maedn3", "maedn4"]}}
 )
-"""Stands for the offer of a worker from before games. It runs no bundles, and fails the plans of any other game."""
+"""The offer assumed for such a worker. It runs no bundles, and would fail the plans of any other game."""
 
 
 class Offer(NamedTuple):
-    """The games that a worker has named."""
+    """A worker's decoded offer."""
 
     allows_code: bool
     by_type: dict[str, frozenset[str]]
@@ -46,13 +46,13 @@ class Offer(NamedTuple):
     """The names in its ``worker.secrets``."""
 
     def names(self, work_type: str) -> frozenset[str] | None:
-        """None: any game."""
+        """The games offered for a work type; None for any game."""
         return self.by_type.get(work_type)
 
 
 @lru_cache(maxsize=256)
 def offer_of(packed: bytes) -> Offer:
-    """Raises ValueError for bytes that are no offer."""
+    """Decode an offer. Raises ValueError if it is invalid."""
     said = unpack_map(packed)
     types = said.get("types", {})
     if not isinstance(types, dict) or not all(
@@ -67,14 +67,14 @@ def offer_of(packed: bytes) -> Offer:
 
 
 def registered_offer(tables: Tables, node: NodeRecord) -> bytes:
-    """The packed offer of a node. Only ringraft's own workers run plans or syncs, and newer ones always name games."""
+    """A node's packed offer. Only ringraft's own workers run plans or syncs, and newer ones always send an offer."""
     if node.games or not node.version.startswith(UNNAMED_GAMES_RELEASES) or tables.version < GAMES_SINCE:
         return node.games
     return FIRST_RELEASE_OFFER if any(name in (node.work_types or ()) for name in ("plan", "sync")) else b""
 
 
 def offer_fault(packed: bytes) -> str | None:
-    """What is wrong with a packed offer, if anything is."""
+    """The error in a packed offer, or None."""
     try:
         offer_of(packed)
     except ValueError as error:
@@ -83,12 +83,12 @@ def offer_fault(packed: bytes) -> str | None:
 
 
 def game_name(class_key: str) -> str:
-    """``nim`` of ``nim_2p``."""
+    """The game in a class key: ``nim`` for ``nim_2p``."""
     return class_key.rpartition("_")[0]
 
 
 def game_of(tables: Tables, work_type: str, class_key: str) -> GameRecord | None:
-    """The registered game whose bundle runs such an item."""
+    """The registered game whose bundle runs items of this type and config."""
     return tables.games.get(game_name(class_key)) if tables.games and work_type in STAGE_TYPES else None
 
 
@@ -110,7 +110,7 @@ def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
     if names is None:
         return None
     if not name:
-        # The executor decides what to make of an item that names no game.
+        # An item that names no game is left to the executor.
         return None if names else NO_GAME
     if work_type in STAGE_TYPES and (variant := VARIANT.fullmatch(name)):
         name = variant[1]
@@ -120,16 +120,17 @@ def game_refusal(tables: Tables, shape: ShapeKey, packed: bytes) -> str | None:
 
 
 def has_own_executor(tables: Tables, work_type: str, name: str) -> bool:
-    """Whether a registered worker takes this game with an executor that was declared for it.
+    """Whether a registered worker has an executor declared for this game.
 
-    Such a worker goes before OpenSpiel: a user's ``nim`` is not OpenSpiel's, and their games must not be mixed.
+    Such a worker takes precedence over OpenSpiel: a user's ``nim`` is not OpenSpiel's, and their games must not be
+    mixed.
     """
     known = offers_of(tables).names.get(work_type, ())
     return known is None or name in known
 
 
 def takes_any_game(tables: Tables, work_type: str) -> bool:
-    """Whether a registered worker has an executor of its own for a type, and names no games for it."""
+    """Whether a registered worker has its own executor for this type and accepts any game for it."""
     return offers_of(tables).names.get(work_type, ()) is None
 
 
@@ -144,7 +145,7 @@ def offered_games(tables: Tables) -> frozenset[str]:
 
 
 def offers_of(tables: Tables) -> Offers:
-    """What all registered workers offer together."""
+    """The combined offers of all registered workers."""
     if tables.offers is None:
         kinds = {(node.work_types, node.games) for node in tables.nodes.values() if node.is_worker}
         names: dict[str, frozenset[str] | None] = {}
@@ -159,7 +160,7 @@ def offers_of(tables: Tables) -> Offers:
 
 
 def with_game(tables: Tables, new: NewItem) -> NewItem:
-    """The item with the current version of its game, and with its stage's defaults where it says nothing itself."""
+    """The item with the current version of its game, and with its stage's defaults for fields that it does not set."""
     game = game_of(tables, new.work_type, new.class_key)
     if game is None:
         return new
@@ -177,7 +178,7 @@ def with_game(tables: Tables, new: NewItem) -> NewItem:
 
 
 def with_late_game(tables: Tables, item: Item) -> Item:
-    """An item as it is granted. One that was added before its game gets the current version, and keeps it."""
+    """The item to grant. If it was added before its game was registered, it is bound to the current version now."""
     spec = item.spec
     if not tables.games or spec.new.game is not None or (new := with_game(tables, spec.new)) is spec.new:
         return item
@@ -186,7 +187,7 @@ def with_late_game(tables: Tables, item: Item) -> Item:
 
 
 def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
-    """What items of a shape need. Those that were added before their game need what its current version asks for."""
+    """A shape's effective requirements. Items added before their game use the defaults of its current version."""
     if not tables.games or needs_code(shape[2]):
         return shape[2]
     game = game_of(tables, shape[0], shape[1])
@@ -195,7 +196,7 @@ def requirements_of(tables: Tables, shape: ShapeKey) -> bytes:
 
 
 def is_same_request(stored: NewItem, asked: NewItem) -> bool:
-    """Whether ``stored`` was made from ``asked``, with whatever version its game had then."""
+    """Whether ``stored`` results from adding ``asked``, with whichever game version was current then."""
     if stored.game is None:
         return stored == asked
     return stored == replace(
@@ -210,11 +211,11 @@ def is_same_request(stored: NewItem, asked: NewItem) -> bool:
 
 @lru_cache(maxsize=1024)
 def merged(defaults: bytes, own: bytes) -> bytes:
-    """Packed requirements: each of ``own`` replaces the default of its name."""
+    """Merge packed requirements. Each key in ``own`` replaces the default."""
     if not defaults or not own:
         return defaults or own
     try:
         packed: bytes = msgpack.packb(dict(sorted((unpack_map(defaults) | unpack_map(own)).items())))
     except (ValueError, TypeError):
-        return own  # The add refuses these.
+        return own  # Validation rejects these requirements later.
     return packed

@@ -1,28 +1,27 @@
-"""Gangs: items that need several workers at once.
+"""Gang scheduling: items that need several workers at once.
 
-Theory of operation. A worker that claims and could have a gang item makes an offer for it, which is kept in the
-state as a *gathering*; it is answered that it waits. As soon as as many nodes have offered as the item needs, one
-entry grants all of them, each with a token of its own, and each is told at its next claim, for which its parked one
-is woken. There is one gathering at a time, so no two gangs can hold half of their workers each. It ends in log time.
+A claiming worker that could run a gang item makes an offer for it and is told to wait. The offers are stored in a
+gathering. When there are enough, one entry grants the item to all members, each with its own token. Each member
+receives its grant in its next claim, and its long poll is woken for that. There is one gathering at a time, so two
+gangs cannot each hold half of their workers. A gathering times out in log time.
 
-While enough workers are registered and up, and its submitter may have as many leases, a gathering is *firm*: who has
-offered is granted nothing else meanwhile, or a gang would never come together beside a stream of single items. For the
-same reason its submitter's leases are kept for it as they become free. Otherwise an offer binds nobody.
+A gathering is binding while enough workers are registered and up, and the submitter's lease quota is large enough. A
+worker that has offered to a binding gathering is granted nothing else, or a stream of single items would starve the
+gang. For the same reason, the submitter's leases are reserved for the gang as they become free.
 
-After a firm one that was in vain its class has had its turn, and no gathering is firm for as long: so however many
-gangs never come together, at most half of the workers' time is lost to them. One that begins meanwhile, among workers
-that have nothing else, has its own time after that. The item steps back for as long. Then gangs of its *shape* (who
-can run one can run all) let others go first that have waited for longer: so each has its time, however many before it
-never come together. The next of that shape is gathered for twice as long: who runs long items is free some time.
+A binding gathering that times out counts as its class's turn. It starts a cooldown of the same length, in which no
+gathering is binding and the item backs off. Gangs that never form therefore waste at most half of the workers' time. A
+gathering that starts among idle workers during the cooldown gets its full timeout afterwards. The shape that timed out
+then yields to gangs that have waited longer, and its next timeout is doubled to outlast long-running items.
 
-A worker that still runs something else beside which the item does not fit may offer too, and is granted nothing more
-until it is free: so a gang comes together among workers that are never all idle. No more than it needs are held back.
+A busy worker may offer too, and is granted nothing more until it is free. So a gang can form among workers that are
+never all idle at once. No more workers are reserved than the gang needs.
 
-A worker whose lower work may be preempted (``decide/preempt.py``) promises to end it when it renews its leases. It does
-so once all others of the gang have offered or promised: nothing is ended for a gang that cannot come together.
+A worker with preemptible work (``decide.preempt``) promises to stop it when it renews its leases. It does so only after
+all other members have offered or promised, so nothing is preempted for a gang that cannot form.
 
-The attempt of a gang is one: any member's failure, release or lost lease ends it for all. Rank 0 speaks for all of
-them when it completes the item; the others' completion ends their own part.
+The members share one attempt: any member's failure, release or expiry ends it for all. Rank 0 supplies the item's
+progress, result and follow-up items. Another member's completion ends only its own lease.
 """
 
 from __future__ import annotations
@@ -39,16 +38,16 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import Tables
 
 OFFER_MS = 65_000
-"""How long an offer holds without another claim of its node: longer than a claim may wait."""
+"""How long an offer lasts without another claim from its node: longer than a claim's long poll."""
 
 
 def size_of(shape: ShapeKey) -> int:
-    """How many workers items of this shape need at once; 0 for those that any one worker can run."""
+    """The gang size of a shape; 0 for single-worker items."""
     return shape[5]
 
 
 def may_offer(tables: Tables, item: Item, spare: Spare, work_types: tuple[str, ...] | None) -> bool:
-    """Whether a node that claims so could be one of the item's workers."""
+    """Whether a node that claims these work types could be a member of the item's gang."""
     shape = item.spec.shape
     if work_types is not None and shape[0] not in work_types:
         return False
@@ -56,7 +55,7 @@ def may_offer(tables: Tables, item: Item, spare: Spare, work_types: tuple[str, .
 
 
 def standing_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
-    """The offers that still hold: of nodes that are up, not drained, and have room."""
+    """The offers that have not expired and whose nodes are up, not drained and within their limits."""
     for offer in record.offers:
         node_id, _, until_log_ms = offer
         name = node_id.lower()
@@ -68,7 +67,7 @@ def standing_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Ite
 
 
 def standing_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Promise]:
-    """The promises that still hold: of nodes that are up and not drained."""
+    """The promises that have not expired and whose nodes are up and not drained."""
     for promise in record.promises:
         node = tables.nodes.get(promise[0])
         if promise[1] > log_ms and node is not None and node.is_up and promise[0] not in tables.drained:
@@ -76,8 +75,10 @@ def standing_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> I
 
 
 def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
-    """Whether a node that may offer is wanted: it has offered, it is free, or fewer have offered than are needed.
-    While its leases are not free a gang needs no more workers than it has."""
+    """Whether the gathering can use this node: it has already offered, it is free, or offers are still missing.
+
+    While the submitter's quota blocks the gang, a free node is used only if free offers are missing.
+    """
     item = tables.items[record.work_id]
     if has_offered(record, spare.node_id):
         return True
@@ -90,13 +91,13 @@ def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
 
 
 def is_free(tables: Tables, node_id: str, item: Item) -> bool:
-    """Whether a node that has offered has no other lease in the item's way."""
+    """Whether the item fits beside a node's current leases."""
     node = tables.nodes.get(node_id.lower())
     return node is None or Spare(tables, node_id.lower(), node.capabilities).has(item.spec.shape)
 
 
 def is_complete(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
-    """Whether a claim of this node would bring the gang together."""
+    """Whether a claim by this node would complete the gang."""
     item = tables.items[record.work_id]
     others = [one for one in standing_offers(tables, record, tables.log_ms) if one[0].lower() != spare.node_id]
     free = sum(1 for one in others if is_free(tables, one[0], item))
@@ -110,10 +111,10 @@ def has_offered(record: GatheringRecord, node_id: str) -> bool:
 
 
 def member_with(item: Item, token: int) -> Member | None:
-    """The member that was granted with this token."""
+    """The gang member with this token."""
     return next((member for member in item.members if member.token == token), None)
 
 
 def member_on(item: Item, node_id: str) -> Member | None:
-    """The member on a node (lower-case id)."""
+    """The gang member on a node (lower-case id)."""
     return next((member for member in item.members if member.node_id.lower() == node_id), None)

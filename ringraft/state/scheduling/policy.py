@@ -1,4 +1,7 @@
-"""Who gets what: which items may go to a node, and when a class and its submitter are due (``turns`` takes them so)."""
+"""Scheduling rules: which items a node may get, and when a class and its submitter are due.
+
+``fair_share`` takes items in that order.
+"""
 
 from __future__ import annotations
 
@@ -25,36 +28,38 @@ from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_n
 from ringraft.state.tables import Tables
 
 DRAINING = "node_draining"
-"""Why a drained node's claim gets nothing."""
+"""The reason given for a drained node's empty claim."""
 
 TURN = 1 << 16
-"""Virtual time that one grant costs a class of the usual weight."""
+"""The virtual time that one grant costs a class with the default weight."""
 
 WEIGHT_DEFAULT = 10
-"""Of a work type and of a config that nobody has given another one. A class has the product of both."""
+"""The default weight of a work type and of a config. A class's weight is the product of the two."""
 
 EVERY_NODE = "*"
-"""In place of a node id: each node that has no limit of its own."""
+"""As a node id: each node without a limit of its own."""
 
 EVERYBODY = "*"
-"""In place of a submitter: each one of whom nothing else is said."""
+"""As a submitter: each submitter without a value of its own."""
 
 LOADS_COUNT_SINCE = 5
-"""The version of rules since which a node's leases are subtracted from what it offers."""
+"""Since this version, a node's leases are subtracted from its capabilities."""
 
 OPERATOR = "admin"
-"""How the submitter without a name is called: campaigns, schedules, and whoever has the cluster's own secret."""
+"""The display name of the unnamed submitter: campaigns, schedules and callers with the cluster secret."""
 
 SHARES_SINCE = 5
-"""The version of rules since which submitters take turns before their classes do."""
+"""Since this version, submitters take turns before their classes do."""
 
 SATISFIABLE_MAX = 8192
-"""Shapes whose satisfiability is remembered."""
+"""The most shapes in the satisfiability cache."""
 
 
 def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities: bytes, games: bytes) -> str | None:
-    """Why a node (lower-case id) may not have items of a shape, or None: the first of target_node,
-    excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels."""
+    """The first reason why a node (lower-case id) cannot run a shape, or None.
+
+    The order is target_node, excluded_nodes, game, allow_code, gpu, cpus, memory_gb, labels.
+    """
     _, _, _, target, excluded, _, _ = shape
     if target is not None and target != node_id:
         return "target_node"
@@ -69,14 +74,17 @@ def refused_because(tables: Tables, shape: ShapeKey, node_id: str, capabilities:
 
 
 def worker_refused_because(tables: Tables, shape: ShapeKey, node: NodeRecord) -> str | None:
-    """As ``refused_because`` for a registered worker, which may offer only some work types."""
+    """Like ``refused_because`` for a registered worker, which may offer only some work types."""
     if node.work_types is not None and shape[0] not in node.work_types:
         return NO_CODE if is_run_shape(shape) else "work_type"
     return refused_because(tables, shape, node.node_id.lower(), node.capabilities, registered_offer(tables, node))
 
 
 def unsatisfiable_because(tables: Tables, shape: ShapeKey) -> str | None:
-    """Why no registered worker could ever run items of this shape, or None when one could."""
+    """Explain why no registered worker can run this shape; None if one can.
+
+    The text is replicated state, because an add's idempotency record stores it as a warning.
+    """
     memo = tables.satisfiable
     if shape not in memo:
         if len(memo) >= SATISFIABLE_MAX:
@@ -115,7 +123,7 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
 
 
 def strength(tables: Tables, shape: ShapeKey) -> int:
-    """How many registered workers that are up and not drained could have items of this shape."""
+    """The number of registered workers that are up, not drained and able to run this shape."""
     memo = tables.strength
     if shape not in memo:
         memo[shape] = sum(
@@ -130,7 +138,7 @@ def strength(tables: Tables, shape: ShapeKey) -> int:
 
 
 def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
-    """The gathering that is under way, and its item; none while that item's class is held back."""
+    """The current gathering and its item; None if there is none, or if its type is paused or its config quarantined."""
     for record in tables.gatherings.values():
         item = tables.items[record.work_id]
         shape = item.spec.shape
@@ -140,31 +148,34 @@ def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
 
 
 def rests_until(tables: Tables) -> int:
-    """The log time until which no worker is held back for a gang."""
+    """The log time at which the gang cooldown ends."""
     return max((record.until_log_ms for record in tables.rests.values()), default=0)
 
 
 def is_firm(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether workers are held back for a gang of this shape: it can come together, none were in vain just now, and
-    no other one is to go first."""
+    """Whether a gathering for this shape reserves its workers: the gang can form, is past any cooldown and need not
+    yield.
+    """
     if rests_until(tables) > tables.log_ms or not can_come(tables, shape):
         return False
     return not lets_others_first(tables, shape)
 
 
 def vain_of(tables: Tables, shape: ShapeKey) -> Vain | None:
-    """When workers were last held back for a gang of this shape in vain, if none has come together since."""
+    """The last timeout of this shape, unless one of its gangs has formed since."""
     return next((one for rest in tables.rests.values() for one in rest.vain if one[0] == shape), None)
 
 
 def lets_others_first(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether workers were held back for a gang of this shape in vain, while another one waited that can come together
-    and has not had its time since. For a while only: perhaps nobody who could be one of that gang asks for work."""
+    """Whether this shape timed out and must yield to a gang that can form and has waited longer.
+
+    The shape yields only for a limited time, because the other gang's workers might never claim.
+    """
     vain = vain_of(tables, shape)
     if vain is None or all(rest.others_until_log_ms <= tables.log_ms for rest in tables.rests.values()):
         return False
     for record in tables.gatherings.values():
-        # What was ended for it may be a gang that has waited for longer.
+        # A gang that has already preempted work does not yield, because the preempted item may be such an older gang.
         if tables.items[record.work_id].spec.shape == shape and any(is_done for *_, is_done in record.promises):
             return False
     return any(
@@ -178,26 +189,25 @@ def lets_others_first(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
-    """The entry since which gangs of a shape with ready ones have waited for their time."""
+    """The index of the entry since which a shape's ready gangs have waited for a gathering."""
     vain, first = vain_of(tables, key), shape.ready.top()
     assert first is not None
     return seq_at(first[0]) // BIRTHS_PER_ENTRY if vain is None else vain[1]
 
 
 def can_come(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether a gang of this shape comes together if all wait for it that could: enough workers are there."""
+    """Whether there are enough workers, and a large enough lease quota, for a gang of this shape."""
     return strength(tables, shape) >= shape[5] and is_allowed(tables, shape)
 
 
 def is_allowed(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether the submitter of a gang may ever have as many leases at once as it takes."""
+    """Whether the submitter's lease quota is at least the gang's size."""
     most = share_of(tables, shape[6], "leases") if tables.shares else None
     return most is None or shape[5] <= most
 
 
 def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Iterator[tuple[ClassKey, ClassIndex]]:
-    """The classes with ready items of these work types, as far as those are neither paused nor in quarantine and
-    their submitter may have another lease."""
+    """The classes of these work types that have ready items and are not paused, quarantined or over their lease quota."""
     paused, faults, shares = tables.paused, tables.faults, tables.shares
     for key, of_class in tables.indexes.classes.items():
         if of_class.ready and (work_types is None or key[0] in work_types) and key[0] not in paused:
@@ -206,7 +216,7 @@ def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Itera
 
 
 def is_quarantined(tables: Tables, key: ConfigKey | ClassKey | ShapeKey) -> bool:
-    """Whether nothing of its type and config is granted because that failed fast on several nodes."""
+    """Whether this work type and config are in quarantine."""
     fault = tables.faults.get((key[0], key[1]))
     return fault is not None and fault.since_wall_ms is not None
 
@@ -217,25 +227,25 @@ def room_for(tables: Tables, node_id: str) -> int:
 
 
 def limit_of(tables: Tables, node_id: str, work_type: str) -> int | None:
-    """How many items of a type a node (lower-case id) may hold at once; None: as many as there are leases."""
+    """The most items of a type that a node (lower-case id) may hold; None if there is no limit for the type."""
     limits = tables.node_limits
     found = limits.get((node_id, work_type)) or limits.get((EVERY_NODE, work_type))
     return None if found is None else found.limit
 
 
 def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
-    """Whether a node (lower-case id) may hold one more item of a type, by what is set for that type."""
+    """Whether its limit for a type allows a node (lower-case id) one more item."""
     limit = limit_of(tables, node_id, work_type) if tables.node_limits else None
     return limit is None or tables.indexes.held_types.get((node_id, work_type), 0) < limit
 
 
 class Spare:
-    """What a node (lower-case id) has left beside its leases, and beside what the claim that is decided gives it."""
+    """The free capacity of a node (lower-case id), after its leases and the grants of the current claim."""
 
     __slots__ = ("_does_count", "_games", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
 
     def __init__(self, tables: Tables, node_id: str, capabilities: bytes, games: bytes | None = None) -> None:
-        """``games`` left out: those that the node registered with."""
+        """``games`` defaults to the node's registered offer."""
         if games is None:
             node = tables.nodes.get(node_id)
             games = b"" if node is None else registered_offer(tables, node)
@@ -246,32 +256,32 @@ class Spare:
         self._does_count = tables.version >= LOADS_COUNT_SINCE
         self._load = tables.indexes.loads.get(node_id) if self._does_count else None
         self.has_shrunk = False
-        """The claim has taken something: what fitted may fit no longer."""
+        """Whether the claim has used any capacity, so that shapes must be checked again."""
 
     def refuses(self, shape: ShapeKey) -> str | None:
-        """Why the node may not have items of a shape even when idle, or None."""
+        """The reason why the node could not run this shape even when idle, or None."""
         return refused_because(self._tables, shape, self.node_id, self.capabilities, self._games)
 
     def has(self, shape: ShapeKey) -> bool:
-        """Whether what an item needs is free, if the idle node has it."""
+        """Whether the resources for a shape are free. Assumes that the idle node could run it."""
         if self._load is None or not (requirements := requirements_of(self._tables, shape)):
             return True
         return self._load.leaves_room(requirements, self.capabilities, self._tables.version)
 
     def fits(self, shape: ShapeKey) -> bool:
-        """Whether an item that the idle node could run may be its next; a gang may, and waits until it is free."""
+        """Like ``has``, but always true for a gang, which waits until the node is free."""
         return shape[5] > 0 or self.has(shape)
 
     def give_back(self, item: Item) -> None:
-        """The node is asked about without its lease on this item."""
+        """Count the resources of this leased item as free."""
         if item.spec.new.requirements and self._load is not None:
             self._load = self._load.copy()
             self._load.add(item.spec.new.requirements, -1, item.shared_gpu_on(self.node_id))
 
     def take(self, shape: ShapeKey, token: int | None = None) -> tuple[int, ...]:
-        """The claim gives the node an item. Returns the id of its shared GPU if it asks for a fraction, else nothing.
+        """Count a grant. Returns the id of the shared GPU if the item needs a GPU fraction, else an empty tuple.
 
-        A new shared GPU's id is the ``token`` of its first lease. Without one the id is only good for counting.
+        A new shared GPU's id is the ``token`` of its first lease. Without a token, the id is valid only for counting.
         """
         requirements = requirements_of(self._tables, shape)
         if not requirements or not self._does_count:
@@ -292,7 +302,7 @@ class Spare:
 
 
 def share_of(tables: Tables, submitter: str, name: str) -> int | None:
-    """What was said of a submitter's ``weight``, ``items`` or ``leases``, of it or else of every one; None: nothing."""
+    """A submitter's ``weight``, ``items`` or ``leases``, falling back to the value for ``*``; None if neither is set."""
     for key in (submitter, EVERYBODY):
         value: int | None = getattr(tables.shares.get(key), name, None)
         if value is not None:
@@ -301,8 +311,10 @@ def share_of(tables: Tables, submitter: str, name: str) -> int | None:
 
 
 def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) -> int:
-    """How many more leases a submitter may have at once; none below 1. Those of a gang that workers are held back for
-    are kept for it, as they become free; ``gang``: it is asked for one of this shape itself."""
+    """The number of leases left in a submitter's quota, which may be negative.
+
+    Leases reserved for a binding gathering are subtracted, unless ``gang`` is that gathering's shape.
+    """
     most = share_of(tables, submitter, "leases") if tables.shares else None
     if most is None:
         return TOKENS_PER_ENTRY
@@ -316,21 +328,21 @@ def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) ->
 
 
 def has_leases(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether the submitter of an item of this shape may have as many more leases as that takes."""
+    """Whether the submitter's quota has enough free leases for an item of this shape."""
     return leases_left(tables, shape[6], shape) >= max(1, shape[5])
 
 
 def account_of(tables: Tables, submitter: str) -> SubmitterRecord:
-    """Where a submitter stands; one that comes begins with the clock."""
+    """A submitter's record. A new submitter starts at the global virtual clock."""
     return tables.submitters.get(submitter) or SubmitterRecord(submitter, tables.clock, tables.clock)
 
 
 def cost_of(tables: Tables, key: ClassKey) -> int:
-    """The virtual time that one grant costs a class: the larger its weight, the less."""
+    """The virtual time that one grant costs a class, which is inversely proportional to its weight."""
     weights, factors = tables.weights, tables.factors
     if not weights and not factors:
         return TURN
-    # What somebody has said goes before what was computed.
+    # An operator's weight overrides a computed one.
     of_type = weights.get(("type", key[0])) or factors.get(("type", key[0]))
     of_config = weights.get(("config", key[1])) or factors.get(("config", key[1]))
     type_weight = WEIGHT_DEFAULT if of_type is None else of_type.weight
@@ -345,13 +357,16 @@ def cost_of_submitter(tables: Tables, submitter: str) -> int:
 
 
 def due_at(tables: Tables, key: ClassKey) -> tuple[int, str, int, ClassKey]:
-    """When a class is due for its next grant: its submitter first, then itself by that one's clock; ties by name."""
+    """The sort key of a class's next grant: its submitter's due time, then its own. Ties go by name."""
     account = account_of(tables, key[2]).turn + cost_of_submitter(tables, key[2])
     return account, key[2], tables.classes[key].turn + cost_of(tables, key), key
 
 
 def after_grant(tables: Tables, key: ClassKey) -> tuple[ClassRecord, int, SubmitterRecord | None]:
-    """What one grant to a class comes to outside a ``FairQueue``: its record, the clock, and its submitter's record."""
+    """Account for one grant made outside a ``FairQueue``.
+
+    Returns the class record, the clock and the submitter record.
+    """
     due, _, due_by_own, _ = due_at(tables, key)
     if tables.version < SHARES_SINCE:
         clock = max(tables.clock, due_by_own)
@@ -361,12 +376,11 @@ def after_grant(tables: Tables, key: ClassKey) -> tuple[ClassRecord, int, Submit
 
 
 def backoff_ms(limits: Limits, attempt: int, index: int, work_id: str) -> int:
-    """How long an item waits after its ``attempt``-th failure: doubling, capped, between half and whole."""
+    """The backoff after a failed attempt: exponential and capped, with deterministic jitter between 50% and 100%."""
     whole_ms = min(limits.backoff_cap_ms, limits.backoff_base_ms << min(max(attempt - 1, 0), 40))
     jitter = int.from_bytes(hashlib.sha256(f"{index}:{work_id}".encode()).digest()[:4], "big")
     return whole_ms * ((1 << 32) + jitter) >> 33
 
 
 def is_drained(tables: Tables, node_id: str) -> bool:
-    """Whether a node is to be granted nothing."""
     return node_id.lower() in tables.drained

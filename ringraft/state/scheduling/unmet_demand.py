@@ -1,4 +1,4 @@
-"""What is asked for and no registered worker can give: the shapes that a fleet lacks."""
+"""The demand that no registered worker can meet."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ from ringraft.state.tables import Tables
 from ringraft.state.view import unpacked
 
 DEMANDS_MAX = 20
-"""Shapes in one answer, those with the most items."""
+"""The most shapes in one answer; those with the most items are listed."""
 
 PAIR_LOOKS_MAX = 10_000
-"""Pairs of shape and worker that one answer judges anew; a later answer goes on where this one ended."""
+"""The most uncached (shape, worker) pairs that one call examines. A later call continues with the rest."""
 
 
 def runnable_items(tables: Tables, submitter: str) -> int:
-    """How many ready items of a submitter a registered worker could run. What is paused, in quarantine or beyond all
-    workers does not count; what no answer has judged yet does."""
+    """The number of a submitter's ready items that a registered worker could run.
+
+    Paused and quarantined items are excluded. Shapes that have not been examined yet are included.
+    """
     count, looks_left = 0, PAIR_LOOKS_MAX
     for class_key, of_class in offered_classes(tables, None):
         if class_key[2] != submitter:
@@ -32,8 +34,7 @@ def runnable_items(tables: Tables, submitter: str) -> int:
 
 
 def unmet_demands(tables: Tables) -> list[dict[str, Any]]:
-    """Shapes with ready items that no registered worker could ever run, the most items first; and the next item of
-    each campaign of which that is true."""
+    """The ready shapes and the campaigns that no registered worker can run, those with the most items first."""
     found: list[dict[str, Any]] = []
     looks_left = PAIR_LOOKS_MAX
     for key, shape in tables.indexes.shapes.items():
