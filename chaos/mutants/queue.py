@@ -11,7 +11,7 @@ QUEUE = (
         "only the latest fencing token is valid",
         (
             Edit(
-                "ringraft.state.decide.item:held",
+                "ringraft.state.decide.item:check_token",
                 "if grant is None or (grant.token != token and member is None):",
                 "if grant is None:",
             ),

@@ -23,7 +23,7 @@ from ringraft.state.gpu_names import fold_gpu_name
 from ringraft.state.matching import WHOLE_GPU, mismatch, need_of, unpack_map
 from ringraft.state.model import Applied
 from ringraft.state.records import Item
-from ringraft.state.scheduling.campaigns import able
+from ringraft.state.scheduling.campaigns import mintable
 from ringraft.state.scheduling.policy import is_drained, offered_classes
 from ringraft.state.tables import Tables
 
@@ -275,7 +275,7 @@ def _rated(tables: Tables, rates: Mapping[str, float]) -> Iterator[Need]:
         for work_type, class_key, unit_us in record.paces:
             if (key := f"{work_type}/{class_key}") in units_us:
                 units_us[key].append(unit_us)
-    for campaign in able(tables) if rates else ():
+    for campaign in mintable(tables) if rates else ():
         order = campaign.order
         # If several campaigns have the same type and config, the first represents them all.
         measured = units_us.pop(f"{order.work_type}/{order.class_key}", None)

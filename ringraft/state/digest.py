@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 MODULUS = 1 << 256
 
-NOTED_MAX = 2048
+BUFFERED_MAX = 2048
 """The most buffered item changes, and likewise other changes. Folding that many takes about 30 ms."""
 FOLD_STEP = 128
 """Items hashed per step: about a millisecond."""
@@ -66,11 +66,11 @@ class Digest:
         self._sum += _hash(encoded)
 
     def trim(self) -> None:
-        """Fold the oldest changes beyond ``NOTED_MAX``, because the buffer keeps replaced records in memory."""
-        if len(self._items) > NOTED_MAX:
-            self._fold_items(_taken_out(self._items, len(self._items) - NOTED_MAX))
-        if len(self._records) > NOTED_MAX:
-            self._fold_records(_taken_out(self._records, len(self._records) - NOTED_MAX))
+        """Fold the oldest changes beyond ``BUFFERED_MAX``, because the buffer keeps replaced records in memory."""
+        if len(self._items) > BUFFERED_MAX:
+            self._fold_items(_taken_out(self._items, len(self._items) - BUFFERED_MAX))
+        if len(self._records) > BUFFERED_MAX:
+            self._fold_records(_taken_out(self._records, len(self._records) - BUFFERED_MAX))
 
     def fold_slowly(self) -> Iterator[None]:
         """Fold the changes buffered so far, in steps. More may be buffered between steps."""
@@ -83,11 +83,11 @@ class Digest:
 
     def fold_packed(self, item: Item, spec: bytes, packed: bytes) -> None:
         """Fold the buffered change of ``item``, if any, reusing its encodings ``spec`` and ``packed``."""
-        noted = self._items.get(item.spec.seq)
-        if noted is None or noted[1] is not item:
+        buffered = self._items.get(item.spec.seq)
+        if buffered is None or buffered[1] is not item:
             return
         del self._items[item.spec.seq]
-        old = noted[0]
+        old = buffered[0]
         self._sum += _hash(packed) + (_hash(spec) if old is None else -_hash(pack_item(old)))
         if old is not None and old.spec is not item.spec:
             self._sum += _hash(spec) - _hash(pack_spec(old.spec))
@@ -127,9 +127,9 @@ class Digest:
         return sha256(head + self._sum.to_bytes(32, "big")).hexdigest()
 
 
-def _taken_out(noted: dict[Any, T], count: int) -> list[T]:
+def _taken_out(buffered: dict[Any, T], count: int) -> list[T]:
     """Remove and return the oldest buffered changes."""
-    return [noted.pop(name) for name in list(islice(noted, count))]
+    return [buffered.pop(name) for name in list(islice(buffered, count))]
 
 
 def _hash(encoded: bytes) -> int:

@@ -63,6 +63,6 @@ class GroupCounts:
         """The groups after this position, newest first."""
         return self._listing.after(position)
 
-    def holders(self) -> list[dict[Any, Any] | list[Any]]:
+    def containers(self) -> list[dict[Any, Any] | list[Any]]:
         """The large containers, for freeing a discarded state in slices."""
-        return [self.by_name, *self._listing.holders()]
+        return [self.by_name, *self._listing.containers()]

@@ -51,7 +51,7 @@ class ClassIndex:
 
 
 class Shape:
-    """Live items that can run on the same nodes. ``ready`` holds the ids of the ready ones, sorted by ``span_context_of``."""
+    """Live items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``span_context_of``."""
 
     __slots__ = ("key", "live", "of_class", "ready")
 
@@ -77,7 +77,7 @@ def seq_at(place: int) -> int:
     return place & ((1 << SEQ_BITS) - 1)
 
 
-def standing(item: Item) -> str:
+def substate_of(item: Item) -> str:
     """The item's state, with PENDING split into READY, NOT_BEFORE and RETRY_BACKOFF."""
     if item.state is not WorkState.PENDING:
         return item.state
@@ -125,27 +125,27 @@ class Indexes:
         """submitter -> number of leases on its items."""
         self.loads: dict[str, Load] = {}
         """lower-case node id -> the resources that its leases use; absent if they use none."""
-        self.untold: dict[str, dict[str, None]] = {}
+        self.unclaimed_grants: dict[str, dict[str, None]] = {}
         """lower-case node id -> gang items that were granted to it and that it has not claimed yet."""
         self.counts: dict[tuple[str, str], int] = {}
         """(work_type, substate) -> number of items."""
         self.minted: dict[str, dict[str, None]] = {}
         """campaign -> ids of its live items."""
-        self.standing: dict[ClassKey, int] = {}
+        self.open_campaigns: dict[ClassKey, int] = {}
         """class -> number of campaigns that have not ended."""
         self.rules: dict[str, dict[str, None]] = {}
         """class_key -> the training campaigns that have not ended."""
-        self.births: OrderedIndex[KeyRecord] = OrderedIndex()
+        self.add_keys: OrderedIndex[KeyRecord] = OrderedIndex()
         """The idempotency keys of adds, by the ``seq`` of their first item."""
 
-    def holders(self) -> Iterator[dict[Any, Any] | list[Any]]:
+    def containers(self) -> Iterator[dict[Any, Any] | list[Any]]:
         """Every container that grows with the number of items or keys, for ``Tables.dismantle``."""
         for heap in (self.log_timers, self.wall_timers, self.key_timers, self.lock_timers):
-            yield from heap.holders()
+            yield from heap.containers()
         for order in (*self.pending.values(), *(shape.ready for shape in self.shapes.values())):
-            yield from order.holders()
-        yield from self.births.holders()
-        yield from self.group_counts.holders()
+            yield from order.containers()
+        yield from self.add_keys.containers()
+        yield from self.group_counts.containers()
         # A class and its shapes refer to each other. Emptying this dictionary breaks the cycle.
         yield from (of_class.shapes for of_class in self.classes.values())
         yield from (self.unique, self.groups, self.dependents, self.leases)
@@ -158,7 +158,7 @@ class Indexes:
         either = old if new is None else new
         assert either is not None
         spec = either.spec
-        was, now = standing(old) if old is not None else None, standing(new) if new is not None else None
+        was, now = substate_of(old) if old is not None else None, substate_of(new) if new is not None else None
         if spec.new.group is not None and was != now:
             self.group_counts.replace(spec.new.group, old, new)
         if old is None:
@@ -166,7 +166,7 @@ class Indexes:
         elif old.spec is not spec:
             before = self._shape(old.spec)
             self._move(old.spec, was, None, old, None, before)
-            self._part(old.spec, before)
+            self._end_live(old.spec, before)
             old = was = None
         if was != now:
             was_live, is_live = old is not None and old.end is None, new is not None and new.end is None
@@ -175,13 +175,13 @@ class Indexes:
                 self._join(spec, shape)
             self._move(spec, was, now, old, new, shape)
             if was_live and not is_live and shape is not None:
-                self._part(spec, shape)
+                self._end_live(spec, shape)
         elif old is not None and new is not None and old.members is not new.members:
             if new.is_leased:
                 for node_id in set(old.holders()).difference(new.holders()):
-                    self._let_go(old, node_id)
+                    self._remove_lease(old, node_id)
                 for node_id in set(new.holders()).difference(old.holders()):
-                    self._take_hold(new, node_id)
+                    self._add_lease(new, node_id)
             self._follow_members(spec, old, new)
         elif now == READY and old is not None and new is not None and old.set_priority != new.set_priority:
             ready = self.shapes[spec.shape].ready
@@ -233,7 +233,7 @@ class Indexes:
             if len(waiting) == 1:
                 self.log_timers.drop(name) if self._is_final(name) else None
 
-    def _part(self, spec: ItemSpec, shape: Shape) -> None:
+    def _end_live(self, spec: ItemSpec, shape: Shape) -> None:
         """Unindex an item that is no longer live."""
         shape.live -= 1
         if not shape.live:
@@ -289,15 +289,15 @@ class Indexes:
         if is_leased and not was_leased:
             assert new is not None
             for node_id in new.holders():
-                self._take_hold(new, node_id)
+                self._add_lease(new, node_id)
         elif was_leased and not is_leased:
             assert old is not None
             for node_id in old.holders():
-                self._let_go(old, node_id)
+                self._remove_lease(old, node_id)
         if (old is not None and old.members) or (new is not None and new.members):
             self._follow_members(spec, old, new)
 
-    def _take_hold(self, item: Item, node_id: str) -> None:
+    def _add_lease(self, item: Item, node_id: str) -> None:
         spec = item.spec
         work_type = spec.new.work_type
         self.leases.setdefault(node_id, {})[spec.id] = None
@@ -306,7 +306,7 @@ class Indexes:
         if spec.new.requirements and any(need_of(spec.new.requirements)):
             self.loads.setdefault(node_id, Load()).add(spec.new.requirements, 1, item.shared_gpu_on(node_id))
 
-    def _let_go(self, item: Item, node_id: str) -> None:
+    def _remove_lease(self, item: Item, node_id: str) -> None:
         spec = item.spec
         work_type = spec.new.work_type
         held = self.leases[node_id]
@@ -333,11 +333,11 @@ class Indexes:
             for member in one.members:
                 name = member.node_id.lower()
                 if is_new and not member.is_told:
-                    self.untold.setdefault(name, {})[spec.id] = None
+                    self.unclaimed_grants.setdefault(name, {})[spec.id] = None
                 elif not is_new and not member.is_told:
-                    del self.untold[name][spec.id]
-                    if not self.untold[name]:
-                        del self.untold[name]
+                    del self.unclaimed_grants[name][spec.id]
+                    if not self.unclaimed_grants[name]:
+                        del self.unclaimed_grants[name]
 
     def _move_ready(self, spec: ItemSpec, shape: Shape, old: Item | None, new: Item | None) -> None:
         """Add ``new`` to the ready items or remove ``old`` from them. One of the two is None."""
@@ -402,9 +402,9 @@ class Indexes:
         if was == now:
             return
         order, key = either.order, (either.order.work_type, either.order.class_key, "")
-        self.standing[key] = self.standing.get(key, 0) + (1 if now else -1)
-        if not self.standing[key]:
-            del self.standing[key]
+        self.open_campaigns[key] = self.open_campaigns.get(key, 0) + (1 if now else -1)
+        if not self.open_campaigns[key]:
+            del self.open_campaigns[key]
         self.changed_classes[key] = None
         if order.games is None:
             return
@@ -423,18 +423,18 @@ class Indexes:
         if old is not None:
             self.key_timers.drop((old.principal, old.key))
             if old.births:
-                self.births.remove(old.births[0])
+                self.add_keys.remove(old.births[0])
         if new is not None:
             due_ms = new.due_log_ms()
             if due_ms is not None:
                 key_id = (new.principal, new.key)
                 self.key_timers.put(key_id, (due_ms, key_id))
             if new.births:
-                self.births.put(new.births[0], new)
+                self.add_keys.put(new.births[0], new)
 
     def key_with(self, spec: ItemSpec) -> KeyId | None:
         """The idempotency key that added this item, if the item is the last remaining one of that command."""
-        record = self.births.up_to(spec.seq)
+        record = self.add_keys.up_to(spec.seq)
         # The items of one command have consecutive ``seq`` values.
         if record is None or record.births[-1] < spec.seq:
             return None

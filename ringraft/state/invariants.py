@@ -16,7 +16,7 @@ from ringraft.state.decide.file import LINEAGES_MAX, MODELS_KEPT, PINS_MAX
 from ringraft.state.decide.item import unblocked_state
 from ringraft.state.decide.node_limit import NODE_LIMITS_MAX
 from ringraft.state.decide.quarantine import FAULTS_MAX
-from ringraft.state.indexes import Indexes, standing
+from ringraft.state.indexes import Indexes, substate_of
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import FINAL, LEASED, TOKENS_PER_ENTRY, WorkState
 from ringraft.state.records import ClassKey, Item, class_of_shape
@@ -98,8 +98,10 @@ def check_classes(tables: Tables) -> None:
         if item.end is None:
             key = class_of_shape(item.spec.shape)
             live[key] = live.get(key, 0) + 1
-    standing = {class_of(record.order) for record in tables.campaigns.values() if not record.has_ended}
-    assert live.keys() | standing == tables.classes.keys(), "the class records differ from the live items and campaigns"
+    of_campaigns = {class_of(record.order) for record in tables.campaigns.values() if not record.has_ended}
+    assert live.keys() | of_campaigns == tables.classes.keys(), (
+        "the class records differ from the live items and campaigns"
+    )
     for key, record in tables.classes.items():
         assert key == record.key, f"{key} is stored under the wrong key"
         if tables.version < SHARES_SINCE:
@@ -237,15 +239,15 @@ def check_indexes(tables: Tables) -> None:
     assert not kept.changed_classes, "an installation was not finished"
     for name in ("log_timers", "wall_timers", "key_timers", "lock_timers", "node_timers"):
         assert getattr(kept, name).live == getattr(fresh, name).live, f"{name} differs from its records"
-    by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "births", "minted")
-    for name in (*by_items, "live_of", "leased_of", "loads", "untold", "standing", "rules"):
+    by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys", "minted")
+    for name in (*by_items, "live_of", "leased_of", "loads", "unclaimed_grants", "open_campaigns", "rules"):
         assert getattr(kept, name) == getattr(fresh, name), f"{name} differs from its records"
     counted, recounted = ({n: g.by_state for n, g in one.group_counts.by_name.items()} for one in (kept, fresh))
     assert counted == recounted, "the counts of groups differ from their records"
     assert _shapes(kept) == _shapes(fresh), "the ready items differ from their records"
     ready_gangs = {key for key, shape in kept.shapes.items() if key[5] and shape.ready}
     assert kept.gangs.keys() == ready_gangs, "gangs that are ready differ from their shapes"
-    ready = sum(1 for item in tables.items.values() if standing(item) == "Ready")
+    ready = sum(1 for item in tables.items.values() if substate_of(item) == "Ready")
     assert ready == sum(len(shape.ready) for shape in kept.shapes.values()), "ready items are not all in a shape"
 
 

@@ -54,6 +54,6 @@ class Items(Mapping[str, Item]):
         self._by_id.pop(item.spec.id)
         self._ages.remove(item.spec.seq)
 
-    def holders(self) -> list[dict[str, Item] | list[str]]:
+    def containers(self) -> list[dict[str, Item] | list[str]]:
         """The underlying containers, for ``Tables.dismantle``."""
-        return [*self._by_id.holders(), *self._ages.holders()]
+        return [*self._by_id.containers(), *self._ages.containers()]

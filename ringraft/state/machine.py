@@ -13,8 +13,7 @@ from typing import Any
 from weakref import WeakSet
 
 from ringraft.state import commands as ops
-from ringraft.state import snapshot as image
-from ringraft.state import view
+from ringraft.state import snapshot, view
 from ringraft.state.containers.lazy_heap import LazyHeap
 from ringraft.state.decide import campaign, claim, finish, gang, idempotency, lock, node, preempt, time
 from ringraft.state.decide.dispatch import DECIDERS, KEYED, Decider
@@ -64,7 +63,7 @@ class StateMachine:
         self._tables = Tables(version)
         self._digest = Digest()
         self._strict = strict
-        self._images: WeakSet[image.FrozenState] = WeakSet()
+        self._snapshots: WeakSet[snapshot.FrozenState] = WeakSet()
         """The snapshots that are still being written."""
         self._events: list[Event] = []
         self.alarms = 0
@@ -81,8 +80,8 @@ class StateMachine:
         assert index > tables.index, f"entry {index} comes after {tables.index}"
         tables.index = index
         if entry.epoch < tables.epoch:
-            told = f"the entry is from epoch {tuple(entry.epoch)}, but epoch {tuple(tables.epoch)} has begun"
-            return Applied(tuple(Rejected("stale_epoch", told) for _ in entry.commands), ())
+            message = f"the entry is from epoch {tuple(entry.epoch)}, but epoch {tuple(tables.epoch)} has begun"
+            return Applied(tuple(Rejected("stale_epoch", message) for _ in entry.commands), ())
         tables.log_ms = max(tables.log_ms, entry.log_ms)
         tables.wall_ms = entry.wall_ms
         at = EntryContext(index, tables.log_ms, tables.wall_ms, entry.epoch)
@@ -102,24 +101,24 @@ class StateMachine:
         if key is None or not isinstance(op, KEYED):
             return self._decide_and_install(DECIDERS[type(op)], op, at)
         known = self._tables.keys.get((key.principal, key.key))
-        if known is not None and time.lives(self._tables, known, at.log_ms):
-            return idempotency.again(self._tables, known, key, at)
+        if known is not None and time.is_key_live(self._tables, known, at.log_ms):
+            return idempotency.replay(self._tables, known, key, at)
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
 
     def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
-        decision: Decision | Rejected = self._contained(decider, op, at)
+        decision: Decision | Rejected = self._guarded(decider, op, at)
         if isinstance(decision, Rejected):
             return decision
         if key is not None and decision.remembered is not None:
             limit = self._tables.limits.keys_max
             if len(self._tables.keys) >= limit and (key.principal, key.key) not in self._tables.keys:
-                told = f"keys_max of {limit} idempotency keys is reached: wait, or send without a key"
-                return Rejected("queue_full", told)
-            decision.keys = {(key.principal, key.key): idempotency.kept(decision, key)}
+                message = f"keys_max of {limit} idempotency keys is reached: wait, or send without a key"
+                return Rejected("queue_full", message)
+            decision.keys = {(key.principal, key.key): idempotency.key_record(decision, key)}
         self._install(decision, at)
         return decision.outcome
 
-    def _contained(self, decider: Callable[..., Any], *args: Any) -> Any:
+    def _guarded(self, decider: Callable[..., Any], *args: Any) -> Any:
         """Call a decider. Unless ``strict``, an exception rejects only this command."""
         if self._strict:
             return decider(self._tables, *args)
@@ -135,8 +134,8 @@ class StateMachine:
     def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max
         if not 0 < len(op.items) <= limit:
-            told = f"items has {len(op.items)} items; send 1 to {limit} at once"
-            return Rejected("invalid_field", told, (("/items", f"1 to {limit} items"),))
+            message = f"items has {len(op.items)} items; send 1 to {limit} at once"
+            return Rejected("invalid_field", message, (("/items", f"1 to {limit} items"),))
         answers: list[dict[str, Any]] = []
         for one in op.items:
             outcome = self._decide_and_install(finish.complete, one, at)
@@ -153,7 +152,7 @@ class StateMachine:
         left = self._fire(indexes.log_timers, at.log_ms, time.item_due, at, left)
         for work_id, gathering in list(tables.gatherings.items()):
             if gathering.until_log_ms <= at.log_ms:
-                decision = self._contained(gang.over, work_id, at)
+                decision = self._guarded(gang.time_out, work_id, at)
                 if isinstance(decision, Decision):
                     self._install(decision, at)
         left = self._fire(indexes.wall_timers, at.wall_ms, time.item_due_by_wall, at, left)
@@ -166,7 +165,7 @@ class StateMachine:
         failed = []
         while left and (top := timers.top()) is not None and top[0] <= now_ms:
             left -= 1
-            decision = self._contained(decider, top[-1], at)
+            decision = self._guarded(decider, top[-1], at)
             if isinstance(decision, Rejected):
                 # Skip this timer for the rest of the entry, so that one bad item cannot block all others.
                 failed.append(top)
@@ -182,14 +181,14 @@ class StateMachine:
         left = tables.limits.timers_per_entry
         while left > 0 and tables.agenda:
             agenda = tables.agenda[next(iter(tables.agenda))]
-            answer = self._contained(time.settle, agenda, left, at)
+            answer = self._guarded(time.settle, agenda, left, at)
             if isinstance(answer, Rejected):
                 self._put("agenda", tables.agenda, agenda.order, None)
                 left -= 1
             else:
-                decision, told = answer
+                decision, examined = answer
                 self._install(decision, at)
-                left -= max(1, told)
+                left -= max(1, examined)
 
     # -- installing --------------------------------------------------------------------------------------------
 
@@ -207,7 +206,7 @@ class StateMachine:
                 turned.append((old, new))
             if new is not None:
                 items.put(new)
-                if new.end is not None and time.is_heard(tables, old, new):
+                if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
             elif old is not None:
                 items.drop(old)
@@ -238,10 +237,10 @@ class StateMachine:
             self._put("lock", tables.locks, name, lock_record)
             indexes.replace_lock(name, lock_record)
         if tables.gatherings or tables.places:
-            self._end_what_is_in_vain()
+            self._drop_obsolete_holds()
         for one in time.to_settle(tables, finished) if finished else ():
             self._put("agenda", tables.agenda, one.order, one)
-        at.births += decision.births
+        at.added += decision.added
         at.grants += decision.grants
         if decision.epoch is not None:
             tables.epoch, tables.begun_index, tables.begun_by = decision.epoch, at.index, decision.begun_by
@@ -253,16 +252,16 @@ class StateMachine:
             digest.touch("limits", tables.limits, decision.limits)
             tables.limits, tables.is_configured = decision.limits, True
         if decision.events:
-            self._tell(decision.events, at)
+            self._emit(decision.events, at)
         if turned:
-            followed = self._contained(campaign.follow, turned, at)
+            followed = self._guarded(campaign.follow, turned, at)
             if not isinstance(followed, Rejected):
                 self._install(followed, at)
 
-    def _end_what_is_in_vain(self) -> None:
-        for work_id in gang.in_vain(self._tables):
+    def _drop_obsolete_holds(self) -> None:
+        for work_id in gang.obsolete_gatherings(self._tables):
             self._put("gathering", self._tables.gatherings, work_id, None)
-        for node_id in preempt.in_vain(self._tables):
+        for node_id in preempt.obsolete_reservations(self._tables):
             self._put("place", self._tables.places, node_id, None)
 
     def _put_voters(self, decision: Decision, at: EntryContext) -> None:
@@ -281,7 +280,7 @@ class StateMachine:
             self._account("")  # Items from before per-submitter scheduling belong to the unnamed submitter.
             if not tables.configured:
                 self._put("configured", tables.configured, "", ConfiguredRecord(at.index))
-            self._tell([("VERSION_AGREED", {"version": version})], at)
+            self._emit([("VERSION_AGREED", {"version": version})], at)
         self.voter_table = tables.voter_table()
 
     def _keep_classes(self) -> None:
@@ -295,7 +294,7 @@ class StateMachine:
             is_live = found is not None and found.live > 0
             if found is not None and not is_live:
                 del indexes.classes[key]
-            if not is_live and key not in indexes.standing:
+            if not is_live and key not in indexes.open_campaigns:
                 if record is not None:
                     self._put("class", tables.classes, key, None)
             elif record is None:
@@ -320,7 +319,7 @@ class StateMachine:
         else:
             kept[name] = record
 
-    def _tell(self, pending: Iterable[PendingEvent], at: EntryContext) -> None:
+    def _emit(self, pending: Iterable[PendingEvent], at: EntryContext) -> None:
         base, events = at.index * EVENTS_PER_ENTRY, self._events
         for name, data in pending:
             events.append(Event(base + at.events, at.index, name, at.wall_ms, data))
@@ -328,21 +327,21 @@ class StateMachine:
 
     def _settle_digest(self) -> None:
         digest = self._digest
-        if not self._images:
+        if not self._snapshots:
             digest.trim()
             return
         # A snapshot in progress must see the changes of each entry separately.
-        for frozen in self._images:
+        for frozen in self._snapshots:
             frozen.keep(digest)
-        digest.fold(image.pack_clock(self._tables))
+        digest.fold(snapshot.pack_clock(self._tables))
 
     # -- snapshots ---------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
         """Encode the state as of this call, in slices of at most 64 KiB. Entries may be applied between slices."""
-        frozen = image.FrozenState(self._tables, self.digest())
-        self._images.add(frozen)
-        return image.slices(frozen)
+        frozen = snapshot.FrozenState(self._tables, self.digest())
+        self._snapshots.add(frozen)
+        return snapshot.slices(frozen)
 
     @classmethod
     def restore(cls, chunks: Iterable[bytes], *, strict: bool = False) -> StateMachine:
@@ -362,7 +361,7 @@ class StateMachine:
 
         The machine is unusable after the first step. If a snapshot is still being written, nothing is freed.
         """
-        return iter(()) if self._images else self._tables.dismantle()
+        return iter(()) if self._snapshots else self._tables.dismantle()
 
     # -- reading -----------------------------------------------------------------------------------------------
 
@@ -402,7 +401,7 @@ class StateMachine:
 
     def digest(self) -> str:
         """SHA-256 over (index, log time, sum of the records' hashes): equal on all nodes at equal index."""
-        self._digest.fold(image.pack_clock(self._tables))
+        self._digest.fold(snapshot.pack_clock(self._tables))
         return self._digest.hexdigest(self._tables.index, self._tables.log_ms)
 
     def hash_slowly(self) -> Iterator[None]:
@@ -413,7 +412,7 @@ class StateMachine:
         """Encode one item for the archive (see ``snapshot.unpack_one``). The digest reuses the encoding."""
         spec, packed = pack_spec(item.spec), pack_item(item)
         self._digest.fold_packed(item, spec, packed)
-        return image.join_one(self._tables.version, spec, packed)
+        return snapshot.join_one(self._tables.version, spec, packed)
 
     def next_due(self) -> tuple[int | None, int | None]:
         """(log_ms, wall_ms) of the earliest timers. ``log_ms`` is the current log time if deferred work remains."""
@@ -475,11 +474,11 @@ class StateMachine:
         return view.work_status(self._tables)
 
     def why(
-        self, work_id: str, per_s: float | None = None, unwell: explain.Unwell = explain.NOBODY
+        self, work_id: str, per_s: float | None = None, unhealthy: explain.UnhealthyWorkers = explain.ALL_HEALTHY
     ) -> dict[str, Any] | None:
         """Explain why an item is waiting (see ``explain.why``); None if there is no such item."""
         found = self._tables.item(work_id)
-        return None if found is None else explain.why(self._tables, found, per_s, unwell)
+        return None if found is None else explain.why(self._tables, found, per_s, unhealthy)
 
 
 class Restoring:
@@ -487,7 +486,7 @@ class Restoring:
 
     def __init__(self, *, strict: bool = False) -> None:
         self._machine = StateMachine(strict=strict)
-        self._reader = image.Reader(self._machine._tables)
+        self._reader = snapshot.Reader(self._machine._tables)
         self.items = self._machine._tables.items
         """The items restored so far."""
 

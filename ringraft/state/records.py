@@ -233,8 +233,8 @@ class ScheduleRecord:
     """The reason for the last rejection."""
 
 
-BIRTHS_PER_ENTRY = 1 << 20
-"""``seq`` is ``index * BIRTHS_PER_ENTRY + position``; an entry of 8 MiB cannot carry this many items."""
+SEQS_PER_ENTRY = 1 << 20
+"""``seq`` is ``index * SEQS_PER_ENTRY + position``; an entry of 8 MiB cannot carry this many items."""
 
 ConfigKey = tuple[str, str]
 """(work_type, class_key), such as (selfplay, hex8_2p)."""
@@ -606,7 +606,7 @@ class GatheringRecord:
     promises: Annotated[tuple[Promise, ...], Since(5)] = ()
 
 
-Vain = tuple[ShapeKey, int, int]
+GangTimeout = tuple[ShapeKey, int, int]
 """(shape, entry index, duration in ms) of a binding gathering that timed out."""
 
 
@@ -617,7 +617,7 @@ class RestRecord:
     until_log_ms: int
     others_until_log_ms: int
     """Until this time, shapes that timed out yield to gangs that have waited longer."""
-    vain: tuple[Vain, ...]
+    vain: tuple[GangTimeout, ...]
     """The shapes that timed out, each once, oldest first. A shape is removed when one of its gangs forms."""
 
 

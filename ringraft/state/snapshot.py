@@ -28,7 +28,7 @@ from ringraft.state.encoding.codec import (
     record_from_list,
     spec_from_list,
 )
-from ringraft.state.encoding.fields import CodecError, Place, told
+from ringraft.state.encoding.fields import CodecError, Place, path_of
 from ringraft.state.model import BASELINE, COMMAND_VERSION, FINAL, LEASED, Limits
 from ringraft.state.records import (
     AgendaRecord,
@@ -251,13 +251,13 @@ class Reader:
         if self._taken_with is not None:
             raise CodecError("the snapshot has data after its end marker")
         if type(value) is not list or not value or type(value[0]) is not str:
-            raise CodecError(f"{told(where)} is not a record")
+            raise CodecError(f"{path_of(where)} is not a record")
         kind = value[0]
         if kind == ("item" if len(self._halves) % 2 else "spec"):
             self._halves.append((where, value))
             return
         if kind in ("spec", "item") or len(self._halves) % 2:
-            raise CodecError(f"{told(where)} is out of place: each spec must be followed by its item")
+            raise CodecError(f"{path_of(where)} is out of place: each spec must be followed by its item")
         self._take_items()
         if kind == "end":
             if len(value) != 2 or type(value[1]) is not str or len(tables.items) != self._count:
@@ -277,9 +277,9 @@ class Reader:
         for item, (where, _) in zip(items, halves[::2], strict=True):
             spec = item.spec
             if spec.id in tables.items or spec.seq <= self._newest:
-                raise CodecError(f"{told(where)}: {spec.work_id} is out of order")
+                raise CodecError(f"{path_of(where)}: {spec.work_id} is out of order")
             if (item.state in LEASED and item.grant is None) or (item.state in FINAL) != (item.end is not None):
-                raise CodecError(f"{told(where)}: {spec.work_id} has an inconsistent state")
+                raise CodecError(f"{path_of(where)}: {spec.work_id} has an inconsistent state")
             self._newest = spec.seq
             tables.items.put(item)
         # Hash the re-encoded records, not the input, so that the encoder and decoder check each other.
@@ -319,8 +319,8 @@ class Reader:
 def _check_version(version: Any, what: str) -> None:
     """Accept every version since ``BASELINE``. Records have only gained trailing fields since then."""
     if type(version) is int and version > COMMAND_VERSION:
-        told = f"{what} has version {version}, and this program knows {COMMAND_VERSION} at most"
-        raise CodecError(f"{told}: start a release at least as new as the one that wrote it")
+        message = f"{what} has version {version}, and this program knows {COMMAND_VERSION} at most"
+        raise CodecError(f"{message}: start a release at least as new as the one that wrote it")
     if type(version) is not int or version < BASELINE:
         raise CodecError(f"{what} has version {version!r}; this program reads {BASELINE} to {COMMAND_VERSION}")
 

@@ -13,7 +13,7 @@ from ringraft.state.indexes import Indexes
 from ringraft.state.items import Items
 from ringraft.state.model import Epoch, Limits, Outcome, WorkState
 from ringraft.state.records import (
-    BIRTHS_PER_ENTRY,
+    SEQS_PER_ENTRY,
     AgendaRecord,
     AuditRecord,
     CampaignRecord,
@@ -140,7 +140,6 @@ class Tables:
         "satisfiable",
         "schedules",
         "shares",
-        "strength",
         "submitters",
         "tallies",
         "tokens",
@@ -149,6 +148,7 @@ class Tables:
         "voters_index",
         "wall_ms",
         "weights",
+        "worker_counts",
     )
 
     def __init__(self, version: int) -> None:
@@ -224,7 +224,7 @@ class Tables:
     def forget_matches(self) -> None:
         """Clear the caches of ``policy`` and ``games`` after nodes or games changed. The caches are not replicated."""
         self.satisfiable: dict[ShapeKey, str | None] = {}
-        self.strength: dict[ShapeKey, int] = {}
+        self.worker_counts: dict[ShapeKey, int] = {}
         self.offers: Offers | None = None
 
     def _by_kind(self) -> dict[str, dict[Any, Any]]:
@@ -257,14 +257,14 @@ class Tables:
 
     def dismantle(self) -> Iterator[None]:
         """Free all records, in steps of ``DISMANTLE_STEP`` references."""
-        holders: list[dict[Any, Any] | list[Any]] = [
-            *self.items.holders(),
+        containers: list[dict[Any, Any] | list[Any]] = [
+            *self.items.containers(),
             self.keys,
             self.locks,
             self.agenda,
-            *self.indexes.holders(),
+            *self.indexes.containers(),
         ]
-        for holder in holders:
+        for holder in containers:
             while holder:
                 if isinstance(holder, dict):
                     for _ in range(min(DISMANTLE_STEP, len(holder))):
@@ -293,7 +293,7 @@ class Tables:
         one, and waiting for it could create a cycle.
         """
         item = self.items.get(name)
-        if item is None or item.spec.seq // BIRTHS_PER_ENTRY > spec.seq // BIRTHS_PER_ENTRY:
+        if item is None or item.spec.seq // SEQS_PER_ENTRY > spec.seq // SEQS_PER_ENTRY:
             return None
         return item
 
@@ -306,14 +306,14 @@ class Tables:
 class EntryContext:
     """The entry that a command is applied in, and the counters that the entry has used so far."""
 
-    __slots__ = ("births", "epoch", "events", "grants", "index", "log_ms", "wall_ms")
+    __slots__ = ("added", "epoch", "events", "grants", "index", "log_ms", "wall_ms")
 
     def __init__(self, index: int, log_ms: int, wall_ms: int, epoch: Epoch) -> None:
         self.index = index
         self.log_ms = log_ms
         self.wall_ms = wall_ms
         self.epoch = epoch
-        self.births = 0
+        self.added = 0
         """Items added by the entry so far."""
         self.grants = 0
         """Leases and locks granted by the entry so far, which is the position of the next token."""
@@ -330,9 +330,9 @@ class Decision:
     """The effect of one command: its outcome, the records to install and the events to emit."""
 
     __slots__ = (
+        "added",
         "agenda",
         "begun_by",
-        "births",
         "changes_voters",
         "classes",
         "clock",
@@ -368,7 +368,7 @@ class Decision:
         agenda: Mapping[int, AgendaRecord | None] = NOTHING,
         locks: Mapping[str, LockRecord | None] = NOTHING,
         records: Mapping[RecordId, Any] = NOTHING,
-        births: int = 0,
+        added: int = 0,
         grants: int = 0,
         clock: int | None = None,
         epoch: Epoch | None = None,
@@ -392,7 +392,7 @@ class Decision:
         self.locks = locks
         self.records = records
         """Records of the types in ``RECORD_IDS``. None removes a record."""
-        self.births = births
+        self.added = added
         """Number of items added."""
         self.grants = grants
         """Number of leases and locks granted."""

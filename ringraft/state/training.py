@@ -54,20 +54,20 @@ def game_files(result: Any, artifacts: Any) -> list[bytes]:
 
 def games_played(result: Any, config: Any) -> int:
     """The number of games in a self-play item: the result's ``games``, or else the config's ``num_games``."""
-    for said, name in ((result, "games"), (config, "num_games")):
-        if isinstance(said, Mapping) and type(said.get(name)) is int:
-            return max(0, int(said[name]))
+    for given, name in ((result, "games"), (config, "num_games")):
+        if isinstance(given, Mapping) and type(given.get(name)) is int:
+            return max(0, int(given[name]))
     return 0
 
 
 def trained_model(result: Any, artifacts: Any) -> bytes | None:
     """The model of a training: the result's ``model``, by hash or by name, or else its only artifact."""
-    said = result.get("model") if isinstance(result, Mapping) else None
+    given = result.get("model") if isinstance(result, Mapping) else None
     stored = _stored(artifacts)
-    if said is None:
+    if given is None:
         return stored[0][1] if len(stored) == 1 else None
-    by_name = (digest for each, digest in stored if said in (each.get("name"), each.get("path")))
-    return sha256_of(said) or next(by_name, None)
+    by_name = (digest for each, digest in stored if given in (each.get("name"), each.get("path")))
+    return sha256_of(given) or next(by_name, None)
 
 
 def judgement(config: Any, model: bytes, *, is_of_campaign: bool) -> dict[str, Any] | None:

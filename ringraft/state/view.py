@@ -223,14 +223,14 @@ def work_status(tables: Tables) -> dict[str, Any]:
     by_status = {state.value: 0 for state in WorkState}
     by_type: dict[str, int] = {}
     queues: dict[str, dict[str, Any]] = {}
-    for (work_type, standing), count in sorted(tables.indexes.counts.items()):
-        state = WorkState.PENDING.value if standing in (READY, NOT_BEFORE, RETRY_BACKOFF) else standing
+    for (work_type, substate), count in sorted(tables.indexes.counts.items()):
+        state = WorkState.PENDING.value if substate in (READY, NOT_BEFORE, RETRY_BACKOFF) else substate
         by_status[state] += count
         by_type[work_type] = by_type.get(work_type, 0) + count
         if work_type not in queues:
             queues[work_type] = _empty_queue(tables, work_type)
-        if standing in QUEUE_OF:
-            queues[work_type][QUEUE_OF[standing]] += count
+        if substate in QUEUE_OF:
+            queues[work_type][QUEUE_OF[substate]] += count
     oldest_ages = [age for queue in queues.values() if (age := queue["oldest_age_s"]) is not None]
     total, items_max = len(tables.items), tables.limits.items_max
     return {
@@ -243,7 +243,7 @@ def work_status(tables: Tables) -> dict[str, Any]:
         "oldest_pending_age_s": max(oldest_ages, default=None),
         "backpressure": {"active": total >= items_max, "items": total, "items_max": items_max},
         "leases_by_node": {
-            _spelled(tables, node_id): len(held) for node_id, held in sorted(tables.indexes.leases.items())
+            _original_id(tables, node_id): len(held) for node_id, held in sorted(tables.indexes.leases.items())
         },
         "paused_types": sorted(tables.paused),
     }
@@ -260,7 +260,7 @@ def _empty_queue(tables: Tables, work_type: str) -> dict[str, Any]:
     return row | {"oldest_age_s": age_s}
 
 
-def _spelled(tables: Tables, node_id: str) -> str:
+def _original_id(tables: Tables, node_id: str) -> str:
     """A node id in its original letter case."""
     record = tables.nodes.get(node_id)
     if record is not None:

@@ -17,7 +17,7 @@ from chaos.checkers.run import Run
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import TOKENS_PER_ENTRY, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome
-from ringraft.state.records import BIRTHS_PER_ENTRY
+from ringraft.state.records import SEQS_PER_ENTRY
 
 WALL_MS = 1_700_000_000_000
 LEASE_S = 3.0
@@ -136,7 +136,7 @@ class Play:
             named = self.machine.tables.item(one.get("work_id") or "")
             if named is not None:
                 # Nor an item before what added it was called.
-                invoked_s = max(invoked_s, self._called_s.get(named.spec.seq // BIRTHS_PER_ENTRY, 0.0))
+                invoked_s = max(invoked_s, self._called_s.get(named.spec.seq // SEQS_PER_ENTRY, 0.0))
         returned_s: float | None = self._now_s + chance.random() * self.overlap_s
         is_lost = chance.random() < self.loss
         ending, answer = Ending.UNKNOWN, None

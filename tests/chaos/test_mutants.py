@@ -40,8 +40,8 @@ def test_they_have_names_and_sentences_of_their_own() -> None:
 
 
 def test_a_mutant_that_does_not_fit_says_so() -> None:
-    where = "ringraft.state.decide.item:held"
-    for edit in (Edit(where, "what was never there", ""), Edit(where.replace("held", "holden"), "", "")):
+    where = "ringraft.state.decide.item:check_token"
+    for edit in (Edit(where, "what was never there", ""), Edit(where.replace("check_token", "absent"), "", "")):
         with pytest.raises(Misfit, match="update the mutant"), Mutant("m", "", "", (edit,)).planted():
             pass
 

@@ -18,7 +18,7 @@ from ringraft.duties.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
 from tests.duties.test_populator import LONG, WALL_MS, Log, campaign
-from tests.state.test_model_properties import Queue, new_item
+from tests.state.support import Queue, new_item
 
 SETTINGS = replace(
     load_settings(env={}).scaling, command=("rent",), wait_s=600, cooldown_s=100, idle_s=300, workers_max=6, step_max=2

@@ -21,7 +21,7 @@ from ringraft.state import commands as ops
 from ringraft.state.model import Command, Limits, NewItem
 from ringraft.state.records import CampaignOrder, ScheduleOrder
 from ringraft.training.ratings import Rating
-from tests.state.test_model_properties import Queue, new_item
+from tests.state.support import Queue, new_item
 
 WALL_MS = 1_800_000_000_000
 DAY_MS = 86_400_000

@@ -8,8 +8,7 @@ import pytest
 from ringraft.node.status import unpromoted_s
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
-from tests.state.scheduling.test_campaigns import order, played
-from tests.state.test_model_properties import Queue
+from tests.state.support import Queue, order, played
 
 DAY_MS = 86_400_000
 

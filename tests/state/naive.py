@@ -986,7 +986,7 @@ class NaiveQueue:
             low, high = found
             self._note(low, "preempted")
             self._free(low, "preempted")
-            self.places[op.node_id] = (high, self.log_ms + preempt.PLACE_MS)
+            self.places[op.node_id] = (high, self.log_ms + preempt.RESERVATION_MS)
             for one in leases:
                 if one["work_id"].lower() == low.work_id.lower():
                     one.update(ok=False, code="preempted")
@@ -1011,7 +1011,7 @@ class NaiveQueue:
             others = [item for item in self.held_by(node_id) if item is not low]
             for high in first.values() if isinstance(said, dict) else ():
                 is_expected = any(high is item for item, _ in self.places.values())
-                is_old = self.wall_ms - high.created_wall_ms >= preempt.PATIENCE_MS
+                is_old = self.wall_ms - high.created_wall_ms >= preempt.PREEMPT_AFTER_MS
                 if high.priority >= low.priority + margin and is_old and not is_expected:
                     if self._could_ever_run(node, high) and has_left(high.new.requirements, others, capabilities):
                         return low, high

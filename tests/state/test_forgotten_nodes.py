@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
-from tests.state.test_model_properties import Queue
+from tests.state.support import Queue
 
 
 def test_new_workers_register_for_ever_while_old_ones_go() -> None:

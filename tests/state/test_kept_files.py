@@ -10,8 +10,7 @@ import pytest
 from ringraft.state import commands as ops
 from ringraft.state.decide import file
 from ringraft.state.machine import StateMachine
-from tests.state.scheduling.test_campaigns import restored
-from tests.state.test_model_properties import Queue, code, new_item
+from tests.state.support import Queue, code, new_item, restored
 
 
 def name(number: int) -> bytes:

@@ -205,7 +205,7 @@ def test_an_item_far_behind_is_told_so_without_its_place(monkeypatch: pytest.Mon
     apply(one, ops.RegisterNode("w1", 1, ("worker",), None, b"\x80", (), "1"), items(4))
     monkeypatch.setattr(explain, "POSITION_LOOKS_MAX", 2)
     for name, position, told in (
-        ("w1-0", 0, ("Ready", "it is next: the first worker that fits and asks for work gets it")),
+        ("w1-0", 0, ("Ready", "it is next: the first suitable worker that claims work gets it")),
         ("w1-2", 2, ("LowerPriority", "2 items of its class go first")),
         ("w1-3", None, ("LowerPriority", "more than 2 items of its class go first")),
     ):

@@ -2,97 +2,18 @@
 
 from __future__ import annotations
 
-import hashlib
-import os
 from collections import Counter
 from itertools import combinations
-from typing import Any
 
-import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import invariants
-from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Key, Limits, NewItem, Outcome, Rejected
-from tests.breadth import examples
-from tests.state.newest import newest
-
-settings.register_profile("properties-ci", max_examples=examples(60), derandomize=True, deadline=None)
-settings.register_profile("properties-long", max_examples=2000, deadline=None)
-PROFILE = settings.get_profile("properties-" + os.environ.get("HYPOTHESIS_PROFILE", "ci"))
-
-LEASE_MS = 5_000
-LIMITS = Limits(
-    retention_ms=20_000, key_grace_ms=8_000, lease_default_ms=LEASE_MS, backoff_base_ms=1_000, backoff_cap_ms=3_000
-)
+from ringraft.state.model import Done, Limits, NewItem, Outcome, Rejected
+from tests.state.support import LEASE_MS, LIMITS, PROFILE, Queue, code, new_item
 
 steps_ms = st.sampled_from([0, 0, 1, 700, 2_000, LEASE_MS, 9_000])
-
-
-class Queue:
-    """A machine with its log, one command an entry; a twin may be given something else at the same instant."""
-
-    def __init__(self, limits: Limits = LIMITS) -> None:
-        self.machine = newest()
-        self.entries: list[Entry] = []
-        self.log_ms = 0
-        self.applied: Applied | None = None
-        self.events: list[tuple[str, dict[str, Any]]] = []
-        self.do(ops.Begin("v1"))
-        self.do(ops.Configure(limits))
-
-    @property
-    def index(self) -> int:
-        return len(self.entries)
-
-    def do(self, op: Any, step_ms: int = 0, key: str | None = None) -> Outcome:
-        stored = Key("p", key, hashlib.sha256(repr(op).encode()).digest()) if key else None
-        [outcome] = self.apply((Command(op, stored),), step_ms)
-        return outcome
-
-    def apply(self, commands: tuple[Command, ...], step_ms: int = 0) -> tuple[Outcome, ...]:
-        self.log_ms += step_ms
-        self.entries.append(Entry(self.log_ms, 1_800_000_000_000 + self.log_ms, Epoch(1, 1), commands))
-        applied = self.machine.apply(self.index, self.entries[-1])
-        invariants.check(self.machine)
-        self.events += [(event.type, event.data) for event in applied.events]
-        return applied.outcomes
-
-    def done(self, op: Any, step_ms: int = 0, key: str | None = None) -> dict[str, Any]:
-        outcome = self.do(op, step_ms, key)
-        assert isinstance(outcome, Done), outcome
-        return outcome.value
-
-    def claim(self, node_id: str = "n1", max_items: int = 1, step_ms: int = 0) -> list[dict[str, Any]]:
-        """The items claimed, as they are right after."""
-        claimed = self.done(ops.Claim(node_id, None, max_items, None, None), step_ms)["claimed"]
-        return [self.item(work_id) for work_id in claimed]
-
-    def item(self, work_id: str) -> dict[str, Any]:
-        view = self.machine.item(work_id)
-        assert view is not None, f"{work_id} is gone"
-        return view
-
-    def assert_last_entry_changed_nothing(self) -> None:
-        """Compare with a machine that was sent nothing but the time instead."""
-        twin = newest()
-        for index, entry in enumerate(self.entries[:-1], start=1):
-            twin.apply(index, entry)
-        last = self.entries[-1]
-        twin.apply(self.index, Entry(last.log_ms, last.wall_ms, last.epoch, (Command(ops.Tick()),)))
-        assert twin.digest() == self.machine.digest()
-
-
-def new_item(work_id: str | None = None, **fields: Any) -> NewItem:
-    return NewItem(**{"work_type": "selfplay", "config": msgpack.packb({}), "work_id": work_id, **fields})
-
-
-def code(outcome: Outcome) -> str:
-    return outcome.code if isinstance(outcome, Rejected) else "done"
-
-
 verbs = st.sampled_from(["claim", "claim", "start", "renew", "complete", "fail", "release", "tick"])
 lease_steps = st.lists(st.tuples(verbs, steps_ms, st.integers(0, 9)), max_size=40)
 

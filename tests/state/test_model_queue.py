@@ -794,7 +794,7 @@ class QueueBesideModel(RuleBasedStateMachine):
 @pytest.fixture(autouse=True)
 def nobody_has_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leases here are shorter than what waits would have to wait before room is made for it."""
-    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
 
 
 TestQueue = pytest.mark.timeout(3600)(QueueBesideModel.TestCase)

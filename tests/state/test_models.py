@@ -10,8 +10,7 @@ import pytest
 from ringraft.state import commands as ops
 from ringraft.state.decide import config as config_rules
 from ringraft.state.model import Limits
-from tests.state.scheduling.test_campaigns import create, order, played, restored
-from tests.state.test_model_properties import Queue, code, new_item
+from tests.state.support import Queue, code, create, new_item, order, played, restored
 
 FIRST, SECOND, THIRD = (bytes([number]) * 32 for number in (1, 2, 3))
 

@@ -56,7 +56,7 @@ def test_replay_of_the_encoded_log_gives_the_same_outcomes_and_digest(log: list[
 def test_when_changes_are_hashed_makes_no_difference(log: list[Entry], noted_max: int) -> None:
     machine, sent = run(log)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(digest, "NOTED_MAX", noted_max)
+        patch.setattr(digest, "BUFFERED_MAX", noted_max)
         other = newest()
         for index, entry in enumerate(sent, 1):
             other.apply(index, entry)
@@ -131,7 +131,7 @@ def test_an_image_stays_as_it_began_while_entries_are_applied_between_its_slices
     restored = StateMachine.restore([made], strict=True)
     invariants.check(restored)
     assert restored.digest() == taken
-    assert not machine._images
+    assert not machine._snapshots
 
 
 def test_what_retires_while_an_image_is_written_is_in_it() -> None:

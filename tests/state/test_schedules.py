@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state.model import Done
 from ringraft.state.records import ScheduleOrder, ScheduleRecord
-from tests.state.scheduling.test_campaigns import restored
-from tests.state.test_model_properties import PROFILE, Queue, code, new_item
+from tests.state.support import PROFILE, Queue, code, new_item, restored
 
 WALL_MS = 1_800_000_000_000
 """That of the first entry of a ``Queue``."""

@@ -18,7 +18,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.schema import NODE_ID, Checker, Choice, Field, Number, Object, String
 from ringraft.client.tokens import TOKEN_ID_BYTES, digest_of, make_token
 from ringraft.state.commands import CreateToken, Op, RevokeToken
-from ringraft.state.decide.credential import ROLES, is_over
+from ringraft.state.decide.credential import ROLES, is_expired
 from ringraft.state.records import TokenRecord
 from ringraft.state.view import rfc3339
 
@@ -149,7 +149,7 @@ def _view(call: Call, one: TokenRecord) -> Body:
         "name": one.name or None,
         "created_at": rfc3339(one.created_wall_ms),
         "expires_at": rfc3339(one.expires_wall_ms),
-        "is_expired": is_over(one, call.service.wall_ms()),
+        "is_expired": is_expired(one, call.service.wall_ms()),
         "by": one.by,
     }
 

@@ -61,9 +61,9 @@ class LazyHeap:
             if self.live.get(entry[-1]) is entry:
                 yield entry
 
-    def holders(self) -> list[dict[Any, Any] | list[Any]]:
+    def containers(self) -> list[dict[Any, Any] | list[Any]]:
         """The underlying containers, for ``Tables.dismantle``."""
-        return [*self.live.holders(), self._array]
+        return [*self.live.containers(), self._array]
 
     def _tidy(self, stale: tuple[Any, ...]) -> None:
         """Restore the invariants after ``stale`` was superseded: the top is live, and so is half of the array."""

@@ -108,7 +108,7 @@ class OrderedIndex(Generic[R]):
         first = islice(self._refs[at], bisect_right(self._blocks[at], number), None)
         return chain(first, chain.from_iterable(islice(self._refs, at + 1, None)))
 
-    def holders(self) -> list[list[R]]:
+    def containers(self) -> list[list[R]]:
         """Empty the index and return its containers, for ``Tables.dismantle``."""
         refs, self._refs = self._refs, []
         self._blocks, self._firsts, self._size = [], [], 0

@@ -68,6 +68,6 @@ class ShardedDict(Generic[K, V]):
             self._size -= 1
         return was
 
-    def holders(self) -> list[dict[K, V]]:
+    def containers(self) -> list[dict[K, V]]:
         """The shards, for ``Tables.dismantle``. The dictionary must not be used afterwards."""
         return self._parts

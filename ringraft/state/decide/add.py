@@ -11,10 +11,10 @@ from itertools import chain
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
+from ringraft.state.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.matching import requirements_fault
 from ringraft.state.model import GANG_SIZE_MAX, Done, Limits, NewItem, Rejected, WorkState
-from ringraft.state.records import BIRTHS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
+from ringraft.state.records import SEQS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.scheduling.games import is_same_request, with_game
 from ringraft.state.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
@@ -26,16 +26,16 @@ Fault = tuple[str, str, str]
 
 
 def add(tables: Tables, op: ops.Add, at: EntryContext) -> Decision | Rejected:
-    births = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
-    fault = births.plan((op.item,), ("",))
+    planned = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
+    fault = planned.plan((op.item,), ("",))
     if fault is not None:
         return fault
     return Decision(
-        Done(births.answers[0]),
-        births.items,
-        births.events,
-        births=len(births.items),
-        remembered=births.remembered(),
+        Done(planned.answers[0]),
+        planned.items,
+        planned.events,
+        added=len(planned.items),
+        remembered=planned.remembered(),
     )
 
 
@@ -47,16 +47,16 @@ def add_batch(tables: Tables, op: ops.AddBatch, at: EntryContext) -> Decision | 
             f"items has {len(op.items)} items; send 1 to {limit} at once",
             (("/items", f"1 to {limit} items"),),
         )
-    births = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
-    fault = births.plan(op.items, [f"/items/{number}" for number in range(len(op.items))])
+    planned = NewItems(tables, at, parent=None, submitter=op.by, trace=op.trace)
+    fault = planned.plan(op.items, [f"/items/{number}" for number in range(len(op.items))])
     if fault is not None:
         return fault
     return Decision(
-        Done({"items": births.answers}),
-        births.items,
-        births.events,
-        births=len(births.items),
-        remembered=births.remembered(),
+        Done({"items": planned.answers}),
+        planned.items,
+        planned.events,
+        added=len(planned.items),
+        remembered=planned.remembered(),
     )
 
 
@@ -91,7 +91,7 @@ class NewItems:
 
     def plan(
         self,
-        events: Sequence[NewItem],
+        requested: Sequence[NewItem],
         pointers: Sequence[str],
         then: NewItem | None = None,
         found: Sequence[Fault] = (),
@@ -101,25 +101,27 @@ class NewItems:
         ``pointers`` are their JSON pointers in the request. A rejection lists the errors ``found`` in the rest of the
         request, then those of every item in request order. Capacity is checked only if there are no such errors.
         """
-        asked = list(zip(events, pointers, strict=True))
+        asked = list(zip(requested, pointers, strict=True))
         if then is not None:
             asked.append((then, "/then"))
         faults = [field_faults(new, pointer, self._tables.limits) for new, pointer in asked]
         fresh: list[tuple[Item, int]] = []
         for number, (new, pointer) in enumerate(asked):
-            if number == len(events):
+            if number == len(requested):
                 spawned = (answer["work_id"] for answer in self.answers)
                 new = replace(new, depends_on=tuple(dict.fromkeys((*new.depends_on, *spawned))))
-            twin = self._taken(new)
-            if twin is not None and (not is_same_request(twin.spec.new, new) or twin.spec.parent != self._parent):
-                told = f"{new.work_id} is the id of another work item"
-                faults[number].append(("work_id_taken", f"{pointer}/work_id", told))
+            existing = self._taken(new)
+            if existing is not None and (
+                not is_same_request(existing.spec.new, new) or existing.spec.parent != self._parent
+            ):
+                message = f"{new.work_id} is the id of another work item"
+                faults[number].append(("work_id_taken", f"{pointer}/work_id", message))
                 continue
-            twin = twin or self._unique_twin(new)
-            if twin is not None:
-                self.answers.append({"status": "exists", "work_id": twin.spec.work_id})
+            existing = existing or self._with_unique_key(new)
+            if existing is not None:
+                self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
-            item = self._conceive(with_game(self._tables, new))
+            item = self._create(with_game(self._tables, new))
             fresh.append((item, number))
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
         self._check_dependencies(fresh, [pointer for _, pointer in asked], faults)
@@ -144,7 +146,7 @@ class NewItems:
         found = self.items.get(name)
         return found if found is not None else self._tables.items.get(name)
 
-    def _unique_twin(self, new: NewItem) -> Item | None:
+    def _with_unique_key(self, new: NewItem) -> Item | None:
         if new.unique_key is None:
             return None
         name = self._unique.get(new.unique_key) or self._tables.indexes.unique.get(new.unique_key)
@@ -152,12 +154,12 @@ class NewItems:
             return None
         return self._find(name)
 
-    def _conceive(self, new: NewItem) -> Item:
+    def _create(self, new: NewItem) -> Item:
         at = self._at
-        position = at.births + len(self.items)
-        assert position < BIRTHS_PER_ENTRY
+        position = at.added + len(self.items)
+        assert position < SEQS_PER_ENTRY
         work_id = new.work_id if new.work_id is not None else self._mint(position)
-        seq = at.index * BIRTHS_PER_ENTRY + position
+        seq = at.index * SEQS_PER_ENTRY + position
         spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, submitter=self._submitter, trace=self._trace)
         item = Item(spec, WorkState.PENDING)
         self.items[spec.id] = item
@@ -185,11 +187,11 @@ class NewItems:
             are_requirements_read = all(at != f"{pointer}/requirements" for _, at, _ in own)
             for position, name in enumerate(item.spec.new.depends_on):
                 if self._find(name.lower()) is None:
-                    told = f"{name} is unknown or retired: add it first, or leave it out"
-                    own.append(("unknown_dependency", f"{pointer}/depends_on/{position}", told))
+                    message = f"{name} is unknown or retired: add it first, or leave it out"
+                    own.append(("unknown_dependency", f"{pointer}/depends_on/{position}", message))
             if item.spec.id in in_cycles:
-                told = f"{item.spec.work_id} depends on itself through {', '.join(item.spec.new.depends_on)}"
-                own.append(("dependency_cycle", f"{pointer}/depends_on", told))
+                message = f"{item.spec.work_id} depends on itself through {', '.join(item.spec.new.depends_on)}"
+                own.append(("dependency_cycle", f"{pointer}/depends_on", message))
             if item.spec.new.strict and are_requirements_read:
                 why = unsatisfiable_because(self._tables, item.spec.shape)
                 if why is not None:
@@ -202,8 +204,10 @@ class NewItems:
             return full("items_max", limits.items_max, f"{len(tables.items)} items are held")
         most = share_of(tables, self._submitter, "items") if tables.shares and self._finishing is None else None
         if most is not None and indexes.live_of.get(self._submitter, 0) + len(self.items) > most:
-            told = f"{most} live items are what {self._submitter or OPERATOR} may have at once"
-            return Rejected("queue_full", f"{told}, and {indexes.live_of.get(self._submitter, 0)} are: wait for some")
+            message = f"{most} live items are what {self._submitter or OPERATOR} may have at once"
+            return Rejected(
+                "queue_full", f"{message}, and {indexes.live_of.get(self._submitter, 0)} are: wait for some"
+            )
         planned = [item.spec for item in self.items.values() if item is not None]
         shapes = {spec.shape for spec in planned}
         new_shapes = len(shapes - indexes.shapes.keys())
@@ -247,12 +251,12 @@ class NewItems:
         started: dict[str, Item] = {}
         for item in fresh:
             state = unblocked_state(item.spec, self._state_of) if item.spec.dependencies else WorkState.PENDING
-            self.events.append(("WORK_ADDED", news_of(item.spec)))
+            self.events.append(("WORK_ADDED", item_event_data(item.spec)))
             if state is WorkState.CANCELLED:
                 broken = next(n for n in item.spec.dependencies if self._state_of(item.spec, n) in BROKEN)
-                told = f"its dependency {broken} is {self._state_of(item.spec, broken)}"
-                item, events = cancelled(item, at, limits, told)
-                self.events.append(events)
+                message = f"its dependency {broken} is {self._state_of(item.spec, broken)}"
+                item, event = cancelled(item, at, limits, message)
+                self.events.append(event)
             else:
                 item = place(item, state, at)
             started[item.spec.id] = item
@@ -289,19 +293,19 @@ def cyclic(dependencies: dict[str, tuple[str, ...]]) -> set[str]:
 
 def _without_ends(edges: dict[str, list[str]]) -> set[str]:
     """The names from which a cycle can be reached."""
-    comers: dict[str, list[str]] = {}
+    predecessors: dict[str, list[str]] = {}
     open_count = {name: len(targets) for name, targets in edges.items()}
     for name, targets in edges.items():
         for target in targets:
-            comers.setdefault(target, []).append(name)
+            predecessors.setdefault(target, []).append(name)
     ends = [name for name, count in open_count.items() if not count]
     while ends:
         name = ends.pop()
         del open_count[name]
-        for comer in comers.get(name, ()):
-            open_count[comer] -= 1
-            if not open_count[comer]:
-                ends.append(comer)
+        for predecessor in predecessors.get(name, ()):
+            open_count[predecessor] -= 1
+            if not open_count[predecessor]:
+                ends.append(predecessor)
     return set(open_count)
 
 
@@ -309,11 +313,11 @@ def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
     """The fields of an item that exceed a limit or are out of range."""
     faults = []
     if len(new.config) > limits.payload_bytes_max:
-        told = f"{len(new.config)} bytes; at most {limits.payload_bytes_max} (payload_bytes_max)"
-        faults.append(("too_large", f"{pointer}/config", told))
+        message = f"{len(new.config)} bytes; at most {limits.payload_bytes_max} (payload_bytes_max)"
+        faults.append(("too_large", f"{pointer}/config", message))
     if len(new.requirements) > limits.payload_bytes_max:
-        told = f"{len(new.requirements)} bytes; at most {limits.payload_bytes_max} (payload_bytes_max)"
-        faults.append(("too_large", f"{pointer}/requirements", told))
+        message = f"{len(new.requirements)} bytes; at most {limits.payload_bytes_max} (payload_bytes_max)"
+        faults.append(("too_large", f"{pointer}/requirements", message))
     if not 0 <= new.priority <= 100:
         faults.append(("invalid_field", f"{pointer}/priority", f"{new.priority} is not from 0 to 100"))
     if new.max_attempts < 1:
@@ -321,17 +325,17 @@ def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
     if new.timeout_ms is not None and new.timeout_ms < 1:
         faults.append(("invalid_field", f"{pointer}/timeout_s", "must be more than 0, or null"))
     if new.on_dependency_failure not in FAILURE_POLICIES:
-        told = f"{new.on_dependency_failure} is none of {', '.join(FAILURE_POLICIES)}"
-        faults.append(("invalid_field", f"{pointer}/on_dependency_failure", told))
+        message = f"{new.on_dependency_failure} is none of {', '.join(FAILURE_POLICIES)}"
+        faults.append(("invalid_field", f"{pointer}/on_dependency_failure", message))
     if len(new.depends_on) > limits.depends_on_max:
-        told = f"{len(new.depends_on)} ids; at most {limits.depends_on_max} (depends_on_max)"
-        faults.append(("invalid_field", f"{pointer}/depends_on", told))
+        message = f"{len(new.depends_on)} ids; at most {limits.depends_on_max} (depends_on_max)"
+        faults.append(("invalid_field", f"{pointer}/depends_on", message))
     if len(new.excluded_nodes) > limits.excluded_nodes_max:
-        told = f"{len(new.excluded_nodes)} nodes; at most {limits.excluded_nodes_max} (excluded_nodes_max)"
-        faults.append(("invalid_field", f"{pointer}/excluded_nodes", told))
+        message = f"{len(new.excluded_nodes)} nodes; at most {limits.excluded_nodes_max} (excluded_nodes_max)"
+        faults.append(("invalid_field", f"{pointer}/excluded_nodes", message))
     if not 0 <= new.gang_size <= GANG_SIZE_MAX or (new.gang_size and new.gang_timeout_ms < 1):
-        told = f"size {new.gang_size} must be from 1 to {GANG_SIZE_MAX}, and timeout_s more than 0"
-        faults.append(("invalid_field", f"{pointer}/gang", told))
+        message = f"size {new.gang_size} must be from 1 to {GANG_SIZE_MAX}, and timeout_s more than 0"
+        faults.append(("invalid_field", f"{pointer}/gang", message))
     if new.requirements:
         fault = requirements_fault(new.requirements)
         if fault is not None:
@@ -341,9 +345,11 @@ def field_faults(new: NewItem, pointer: str, limits: Limits) -> list[Fault]:
 
 def refusal(faults: Sequence[Fault]) -> Rejected:
     """Combine errors into one rejection, with the code of the first."""
-    code, _, told = faults[0]
-    return Rejected(code, told, tuple((pointer, message) for _, pointer, message in faults))
+    code, _, message = faults[0]
+    return Rejected(code, message, tuple((pointer, message) for _, pointer, message in faults))
 
 
-def full(limit: str, value: int, told: str) -> Rejected:
-    return Rejected("queue_full", f"{limit} of {value} is reached ({told}): wait until some are finished and retired")
+def full(limit: str, value: int, message: str) -> Rejected:
+    return Rejected(
+        "queue_full", f"{limit} of {value} is reached ({message}): wait until some are finished and retired"
+    )

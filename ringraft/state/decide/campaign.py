@@ -19,10 +19,10 @@ from ringraft.state.matching import requirements_fault
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import (
     ACTIVE,
-    BIRTHS_PER_ENTRY,
     CANCELLED,
     DONE,
     PAUSED,
+    SEQS_PER_ENTRY,
     CampaignOrder,
     CampaignRecord,
     ClassKey,
@@ -30,7 +30,7 @@ from ringraft.state.records import (
     PaceRecord,
     TallyRecord,
 )
-from ringraft.state.scheduling.campaigns import MENDED_SINCE, class_of
+from ringraft.state.scheduling.campaigns import CAMPAIGN_FIXES_SINCE, class_of
 from ringraft.state.scheduling.games import GAMES_SINCE
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import game_files, games_played, trained_model, unpacked, unpacked_map
@@ -62,8 +62,8 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
     fault = _fault(tables, op.order)
     if fault is not None:
         return fault
-    born = at.index * BIRTHS_PER_ENTRY + at.births
-    campaign_id = op.campaign_id if op.campaign_id is not None else f"k{at.index:x}-{at.births:x}"
+    born = at.index * SEQS_PER_ENTRY + at.added
+    campaign_id = op.campaign_id if op.campaign_id is not None else f"k{at.index:x}-{at.added:x}"
     name = campaign_id.lower()
     known = tables.campaigns.get(name)
     if known is not None:
@@ -80,7 +80,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
         return full("classes_max", tables.limits.classes_max, "classes of live items and campaigns")
     order = op.order
     record = CampaignRecord(campaign_id, born, order, ACTIVE, order.target, "", at.wall_ms, at.wall_ms)
-    tally = TallyRecord(campaign_id, spent=_spent(tables, key))
+    tally = TallyRecord(campaign_id, spent=_initial_time(tables, key))
     records: dict[RecordId, Any] = {("campaign", name): record, ("tally", name): tally}
     if dropped is not None:
         records[("campaign", dropped)] = records[("tally", dropped)] = None
@@ -88,7 +88,7 @@ def create(tables: Tables, op: ops.CreateCampaign, at: EntryContext) -> Decision
         Done({"status": "created", "campaign_id": campaign_id}),
         events=[("CAMPAIGN_CREATED", {"campaign_id": campaign_id, "work_type": order.work_type})],
         records=records,
-        births=1,
+        added=1,
         remembered=remembered(tables, at),
     )
 
@@ -103,7 +103,7 @@ def _oldest_ended(tables: Tables) -> str | None:
     return min(ended)[2] if ended else None
 
 
-def _spent(tables: Tables, key: ClassKey) -> int:
+def _initial_time(tables: Tables, key: ClassKey) -> int:
     """The initial virtual time of a new campaign: the lowest among the open campaigns of its class."""
     spent = [
         tables.tallies[name].spent
@@ -157,24 +157,26 @@ def _is_map(packed: bytes) -> bool:
 
 
 def pause(tables: Tables, op: ops.PauseCampaign, at: EntryContext) -> Decision | Rejected:
-    return _steer(tables, op.campaign_id, at, PAUSED, "paused", "by request")
+    return _set_state(tables, op.campaign_id, at, PAUSED, "paused", "by request")
 
 
 def resume(tables: Tables, op: ops.ResumeCampaign, at: EntryContext) -> Decision | Rejected:
-    return _steer(tables, op.campaign_id, at, ACTIVE, "resumed", "")
+    return _set_state(tables, op.campaign_id, at, ACTIVE, "resumed", "")
 
 
-def _steer(tables: Tables, campaign_id: str, at: EntryContext, state: str, told: str, why: str) -> Decision | Rejected:
-    found = _held(tables, campaign_id)
+def _set_state(
+    tables: Tables, campaign_id: str, at: EntryContext, state: str, status: str, why: str
+) -> Decision | Rejected:
+    found = _open_campaign(tables, campaign_id)
     if isinstance(found, Rejected):
         return found
-    answer = Done({"status": told, "campaign_id": found.campaign_id})
+    answer = Done({"status": status, "campaign_id": found.campaign_id})
     if found.state == state:
         return Decision(answer, remembered=remembered(tables, at))
     name = campaign_id.lower()
     return Decision(
         answer,
-        events=[(f"CAMPAIGN_{told.upper()}", {"campaign_id": found.campaign_id})],
+        events=[(f"CAMPAIGN_{status.upper()}", {"campaign_id": found.campaign_id})],
         records={
             ("campaign", name): replace(found, state=state, why=why, changed_wall_ms=at.wall_ms),
             # Resuming acknowledges the failures.
@@ -185,26 +187,26 @@ def _steer(tables: Tables, campaign_id: str, at: EntryContext, state: str, told:
 
 
 def set_target(tables: Tables, op: ops.SetTarget, at: EntryContext) -> Decision | Rejected:
-    found = _held(tables, op.campaign_id)
+    found = _open_campaign(tables, op.campaign_id)
     if isinstance(found, Rejected):
         return found
     if op.target is not None and not 1 <= op.target <= UNITS_MAX:
-        told = f"{op.target} is not from 1 to {UNITS_MAX}, nor null"
-        return Rejected("invalid_field", told, (("/target", told),))
+        message = f"{op.target} is not from 1 to {UNITS_MAX}, nor null"
+        return Rejected("invalid_field", message, (("/target", message),))
     name = op.campaign_id.lower()
     changed = replace(found, target=op.target, changed_wall_ms=at.wall_ms)
     changed, events = _settled(changed, tables.tallies[name], at)
-    told_of: PendingEvent = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": found.campaign_id, "target": op.target})
+    emitted: PendingEvent = ("CAMPAIGN_TARGET_CHANGED", {"campaign_id": found.campaign_id, "target": op.target})
     return Decision(
         Done({"status": "set", "campaign_id": found.campaign_id}),
-        events=[told_of, *events],
+        events=[emitted, *events],
         records={("campaign", name): changed},
         remembered=remembered(tables, at),
     )
 
 
 def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rejected:
-    found = _held(tables, op.campaign_id)
+    found = _open_campaign(tables, op.campaign_id)
     if isinstance(found, Rejected):
         return found
     if op.born is not None and op.born != found.born:
@@ -230,7 +232,7 @@ def end(tables: Tables, op: ops.EndCampaign, at: EntryContext) -> Decision | Rej
     )
 
 
-def _held(tables: Tables, campaign_id: str) -> CampaignRecord | Rejected:
+def _open_campaign(tables: Tables, campaign_id: str) -> CampaignRecord | Rejected:
     found = tables.campaigns.get(campaign_id.lower())
     if found is None:
         return Rejected("not_found", f"there is no campaign {campaign_id}")
@@ -295,7 +297,7 @@ class _Counts:
                 tally = _with_games(tally, item)
             self._pace(item, units)
         elif item.state is WorkState.FAILED:
-            error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= MENDED_SINCE else ""
+            error = (item.error or "")[:ERROR_CHARS_MAX] if self._tables.version >= CAMPAIGN_FIXES_SINCE else ""
             tally = replace(tally, failed=tally.failed + 1, failures=tally.failures + 1, error=error)
         self._tallies[name] = tally
 
@@ -341,16 +343,16 @@ class _Counts:
         records |= {("pace", name): pace for name, pace in self._paces.items()}
         for name, tally in self._tallies.items():
             campaign = tables.campaigns[name]
-            changed, told = _settled(campaign, tally, self._at)
+            changed, emitted = _settled(campaign, tally, self._at)
             failures_max = tables.limits.campaign_failures_max
-            if campaign.state == ACTIVE and not told and tally.failures >= failures_max:
+            if campaign.state == ACTIVE and not emitted and tally.failures >= failures_max:
                 error = f" ({tally.error})" if tally.error else ""
                 why = f"{tally.failures} of its items failed in a row{error}: look at them, then resume it"
                 changed = replace(campaign, state=PAUSED, why=why, changed_wall_ms=self._at.wall_ms)
-                told = [("CAMPAIGN_PAUSED", {"campaign_id": campaign.campaign_id, "why": why})]
+                emitted = [("CAMPAIGN_PAUSED", {"campaign_id": campaign.campaign_id, "why": why})]
             if changed is not campaign:
                 records["campaign", name] = changed
-            events += told
+            events += emitted
         return Decision(Done({}), events=events, records=records)
 
 
@@ -378,9 +380,9 @@ def _games_of(tables: Tables, item: Item) -> tuple[int, list[bytes]]:
     if tables.version >= GAMES_SINCE and item.end is not None:
         files = game_files(result, unpacked(item.end.artifacts))
         return min(UNITS_MAX, games_played(result, unpacked(item.spec.new.config) if files else None)), files
-    said = result.get("sha256")
+    given = result.get("sha256")
     try:
-        file = bytes.fromhex(said) if isinstance(said, str) and len(said) == 64 else None
+        file = bytes.fromhex(given) if isinstance(given, str) and len(given) == 64 else None
     except ValueError:
         file = None
     return _count_in(result, "games"), [] if file is None else [file]

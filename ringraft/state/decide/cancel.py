@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN, full
-from ringraft.state.decide.item import cancelled, news_of, place, unblocked_state
+from ringraft.state.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
@@ -23,8 +23,8 @@ def chosen_items(tables: Tables, op: ops.Cancel | ops.Retry | ops.SetPriority) -
 
 
 def already_final(item: Item) -> Rejected:
-    told = f"{item.spec.work_id} is {item.state.value} already"
-    return Rejected("already_final", told, members={"state": item.state.value})
+    message = f"{item.spec.work_id} is {item.state.value} already"
+    return Rejected("already_final", message, members={"state": item.state.value})
 
 
 def remembered_if(tables: Tables, at: EntryContext, count: int) -> KeyRecord | None:
@@ -57,8 +57,8 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
     if op.work_id is not None and chosen[0].state is WorkState.COMPLETED:
         return already_final(chosen[0])
     if op.work_id is not None and not chosen[0].is_final:
-        told = f"{op.work_id} is {chosen[0].state.value}; only a FAILED or CANCELLED item can be retried"
-        return Rejected("wrong_state", told, members={"state": chosen[0].state.value})
+        message = f"{op.work_id} is {chosen[0].state.value}; only a FAILED or CANCELLED item can be retried"
+        return Rejected("wrong_state", message, members={"state": chosen[0].state.value})
     back = {item.spec.id: item for item in chosen if item.state in BROKEN}
     fault = _check_unique_keys(tables, back) or _check_room(tables, back)
     if fault is not None:
@@ -75,23 +75,23 @@ def retry(tables: Tables, op: ops.Retry, at: EntryContext) -> Decision | Rejecte
     events: list[PendingEvent] = []
     for name, item in back.items():
         state = unblocked_state(item.spec, state_of)
-        fresh = item._replace(attempt=0, error=None, end=None, grant=_over(item.grant))
+        fresh = item._replace(attempt=0, error=None, end=None, grant=_invalidated(item.grant))
         if state is WorkState.CANCELLED:
             broken = next(one for one in item.spec.dependencies if state_of(item.spec, one) in BROKEN)
-            told = f"its dependency {broken} is {state_of(item.spec, broken)}"
-            items[name], event = cancelled(fresh, at, tables.limits, told)
+            message = f"its dependency {broken} is {state_of(item.spec, broken)}"
+            items[name], event = cancelled(fresh, at, tables.limits, message)
             events.append(event)
         else:
             # place() sets the new state. It needs the previous one to detect the change.
             items[name] = place(fresh._replace(state=WorkState.CANCELLED), state, at)
-            events.append(("WORK_RETRIED", news_of(item.spec)))
+            events.append(("WORK_RETRIED", item_event_data(item.spec)))
     count = len(items)
     return Decision(
         Done({"status": "retried", "count": count}), items, events, remembered=remembered_if(tables, at, count)
     )
 
 
-def _over(grant: Grant | None) -> Grant | None:
+def _invalidated(grant: Grant | None) -> Grant | None:
     """Invalidate an expired grant: a late result is not accepted after a manual retry."""
     return grant._replace(verdict="retried") if grant is not None and grant.verdict == "expired" else grant
 

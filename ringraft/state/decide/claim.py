@@ -7,13 +7,13 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide import gang, preempt
-from ringraft.state.decide.item import freed, held, lease_news, news_of, wrong_state
-from ringraft.state.decide.node import still_there
+from ringraft.state.decide.item import check_token, item_event_data, lease_event_data, requeued, wrong_state
+from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.matching import capabilities_fault
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
-from ringraft.state.scheduling.campaigns import Mint, could_mint
+from ringraft.state.scheduling.campaigns import Minter, could_mint
 from ringraft.state.scheduling.fair_share import FairQueue
 from ringraft.state.scheduling.games import offer_fault, with_late_game
 from ringraft.state.scheduling.gang import (
@@ -26,12 +26,12 @@ from ringraft.state.scheduling.gang import (
 )
 from ringraft.state.scheduling.policy import (
     DRAINING,
-    Spare,
+    FreeCapacity,
     gathering,
     has_room,
     is_allowed,
+    is_binding,
     is_drained,
-    is_firm,
     is_quarantined,
     leases_left,
     offered_classes,
@@ -39,7 +39,7 @@ from ringraft.state.scheduling.policy import (
 )
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
-PARTS_END_SINCE = 5
+MEMBER_DONE_SINCE = 5
 """Since this version, a late renewal by a gang member that has completed is rejected. Before, it revived the lease."""
 
 
@@ -54,18 +54,18 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         return Decision(Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)}))
     spare = spare_of(tables, op)
     count = min(op.max_items, limits.claim_items_max, room, TOKENS_PER_ENTRY - at.grants)
-    if count > 0 and (tables.indexes.untold or tables.gatherings or tables.places):
+    if count > 0 and (tables.indexes.unclaimed_grants or tables.gatherings or tables.places):
         decision = (
             gang.collect(tables, op, at)
             # A reservation goes before gangs. Otherwise a gang that was preempted here would form and be preempted
             # again.
-            or preempt.take_place(tables, op, spare, lease_ms, at)
+            or preempt.claim_reserved(tables, op, spare, lease_ms, at)
             or _join(tables, op, spare, lease_ms, at, is_bound=True)
         )
         if decision is not None:
             return decision
-    mint = Mint(tables, op, at, spare)
-    turns = FairQueue(tables, op.work_types, spare, mint.join, lambda shape: may_muster(tables, shape))
+    mint = Minter(tables, op, at, spare)
+    turns = FairQueue(tables, op.work_types, spare, mint.join, lambda shape: gang_may_take_turn(tables, shape))
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     # The fair queue counts an item against ``spare`` before the item has a token. A shared GPU's id needs the token, so
@@ -88,12 +88,12 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         shared_gpus = granted.take(item.spec.shape, token)
         items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress, shared_gpus)
         if made is not None:
-            events.append(("WORK_ADDED", news_of(item.spec)))
-        events.append(("WORK_CLAIMED", lease_news(item.spec, grant)))
+            events.append(("WORK_ADDED", item_event_data(item.spec)))
+        events.append(("WORK_CLAIMED", lease_event_data(item.spec, grant)))
     if not items:
-        decision = _muster_idle(tables, op, spare, lease_ms, at) if count > 0 else None
+        decision = _offer_when_idle(tables, op, spare, lease_ms, at) if count > 0 else None
         answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)})
-        return decision or Decision(answer, nodes=still_there(tables, spare.node_id, at))
+        return decision or Decision(answer, nodes=postpone_expiry(tables, spare.node_id, at))
     claimed = [item.spec.work_id for item in items.values() if item is not None]
     leases = tuple((name, first_token + number) for number, name in enumerate(items))
     return Decision(
@@ -101,8 +101,8 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         items,
         events,
         turns.classes(),
-        nodes=still_there(tables, spare.node_id, at),
-        births=len(mint.items),
+        nodes=postpone_expiry(tables, spare.node_id, at),
+        added=len(mint.items),
         grants=len(items),
         clock=turns.clock(),
         records={**turns.submitters(), **mint.records(), **gang.withdraw(tables, spare.node_id)},
@@ -110,23 +110,23 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     )
 
 
-def may_muster(tables: Tables, shape: ShapeKey) -> bool:
-    """Whether gangs of this shape may take a turn: their gathering would be binding, and no binding one is under way."""
-    if not is_firm(tables, shape):
+def gang_may_take_turn(tables: Tables, shape: ShapeKey) -> bool:
+    """Whether gangs of this shape take a turn: they would be binding, and no other gathering is."""
+    if not is_binding(tables, shape):
         return False
     found = gathering(tables)
-    return found is None or not is_firm(tables, found[1].spec.shape)
+    return found is None or not is_binding(tables, found[1].spec.shape)
 
 
 def _join(
-    tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext, *, is_bound: bool
+    tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext, *, is_bound: bool
 ) -> Decision | None:
     """Offer the claiming node to the gang that is gathering; None if the node cannot be a member.
 
     With ``is_bound``, make the offer only if the gathering is binding.
     """
     found = gathering(tables)
-    if found is None or (is_bound and not is_firm(tables, found[1].spec.shape)):
+    if found is None or (is_bound and not is_binding(tables, found[1].spec.shape)):
         return None
     record, item = found
     if not may_offer(tables, item, spare, op.work_types) or not has_place(tables, record, spare):
@@ -134,7 +134,9 @@ def _join(
     return gang.offer(tables, item, op, spare, lease_ms, at)
 
 
-def _muster_idle(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
+def _offer_when_idle(
+    tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
+) -> Decision | None:
     """Offer a node that gets no other work to a gang, even if too few workers are registered for that gang."""
     if gathering(tables) is not None:
         return _join(tables, op, spare, lease_ms, at, is_bound=False)
@@ -170,8 +172,8 @@ def _fault(tables: Tables, op: ops.Claim, lease_ms: int) -> Rejected | None:
     if op.max_items < 1:
         faults.append(("/max_items", f"{op.max_items} is not from 1 to {limits.claim_items_max}"))
     if not limits.lease_min_ms <= lease_ms <= limits.lease_max_ms:
-        told = f"{lease_ms / 1000} s is not from {limits.lease_min_ms / 1000} to {limits.lease_max_ms / 1000} s"
-        faults.append(("/lease_s", told))
+        message = f"{lease_ms / 1000} s is not from {limits.lease_min_ms / 1000} to {limits.lease_max_ms / 1000} s"
+        faults.append(("/lease_s", message))
     if op.capabilities:
         fault = capabilities_fault(op.capabilities)
         if fault is not None:
@@ -189,9 +191,9 @@ def capabilities_of(tables: Tables, op: ops.Claim) -> bytes:
     return b"" if node is None else node.capabilities
 
 
-def spare_of(tables: Tables, op: ops.Claim) -> Spare:
+def spare_of(tables: Tables, op: ops.Claim) -> FreeCapacity:
     """The free capacity of the claiming node."""
-    return Spare(tables, op.node_id.lower(), capabilities_of(tables, op), op.games)
+    return FreeCapacity(tables, op.node_id.lower(), capabilities_of(tables, op), op.games)
 
 
 def could_claim(tables: Tables, op: ops.Claim) -> bool:
@@ -199,12 +201,12 @@ def could_claim(tables: Tables, op: ops.Claim) -> bool:
     if op.max_items < 1 or room_for(tables, op.node_id) < 1 or is_drained(tables, op.node_id):
         return False
     spare = spare_of(tables, op)
-    if any(_asks_for(tables, op, work_id) for work_id in tables.indexes.untold.get(spare.node_id, ())):
+    if any(_asks_for(tables, op, work_id) for work_id in tables.indexes.unclaimed_grants.get(spare.node_id, ())):
         return True
     found, may_join = gathering(tables), False
     if found is not None and may_offer(tables, found[1], spare, op.work_types) and has_place(tables, found[0], spare):
         may_join = not has_offered(found[0], spare.node_id) or is_complete(tables, found[0], spare)
-        if is_firm(tables, found[1].spec.shape):
+        if is_binding(tables, found[1].spec.shape):
             return may_join
     return (
         may_join
@@ -214,7 +216,7 @@ def could_claim(tables: Tables, op: ops.Claim) -> bool:
             for key, of_class in offered_classes(tables, op.work_types)
             if has_room(tables, spare.node_id, key[0])
             for shape in of_class.shapes
-            if not size_of(shape) or (is_allowed if found is None else may_muster)(tables, shape)
+            if not size_of(shape) or (is_allowed if found is None else gang_may_take_turn)(tables, shape)
         )
     )
 
@@ -249,11 +251,11 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
         elif leases_left(tables, class_key[2]) <= 0:
             reasons["QuotaExceeded"] = reasons.get("QuotaExceeded", 0) + of_class.ready
     waiting = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
-    for (work_type, standing), count in tables.indexes.counts.items():
+    for (work_type, substate), count in tables.indexes.counts.items():
         if op.work_types is not None and work_type not in op.work_types:
             continue
-        why = waiting.get(standing)
-        if work_type in tables.paused and (why is not None or standing == READY):
+        why = waiting.get(substate)
+        if work_type in tables.paused and (why is not None or substate == READY):
             why = "QueuePaused"
         if why is not None:
             reasons[why] = reasons.get(why, 0) + count
@@ -261,7 +263,7 @@ def why_empty(tables: Tables, op: ops.Claim, room: int) -> dict[str, int]:
 
 
 def start(tables: Tables, op: ops.Start, at: EntryContext) -> Decision | Rejected:
-    item = held(tables, op.work_id, op.token, op.holder, "start")
+    item = check_token(tables, op.work_id, op.token, op.holder, "start")
     if isinstance(item, Rejected):
         return item
     if item.state is WorkState.RUNNING:
@@ -273,15 +275,15 @@ def start(tables: Tables, op: ops.Start, at: EntryContext) -> Decision | Rejecte
     grant = Grant(old.node_id, old.token, old.lease_ms, old.expires_log_ms, old.expires_wall_ms, at.log_ms, at.wall_ms)
     running = _leased(item, WorkState.RUNNING, grant, item.progress, item.shared_gpus)
     return Decision(
-        Done({"status": "running"}), {item.spec.id: running}, (("WORK_STARTED", lease_news(item.spec, grant)),)
+        Done({"status": "running"}), {item.spec.id: running}, (("WORK_STARTED", lease_event_data(item.spec, grant)),)
     )
 
 
 def renew(tables: Tables, op: ops.Renew, at: EntryContext) -> Decision | Rejected:
     limit = max(tables.limits.node_leases_max, tables.limits.batch_items_max)
     if len(op.leases) > limit:
-        told = f"{len(op.leases)} leases; at most {limit} at once"
-        return Rejected("invalid_field", told, (("/leases", told),))
+        message = f"{len(op.leases)} leases; at most {limit} at once"
+        return Rejected("invalid_field", message, (("/leases", message),))
     items: dict[str, Item | None] = {}
     answers = [_renew_one(tables, op.node_id, ref, at, items) for ref in op.leases]
     return preempt.make_room(tables, op, items, answers, at) or Decision(Done({"leases": answers}), items)
@@ -295,7 +297,7 @@ def _renew_one(
         holder = item.grant if item.grant.token == ref.token else member_with(item, ref.token)
         if holder is not None and holder.node_id.lower() == node_id.lower():
             return {"work_id": ref.work_id, "ok": True, "expires_at_wall_ms": None, "cancel": True}
-    found = held(tables, ref.work_id, ref.token, node_id, "renew")
+    found = check_token(tables, ref.work_id, ref.token, node_id, "renew")
     if isinstance(found, Rejected):
         return {"work_id": ref.work_id, "ok": False, "code": found.code}
     assert item is not None and item.grant is not None
@@ -305,7 +307,7 @@ def _renew_one(
         return {"work_id": ref.work_id, "ok": False, "code": "too_large"}
     if item.members:
         own = member_with(item, ref.token)
-        if own is not None and own.is_done and tables.version >= PARTS_END_SINCE:
+        if own is not None and own.is_done and tables.version >= MEMBER_DONE_SINCE:
             return {"work_id": ref.work_id, "ok": False, "code": "wrong_state"}
         extended, member = gang.renewed(item, ref.token, at)
         if ref.progress is not None and ref.token == item.grant.token:
@@ -321,7 +323,7 @@ def _renew_one(
 
 
 def release(tables: Tables, op: ops.Release, at: EntryContext) -> Decision | Rejected:
-    item = held(tables, op.work_id, op.token, op.holder, "release")
+    item = check_token(tables, op.work_id, op.token, op.holder, "release")
     if isinstance(item, Rejected):
         return item
     assert item.grant is not None
@@ -329,7 +331,9 @@ def release(tables: Tables, op: ops.Release, at: EntryContext) -> Decision | Rej
         return Decision(Done({"status": "released"}))
     if not item.is_leased:
         return wrong_state(item, "only an active lease can be released")
-    back = freed(item, at, tables.limits, "released")
+    back = requeued(item, at, tables.limits, "released")
     return Decision(
-        Done({"status": "released"}), {item.spec.id: back}, (("WORK_RELEASED", lease_news(item.spec, item.grant)),)
+        Done({"status": "released"}),
+        {item.spec.id: back},
+        (("WORK_RELEASED", lease_event_data(item.spec, item.grant)),),
     )

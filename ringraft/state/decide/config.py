@@ -75,14 +75,14 @@ def promoted(tables: Tables, item: Item, result: bytes | None, at: EntryContext)
     class_key = item.spec.new.class_key
     if item.spec.new.work_type != JUDGED_BY or not class_key or not result or tables.version < CONFIGS_SINCE:
         return None
-    said = _promotion_of(result)
-    if said is None:
+    given = _promotion_of(result)
+    if given is None:
         return None
-    model, over = said
+    model, over = given
     known = tables.configs.get(class_key)
     if over != (b"" if known is None else known.model):
-        told = f"another model of {class_key} was promoted meanwhile: the next attempt judges against that one"
-        return Rejected("conflict", told)
+        message = f"another model of {class_key} was promoted meanwhile: the next attempt judges against that one"
+        return Rejected("conflict", message)
     return _promote(tables, class_key, model, item.spec.work_id, at)
 
 
@@ -128,10 +128,10 @@ def _promotion_of(result: bytes) -> tuple[bytes, bytes] | None:
     """(new model, beaten model) from a result; None if the result has any other form."""
     try:
         found = msgpack.unpackb(result, strict_map_key=False)
-        said = found.get("promote") if isinstance(found, dict) else None
-        if not isinstance(said, dict):
+        given = found.get("promote") if isinstance(found, dict) else None
+        if not isinstance(given, dict):
             return None
-        model, over = bytes.fromhex(said["model"]), bytes.fromhex(said.get("over") or "")
+        model, over = bytes.fromhex(given["model"]), bytes.fromhex(given.get("over") or "")
     except (ValueError, TypeError, KeyError, RecursionError, msgpack.exceptions.UnpackException):
         return None
     return (model, over) if len(model) == MODEL_BYTES and len(over) in (0, MODEL_BYTES) else None

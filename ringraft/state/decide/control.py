@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.cancel import already_final, chosen_items, remembered_if
-from ringraft.state.decide.item import news_of
+from ringraft.state.decide.item import item_event_data
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import Item, KeyRecord, PausedRecord, WeightRecord
 from ringraft.state.scheduling.policy import WEIGHT_DEFAULT
@@ -27,8 +27,8 @@ PAUSED_TYPES_MAX = 1024
 
 def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decision | Rejected:
     if not 0 <= op.priority <= PRIORITY_MAX:
-        told = f"{op.priority} is not from 0 to {PRIORITY_MAX}"
-        return Rejected("invalid_field", f"priority {told}", (("/priority", told),))
+        message = f"{op.priority} is not from 0 to {PRIORITY_MAX}"
+        return Rejected("invalid_field", f"priority {message}", (("/priority", message),))
     chosen = chosen_items(tables, op)
     if isinstance(chosen, Rejected):
         return chosen
@@ -36,15 +36,15 @@ def set_priority(tables: Tables, op: ops.SetPriority, at: EntryContext) -> Decis
         if chosen[0].is_final:
             return already_final(chosen[0])
         if chosen[0].is_leased:
-            told = f"{op.work_id} is {chosen[0].state.value}; only the priority of a PENDING or BLOCKED item can be changed"
-            return Rejected("wrong_state", told, members={"state": chosen[0].state.value})
+            message = f"{op.work_id} is {chosen[0].state.value}; only a PENDING or BLOCKED item can change priority"
+            return Rejected("wrong_state", message, members={"state": chosen[0].state.value})
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     for item in chosen:
         if item.state in (WorkState.PENDING, WorkState.BLOCKED) and item.priority != op.priority:
-            given = None if op.priority == item.spec.new.priority else op.priority
-            items[item.spec.id] = item._replace(set_priority=given)
-            events.append(("WORK_PRIORITY_CHANGED", news_of(item.spec) | {"priority": op.priority}))
+            override = None if op.priority == item.spec.new.priority else op.priority
+            items[item.spec.id] = item._replace(set_priority=override)
+            events.append(("WORK_PRIORITY_CHANGED", item_event_data(item.spec) | {"priority": op.priority}))
     count = len(items)
     return Decision(Done({"status": "set", "count": count}), items, events, remembered=remembered_if(tables, at, count))
 
@@ -54,8 +54,8 @@ def pause_type(tables: Tables, op: ops.PauseType, at: EntryContext) -> Decision 
     if op.work_type in tables.paused:
         return Decision(answer, remembered=remembered(tables, at))
     if len(tables.paused) >= PAUSED_TYPES_MAX:
-        told = f"{PAUSED_TYPES_MAX} work types are paused, which is the limit: resume one first"
-        return Rejected("conflict", told)
+        message = f"{PAUSED_TYPES_MAX} work types are paused, which is the limit: resume one first"
+        return Rejected("conflict", message)
     record = PausedRecord(op.work_type, at.wall_ms)
     events = (("WORK_TYPE_PAUSED", {"work_type": op.work_type}),)
     return Decision(
@@ -73,23 +73,23 @@ def resume_type(tables: Tables, op: ops.ResumeType, at: EntryContext) -> Decisio
 
 def set_weights(tables: Tables, op: ops.SetWeights, at: EntryContext) -> Decision | Rejected:
     faults = []
-    said: dict[tuple[str, str], WeightRecord | None] = {}
+    given: dict[tuple[str, str], WeightRecord | None] = {}
     for of, field, pairs in (("type", "types", op.types), ("config", "configs", op.configs)):
         for name, weight in pairs:
             if weight is not None and not 1 <= weight <= WEIGHT_MAX:
                 faults.append((f"/{field}/{name}", f"{weight} is not from 1 to {WEIGHT_MAX}"))
             is_usual = weight is None or weight == WEIGHT_DEFAULT
-            said[of, name] = None if is_usual or weight is None else WeightRecord(of, name, weight)
+            given[of, name] = None if is_usual or weight is None else WeightRecord(of, name, weight)
     if faults:
         return Rejected("invalid_field", f"the weight {faults[0][1]}", tuple(faults))
-    changed = {key: record for key, record in said.items() if tables.weights.get(key) != record}
+    changed = {key: record for key, record in given.items() if tables.weights.get(key) != record}
     if (
         len((tables.weights.keys() | changed.keys()) - {key for key, one in changed.items() if one is None})
         > WEIGHTS_MAX
     ):
         return Rejected("conflict", f"there would be more than {WEIGHTS_MAX} weights: set some to null first")
-    told = [(key, WEIGHT_DEFAULT if one is None else one.weight) for key, one in changed.items()]
-    data = {"weights": [{"of": of, "name": name, "weight": weight} for (of, name), weight in told]}
+    weights = [(key, WEIGHT_DEFAULT if one is None else one.weight) for key, one in changed.items()]
+    data = {"weights": [{"of": of, "name": name, "weight": weight} for (of, name), weight in weights]}
     events = (("WORK_WEIGHTS_CHANGED", data),) if changed else ()
     answer = Done({"status": "set", "count": len(changed)})
     records = {("weight", key): one for key, one in changed.items()}

@@ -14,7 +14,7 @@ ROLES = ("admin", "developer", "submitter", "worker", "reader", "peer")
 TOKENS_MAX = 4096
 """The most API tokens at once."""
 
-OVER_PER_CREATE = 64
+EXPIRED_PER_CREATE = 64
 """The most expired tokens that one creation removes."""
 
 DIGEST_BYTES = 32
@@ -25,15 +25,13 @@ def create(tables: Tables, op: ops.CreateToken, at: EntryContext) -> Decision | 
     if fault is not None:
         return Rejected("invalid_field", f"{fault[0][1:]} {fault[1]}", (fault,))
     if op.role == "developer" and tables.version < GAMES_SINCE:
-        return Rejected(
-            "upgrading", f"the role developer needs command version {GAMES_SINCE}: upgrade every voter first"
-        )
+        return Rejected("upgrading", f"the role developer came with version {GAMES_SINCE}: upgrade every voter first")
     known = tables.tokens.get(op.token_id)
     if known is not None:
         if (known.sha256, known.role, known.node_id) != (op.sha256, op.role, op.node_id):
             return Rejected("conflict", f"a different token already has the id {op.token_id}: choose another token_id")
         return Decision(_created(known), remembered=remembered(tables, at))
-    over = [one.token_id for one in tables.tokens.values() if is_over(one, at.wall_ms)][:OVER_PER_CREATE]
+    over = [one.token_id for one in tables.tokens.values() if is_expired(one, at.wall_ms)][:EXPIRED_PER_CREATE]
     if len(tables.tokens) - len(over) >= TOKENS_MAX:
         return Rejected("conflict", f"there are {TOKENS_MAX} tokens, which is the limit: revoke one first")
     expires_wall_ms = None if op.ttl_ms is None else at.wall_ms + op.ttl_ms
@@ -54,7 +52,7 @@ def revoke(tables: Tables, op: ops.RevokeToken, at: EntryContext) -> Decision | 
     return Decision(answer, events=events, records={("token", op.token_id): None}, remembered=remembered(tables, at))
 
 
-def is_over(token: TokenRecord, wall_ms: int) -> bool:
+def is_expired(token: TokenRecord, wall_ms: int) -> bool:
     """Whether the token has expired."""
     return token.expires_wall_ms is not None and token.expires_wall_ms <= wall_ms
 

@@ -16,7 +16,7 @@ DRAINED_MAX = 4096
 
 
 def drain(tables: Tables, op: ops.DrainNode, at: EntryContext) -> Decision | Rejected:
-    known = spelled(tables, op.node_id)
+    known = original_id(tables, op.node_id)
     if known is None:
         return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
     answer, name = Done({"status": "drained", "node_id": known}), known.lower()
@@ -33,7 +33,7 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
     name = op.node_id.lower()
     drained = tables.drained.get(name)
     if drained is None:
-        known = spelled(tables, op.node_id)
+        known = original_id(tables, op.node_id)
         if known is None:
             return Rejected("not_found", f"no node {op.node_id} is known; GET /peers lists the known nodes")
         return Decision(Done({"status": "undrained", "node_id": known}), remembered=remembered(tables, at))
@@ -42,7 +42,7 @@ def undrain(tables: Tables, op: ops.UndrainNode, at: EntryContext) -> Decision |
     return Decision(answer, events=events, records={("drained", name): None}, remembered=remembered(tables, at))
 
 
-def spelled(tables: Tables, node_id: str) -> str | None:
+def original_id(tables: Tables, node_id: str) -> str | None:
     """The id of a node or voter in its original letter case; None if it is unknown."""
     name = node_id.lower()
     record = tables.nodes.get(name) or tables.voters.get(name)

@@ -24,17 +24,17 @@ def hold(tables: Tables, op: ops.HoldCampaigns, at: EntryContext) -> Decision | 
 
 
 def set_factors(tables: Tables, op: ops.SetFactors, at: EntryContext) -> Decision | Rejected:
-    said = {("type", name): FactorRecord("type", name, weight) for name, weight in op.types}
-    said |= {("config", name): FactorRecord("config", name, weight, points) for name, weight, points in op.configs}
-    if len(said) > WEIGHTS_MAX:
-        return Rejected("conflict", f"{len(said)} computed weights; at most {WEIGHTS_MAX}")
-    wrong = next((record for record in said.values() if not 1 <= record.weight <= WEIGHT_MAX), None)
+    given = {("type", name): FactorRecord("type", name, weight) for name, weight in op.types}
+    given |= {("config", name): FactorRecord("config", name, weight, points) for name, weight, points in op.configs}
+    if len(given) > WEIGHTS_MAX:
+        return Rejected("conflict", f"{len(given)} computed weights; at most {WEIGHTS_MAX}")
+    wrong = next((record for record in given.values() if not 1 <= record.weight <= WEIGHT_MAX), None)
     if wrong is not None:
         return Rejected("invalid_field", f"the weight {wrong.weight} of {wrong.name} is not from 1 to {WEIGHT_MAX}")
     changed: dict[tuple[str, str], FactorRecord | None] = {
-        key: record for key, record in said.items() if tables.factors.get(key) != record
+        key: record for key, record in given.items() if tables.factors.get(key) != record
     }
-    changed |= dict.fromkeys(key for key in tables.factors if key[0] != "curriculum" and key not in said)
+    changed |= dict.fromkeys(key for key in tables.factors if key[0] != "curriculum" and key not in given)
     return Decision(Done({"status": "set", "count": len(changed)}), records=_named(changed))
 
 
@@ -46,11 +46,11 @@ def set_curriculum(tables: Tables, op: ops.SetCurriculum, at: EntryContext) -> D
     ]
     if faults:
         return Rejected("invalid_field", faults[0][1], tuple(faults))
-    said = {
+    given = {
         ("curriculum", name): None if weight is None else FactorRecord("curriculum", name, weight)
         for name, weight in op.configs
     }
-    changed = {key: record for key, record in said.items() if tables.factors.get(key) != record}
+    changed = {key: record for key, record in given.items() if tables.factors.get(key) != record}
     kept = sum(1 for of, _ in tables.factors.keys() | changed.keys() if of == "curriculum")
     if kept > WEIGHTS_MAX:
         return Rejected("conflict", f"there would be {kept} configs in the curriculum: at most {WEIGHTS_MAX}")

@@ -58,8 +58,8 @@ def model_of(tables: Tables, item: Item, result: bytes | None, artifacts: bytes 
 
 def with_model(tables: Tables, item: Item, model: bytes, at: EntryContext) -> dict[RecordId, LineageRecord | None]:
     """Append a training's model to its config's lineage."""
-    said = unpacked_map(item.spec.new.config).get("files")
-    files = [sha256_of(name) for name in said[:SET_FILES_MAX]] if isinstance(said, list) else []
+    given = unpacked_map(item.spec.new.config).get("files")
+    files = [sha256_of(name) for name in given[:SET_FILES_MAX]] if isinstance(given, list) else []
     key = item.spec.new.class_key
     before = tables.lineages.get(key)
     models = [one for one in before.models if one != model] if before is not None else []

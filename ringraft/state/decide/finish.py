@@ -12,7 +12,14 @@ from ringraft.state.decide.add import Fault, NewItems, refusal
 from ringraft.state.decide.config import JUDGED_BY, promoted, with_games
 from ringraft.state.decide.file import model_of, with_model
 from ringraft.state.decide.gang import renewed
-from ringraft.state.decide.item import held, lease_news, longer, news_of, spent, wrong_state
+from ringraft.state.decide.item import (
+    after_failed_attempt,
+    check_token,
+    history_with,
+    item_event_data,
+    lease_event_data,
+    wrong_state,
+)
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
 from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
@@ -21,11 +28,11 @@ from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_exec
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
 
-COMPLETION_NEWS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
+COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
 
 
 def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
-    item = held(tables, op.work_id, op.token, op.holder, "complete")
+    item = check_token(tables, op.work_id, op.token, op.holder, "complete")
     if isinstance(item, Rejected):
         return item
     grant, end = item.grant, item.end
@@ -40,10 +47,10 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     model = model_of(tables, item, op.result, op.artifacts)
     if model is not None and op.then is None:
         op = replace(op, then=_judging_plan(tables, item, model))
-    births: NewItems | None = None
+    planned: NewItems | None = None
     if op.spawn or op.then is not None:
-        births = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
-        fault = plan_follow_ups(tables, op, births, faults)
+        planned = NewItems(tables, at, parent=item.spec.work_id, finishing=item)
+        fault = plan_follow_ups(tables, op, planned, faults)
         if fault is not None:
             return fault
     elif faults:
@@ -51,7 +58,7 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     promotion = promoted(tables, item, op.result, at)
     if isinstance(promotion, Rejected):
         return promotion
-    names = [answer["work_id"] for answer in births.answers] if births else []
+    names = [answer["work_id"] for answer in planned.answers] if planned else []
     then = names.pop() if op.then is not None else None
     retire_log_ms = at.log_ms + tables.limits.retention_ms
     end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, op.artifacts, spawned=tuple(names), then=then)
@@ -73,15 +80,15 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
         ),
         item.progress,
         None,
-        longer(item, at, tables.limits, "completed"),
+        history_with(item, at, tables.limits, "completed"),
         end,
         item.set_priority,
         item.members,
     )
-    data = lease_news(item.spec, grant)
+    data = lease_event_data(item.spec, grant)
     events: list[PendingEvent] = [("WORK_COMPLETED", data)]
-    if item.spec.new.work_type in COMPLETION_NEWS:
-        events.append((COMPLETION_NEWS[item.spec.new.work_type], data))
+    if item.spec.new.work_type in COMPLETION_EVENTS:
+        events.append((COMPLETION_EVENTS[item.spec.new.work_type], data))
     items: dict[str, Item | None] = {item.spec.id: done}
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
     if model is not None:
@@ -89,10 +96,10 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     if promotion is not None:
         records |= promotion.records
         events += promotion.events
-    if births is None:
+    if planned is None:
         return Decision(_completed(end), items, events, records=records)
-    items |= births.items
-    return Decision(_completed(end), items, events + births.events, births=len(births.items), records=records)
+    items |= planned.items
+    return Decision(_completed(end), items, events + planned.events, added=len(planned.items), records=records)
 
 
 def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
@@ -124,8 +131,8 @@ def _judging_plan(tables: Tables, item: Item, model: bytes) -> NewItem | None:
 def _own_part(item: Item, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
     """Complete the part of a gang member other than rank 0. Its lease ends and the item continues."""
     if op.spawn or op.then is not None:
-        told = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
-        return Rejected("conflict", told)
+        message = f"only rank 0 of the gang of {op.work_id} can add items when it completes"
+        return Rejected("conflict", message)
     answer = Done({"status": "completed", "spawned": [], "then": None})
     if not item.is_leased:
         return Decision(answer)
@@ -139,20 +146,20 @@ def _completed(end: End) -> Done:
 
 def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejected:
     """Validate the item like any other and add it as COMPLETED."""
-    births = NewItems(tables, at, parent=None)
-    fault = births.plan((op.item,), ("",))
+    planned = NewItems(tables, at, parent=None)
+    fault = planned.plan((op.item,), ("",))
     if fault is not None:
         return fault
-    [answer] = births.answers
+    [answer] = planned.answers
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     end = End(at.wall_ms, at.log_ms + tables.limits.retention_ms, "record")
-    for item in births.items.values():
+    for item in planned.items.values():
         assert item is not None
         items[item.spec.id] = Item(item.spec, WorkState.COMPLETED, end=end)
-        events += [("WORK_ADDED", news_of(item.spec)), ("WORK_COMPLETED", news_of(item.spec))]
+        events += [("WORK_ADDED", item_event_data(item.spec)), ("WORK_COMPLETED", item_event_data(item.spec))]
         answer |= {"state": str(WorkState.COMPLETED), "warnings": []}
-    return Decision(Done(answer), items, events, births=len(items), remembered=births.remembered())
+    return Decision(Done(answer), items, events, added=len(items), remembered=planned.remembered())
 
 
 def may_finish(item: Item) -> bool:
@@ -174,20 +181,20 @@ def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:
     ]
 
 
-def plan_follow_ups(tables: Tables, op: ops.Complete, births: NewItems, found: list[Fault]) -> Rejected | None:
+def plan_follow_ups(tables: Tables, op: ops.Complete, planned: NewItems, found: list[Fault]) -> Rejected | None:
     """Prepare the items in ``spawn`` and ``then``. ``then`` also depends on all spawned items.
 
     ``found`` are the errors in the rest of the request.
     """
     limit = tables.limits.batch_items_max
     if len(op.spawn) > limit:
-        told = f"spawn has {len(op.spawn)} items; at most {limit} (batch_items_max)"
-        return refusal([*found, ("invalid_field", "/spawn", told)])
-    return births.plan(op.spawn, [f"/spawn/{number}" for number in range(len(op.spawn))], op.then, found)
+        message = f"spawn has {len(op.spawn)} items; at most {limit} (batch_items_max)"
+        return refusal([*found, ("invalid_field", "/spawn", message)])
+    return planned.plan(op.spawn, [f"/spawn/{number}" for number in range(len(op.spawn))], op.then, found)
 
 
 def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
-    item = held(tables, op.work_id, op.token, op.holder, "fail")
+    item = check_token(tables, op.work_id, op.token, op.holder, "fail")
     if isinstance(item, Rejected):
         return item
     grant, limits = item.grant, tables.limits
@@ -199,9 +206,11 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     if not may_finish(item):
         return wrong_state(item, "it has no attempt to fail: claim again")
     # A long error is truncated, not rejected: recording the failure matters more than the end of its text.
-    error = _told_by(item, op)[: limits.error_chars_max]
-    after = spent(item, at, limits, "failed", reason=error, is_last=not op.retryable, is_delayed=True, verb="fail")
-    data = lease_news(item.spec, grant)
+    error = _error_text(item, op)[: limits.error_chars_max]
+    after = after_failed_attempt(
+        item, at, limits, "failed", reason=error, is_last=not op.retryable, is_delayed=True, verb="fail"
+    )
+    data = lease_event_data(item.spec, grant)
     data["attempt"] = after.attempt
     faults, events = after_failure(tables, item, error, at)
     is_over = after.state is WorkState.FAILED
@@ -210,7 +219,7 @@ def fail(tables: Tables, op: ops.Fail, at: EntryContext) -> Decision | Rejected:
     return Decision(answer, {item.spec.id: after}, events, records=faults)
 
 
-def _told_by(item: Item, op: ops.Fail) -> str:
+def _error_text(item: Item, op: ops.Fail) -> str:
     """The error text, prefixed with the rank and node if it comes from a gang member."""
     for rank, member in enumerate(item.members):
         if member.token == op.token:

@@ -7,9 +7,10 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.item import news_of
+from ringraft.state.decide.item import item_event_data
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
 from ringraft.state.records import (
+    GangTimeout,
     GatheringRecord,
     Grant,
     Item,
@@ -17,7 +18,6 @@ from ringraft.state.records import (
     Member,
     Offer,
     RestRecord,
-    Vain,
     class_of_shape,
 )
 from ringraft.state.scheduling.games import with_late_game
@@ -27,20 +27,20 @@ from ringraft.state.scheduling.gang import (
     is_free,
     member_on,
     size_of,
-    standing_offers,
+    valid_offers,
 )
 from ringraft.state.scheduling.policy import (
-    Spare,
+    FreeCapacity,
     after_grant,
-    can_come,
+    can_form,
+    cooldown_until,
     has_leases,
-    lets_others_first,
-    rests_until,
-    vain_of,
+    last_timeout_of,
+    yields_to_others,
 )
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
-RESTS_SINCE = 5
+COOLDOWN_SINCE = 5
 """Since this version, a gathering that times out counts as its class's turn and starts a cooldown for all gangs.
 
 Before, two gangs that never formed could alternate and starve all other work.
@@ -49,21 +49,21 @@ Before, two gangs that never formed could alternate and starve all other work.
 GATHER_MS_MAX = 900_000
 """Upper bound of the doubled gathering timeout. Most items are sized to take ten minutes."""
 
-OTHERS_TIMES = 2
+YIELD_FACTOR = 2
 """After a cooldown, a shape that timed out yields to other gangs for this multiple of the cooldown."""
 
-VAIN_MAX = 64
+TIMEOUTS_MAX = 64
 """The most timed-out shapes that are remembered. A forgotten shape is treated as new."""
 
 
-def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision:
+def offer(tables: Tables, item: Item, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext) -> Decision:
     """Record the claiming node's offer for a gang item. The last offer needed grants the item to all members.
 
     A non-binding gathering for another item is dropped.
     """
-    record, records = begun(tables, item, at)
+    record, records = open_gathering(tables, item, at)
     own: Offer = (op.node_id, lease_ms, at.log_ms + OFFER_MS)
-    others = [one for one in standing_offers(tables, record, at.log_ms) if one[0].lower() != op.node_id.lower()]
+    others = [one for one in valid_offers(tables, record, at.log_ms) if one[0].lower() != op.node_id.lower()]
     size = size_of(item.spec.shape)
     free = [one for one in others if is_free(tables, one[0], item)]
     may_have = has_leases(tables, item.spec.shape) and at.grants + size <= TOKENS_PER_ENTRY
@@ -78,30 +78,30 @@ def offer(tables: Tables, item: Item, op: ops.Claim, spare: Spare, lease_ms: int
     promises = tuple(one for one in record.promises if is_busy or one[2] or one[0] != op.node_id.lower())
     records["gathering", item.spec.id] = replace(record, offers=(*others, own), promises=promises)
     answer = Done({"claimed": [], "tokens": [], "reasons": {"GangWait": 1}})
-    return Decision(answer, events=begun_news(tables, item, (*others, own)), records=records)
+    return Decision(answer, events=gathering_events(tables, item, (*others, own)), records=records)
 
 
-def begun(
+def open_gathering(
     tables: Tables, item: Item, at: EntryContext
 ) -> tuple[GatheringRecord, dict[RecordId, GatheringRecord | None]]:
     """The item's gathering, started now if necessary, and the removal of any other (non-binding) gathering."""
     found = tables.gatherings.get(item.spec.id)
     if found is not None:
         return found, {}
-    until_log_ms = max(at.log_ms, rests_until(tables)) + gather_ms(tables, item)
+    until_log_ms = max(at.log_ms, cooldown_until(tables)) + gather_ms(tables, item)
     return GatheringRecord(item.spec.id, until_log_ms, ()), {("gathering", name): None for name in tables.gatherings}
 
 
-def begun_news(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
+def gathering_events(tables: Tables, item: Item, offers: Iterable[Offer]) -> tuple[PendingEvent, ...]:
     """The event for a gathering that starts now; none if it is already under way."""
     if item.spec.id in tables.gatherings:
         return ()
     size, nodes = size_of(item.spec.shape), [offer[0] for offer in offers]
-    return (("GANG_GATHERING", {**news_of(item.spec), "size": size, "nodes": nodes}),)
+    return (("GANG_GATHERING", {**item_event_data(item.spec), "size": size, "nodes": nodes}),)
 
 
 def _granted_to_all(
-    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: Spare, at: EntryContext
+    tables: Tables, item: Item, offers: tuple[Offer, ...], op: ops.Claim, spare: FreeCapacity, at: EntryContext
 ) -> Decision:
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
     members = tuple(
@@ -119,19 +119,21 @@ def _granted_to_all(
     for member in members:
         name = member.node_id.lower()
         node = tables.nodes.get(name)
-        left = spare if member.is_told else Spare(tables, name, b"" if node is None else node.capabilities)
+        left = spare if member.is_told else FreeCapacity(tables, name, b"" if node is None else node.capabilities)
         shared_gpus += left.take(item.spec.shape, member.token)
     granted = with_members(
         item._replace(state=WorkState.ASSIGNED, shared_gpus=shared_gpus), members, Grant("", 0, 0, 0, 0)
     )
     [token] = [member.token for member in members if member.is_told]
-    data = {**news_of(item.spec), "nodes": [member.node_id for member in members]}
+    data = {**item_event_data(item.spec), "nodes": [member.node_id for member in members]}
     events: list[PendingEvent] = [("GANG_FORMED", data)]
     for member in members:
-        events.append(("WORK_CLAIMED", {**news_of(item.spec), "node_id": member.node_id, "token": member.token}))
+        events.append(
+            ("WORK_CLAIMED", {**item_event_data(item.spec), "node_id": member.node_id, "token": member.token})
+        )
     turn, clock, submitter = after_grant(tables, class_of_shape(item.spec.shape))
     records: dict[RecordId, Any] = {} if submitter is None else {("submitter", submitter.name): submitter}
-    if vain_of(tables, item.spec.shape) is not None:
+    if last_timeout_of(tables, item.spec.shape) is not None:
         [rest] = tables.rests.values()
         records["rest", ""] = replace(rest, vain=_others(rest.vain, item))
     return Decision(
@@ -184,16 +186,16 @@ def collect(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | None:
     none.
     """
     node_id = op.node_id.lower()
-    untold = [tables.items[work_id] for work_id in tables.indexes.untold.get(node_id, ())]
+    unclaimed_grants = [tables.items[work_id] for work_id in tables.indexes.unclaimed_grants.get(node_id, ())]
     # Sort by age, because the index's order differs after a restore.
-    for item in sorted(untold, key=lambda one: one.spec.seq):
+    for item in sorted(unclaimed_grants, key=lambda one: one.spec.seq):
         if op.work_types is not None and item.spec.shape[0] not in op.work_types:
             continue
         member = member_on(item, node_id)
         assert member is not None
-        told, _ = renewed(item, member.token, at)
+        claimed, _ = renewed(item, member.token, at)
         answer = Done({"claimed": [item.spec.work_id], "tokens": [member.token], "reasons": {}})
-        return Decision(answer, {item.spec.id: told}, remembered=remembered_grant(tables, item, member.token, at))
+        return Decision(answer, {item.spec.id: claimed}, remembered=remembered_grant(tables, item, member.token, at))
     return None
 
 
@@ -207,25 +209,25 @@ def withdraw(tables: Tables, node_id: str) -> dict[RecordId, GatheringRecord | N
     return {}
 
 
-def over(tables: Tables, work_id: str, at: EntryContext) -> Decision:
+def time_out(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """End a gathering that timed out and make its item back off.
 
     If the gathering was binding, it counts as the class's turn and starts a cooldown of the same length.
     """
     item, record = tables.items[work_id], tables.gatherings[work_id]
     gathered_ms, shape = gather_ms(tables, item), item.spec.shape
-    nodes = [one[0] for one in standing_offers(tables, record, at.log_ms)]
-    events = (("GANG_TIMED_OUT", {**news_of(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
+    nodes = [one[0] for one in valid_offers(tables, record, at.log_ms)]
+    events = (("GANG_TIMED_OUT", {**item_event_data(item.spec), "size": item.spec.new.gang_size, "nodes": nodes}),)
     records: dict[RecordId, Any] = {("gathering", work_id): None}
-    if tables.version < RESTS_SINCE or not can_come(tables, shape) or lets_others_first(tables, shape):
+    if tables.version < COOLDOWN_SINCE or not can_form(tables, shape) or yields_to_others(tables, shape):
         back = _back(item, min(item.spec.new.gang_timeout_ms, tables.limits.backoff_cap_ms), at)
         return Decision(Done({}), {work_id: back}, events, records=records)
     turn, clock, submitter = after_grant(tables, class_of_shape(shape))
     if submitter is not None:
         records["submitter", submitter.name] = submitter
     before = [one for rest in tables.rests.values() for one in _others(rest.vain, item)]
-    vain = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, gathered_ms))[-VAIN_MAX:]
-    records["rest", ""] = RestRecord(at.log_ms + gathered_ms, at.log_ms + (1 + OTHERS_TIMES) * gathered_ms, vain)
+    vain = (*(one for one in before if one[0] in tables.indexes.shapes), (shape, at.index, gathered_ms))[-TIMEOUTS_MAX:]
+    records["rest", ""] = RestRecord(at.log_ms + gathered_ms, at.log_ms + (1 + YIELD_FACTOR) * gathered_ms, vain)
     return Decision(
         Done({}), {work_id: _back(item, gathered_ms, at)}, events, {turn.key: turn}, clock=clock, records=records
     )
@@ -233,11 +235,11 @@ def over(tables: Tables, work_id: str, at: EntryContext) -> Decision:
 
 def gather_ms(tables: Tables, item: Item) -> int:
     """The gathering timeout of an item. It doubles after each timeout of its shape, to outlast long-running items."""
-    vain, first_ms = vain_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
+    vain, first_ms = last_timeout_of(tables, item.spec.shape), item.spec.new.gang_timeout_ms
     return first_ms if vain is None else max(first_ms, min(2 * vain[2], GATHER_MS_MAX))
 
 
-def _others(vain: tuple[Vain, ...], item: Item) -> tuple[Vain, ...]:
+def _others(vain: tuple[GangTimeout, ...], item: Item) -> tuple[GangTimeout, ...]:
     return tuple(one for one in vain if one[0] != item.spec.shape)
 
 
@@ -245,7 +247,7 @@ def _back(item: Item, pause_ms: int, at: EntryContext) -> Item:
     return item._replace(wake_log_ms=at.log_ms + pause_ms, wake_wall_ms=at.wall_ms + pause_ms)
 
 
-def in_vain(tables: Tables) -> list[str]:
+def obsolete_gatherings(tables: Tables) -> list[str]:
     """The ids of gatherings whose item is gone or no longer ready."""
     return [name for name in tables.gatherings if (item := tables.items.get(name)) is None or not item.is_ready]
 

@@ -9,12 +9,12 @@ from ringraft.state.records import KeyRecord
 from ringraft.state.tables import Decision, EntryContext, Tables
 
 
-def again(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
+def replay(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outcome:
     """The outcome for a repeated command. A claim or lock request returns only the grants that are still held."""
     if known.body != key.body:
         return Rejected("idempotency_mismatch", f"the key {key.key} was used for another request: use a new one")
     if known.lock is not None:
-        return lock.again(tables, *known.lock, at)
+        return lock.replay(tables, *known.lock, at)
     if not known.leases:
         return Done(unpack(known.answer, "the stored outcome"))
     held = [(name, token) for name, token in known.leases if time.is_leased_as(tables, name, token)]
@@ -22,7 +22,7 @@ def again(tables: Tables, known: KeyRecord, key: Key, at: EntryContext) -> Outco
     return Done({"claimed": claimed, "tokens": [token for _, token in held], "reasons": {}})
 
 
-def kept(decision: Decision, key: Key) -> KeyRecord:
+def key_record(decision: Decision, key: Key) -> KeyRecord:
     """The record to store under a command's idempotency key."""
     life = decision.remembered
     assert life is not None

@@ -12,7 +12,7 @@ from ringraft.state.scheduling.policy import backoff_ms
 from ringraft.state.tables import EntryContext, PendingEvent, Tables
 
 
-def news_of(spec: ItemSpec) -> dict[str, Any]:
+def item_event_data(spec: ItemSpec) -> dict[str, Any]:
     """The data of every event about an item."""
     data: dict[str, Any] = {"work_id": spec.work_id, "work_type": spec.new.work_type}
     if spec.new.group is not None:
@@ -20,12 +20,12 @@ def news_of(spec: ItemSpec) -> dict[str, Any]:
     return data
 
 
-def lease_news(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
+def lease_event_data(spec: ItemSpec, grant: Grant) -> dict[str, Any]:
     """The data of an event about an item and its lease."""
     new = spec.new
     if new.group is None:
         return {"work_id": spec.work_id, "work_type": new.work_type, "node_id": grant.node_id, "token": grant.token}
-    return {**news_of(spec), "node_id": grant.node_id, "token": grant.token}
+    return {**item_event_data(spec), "node_id": grant.node_id, "token": grant.token}
 
 
 def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkState | None]) -> WorkState:
@@ -65,11 +65,11 @@ def place(item: Item, state: WorkState, at: EntryContext) -> Item:
 def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None = None) -> tuple[Item, PendingEvent]:
     """Cancel a live item. Returns the item and its event."""
     grant, history, error = item.grant, item.history, item.error
-    data = news_of(item.spec)
+    data = item_event_data(item.spec)
     if grant is not None:
         if item.is_leased:
-            history = longer(item, at, limits, "cancelled", reason)
-            data = lease_news(item.spec, grant)
+            history = history_with(item, at, limits, "cancelled", reason)
+            data = lease_event_data(item.spec, grant)
         if grant.verdict in ("", "expired"):
             # A late result is accepted after an expiry, but not once the item has been cancelled and retried.
             grant = grant._replace(verdict="cancelled")
@@ -94,7 +94,7 @@ def cancelled(item: Item, at: EntryContext, limits: Limits, reason: str | None =
     return done, ("WORK_CANCELLED", data)
 
 
-def ordinal(item: Item) -> int:
+def attempt_number(item: Item) -> int:
     """The attempt number of the newest grant, from 1. A lease that expired after its start is already counted."""
     grant = item.grant
     assert grant is not None
@@ -102,25 +102,25 @@ def ordinal(item: Item) -> int:
     return item.attempt if is_spent else item.attempt + 1
 
 
-def longer(
+def history_with(
     item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None
 ) -> tuple[HistoryEntry, ...]:
     """The item's history plus the end of its newest grant, truncated to the newest ``history_max`` entries."""
     grant = item.grant
     assert grant is not None
-    entry = HistoryEntry(ordinal(item), grant.node_id, grant.token, outcome, reason, at.wall_ms)
+    entry = HistoryEntry(attempt_number(item), grant.node_id, grant.token, outcome, reason, at.wall_ms)
     return (*item.history, entry)[-limits.history_max :] if item.history else (entry,)
 
 
-def freed(item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None) -> Item:
+def requeued(item: Item, at: EntryContext, limits: Limits, outcome: str, reason: str | None = None) -> Item:
     """End the lease without using an attempt. The item is PENDING again immediately."""
     grant = item.grant
     assert grant is not None
-    back = item._replace(grant=grant._replace(verdict=outcome), history=longer(item, at, limits, outcome, reason))
+    back = item._replace(grant=grant._replace(verdict=outcome), history=history_with(item, at, limits, outcome, reason))
     return place(back, WorkState.PENDING, at)
 
 
-def spent(
+def after_failed_attempt(
     item: Item,
     at: EntryContext,
     limits: Limits,
@@ -134,8 +134,8 @@ def spent(
     """Count a failed attempt. The item is FAILED if none is left, else PENDING (after a backoff if ``is_delayed``)."""
     grant = item.grant
     assert grant is not None
-    history = longer(item, at, limits, outcome, reason)
-    attempt = ordinal(item)
+    history = history_with(item, at, limits, outcome, reason)
+    attempt = attempt_number(item)
     if is_last or attempt >= item.spec.new.max_attempts:
         verdict = "failed" if verb else outcome
         end = End(at.wall_ms, at.log_ms + limits.retention_ms, verb, grant.token if verb else None)
@@ -176,7 +176,7 @@ def spent(
     )
 
 
-def held(tables: Tables, work_id: str, token: int, holder: str | None, verb: str) -> Item | Rejected:
+def check_token(tables: Tables, work_id: str, token: int, holder: str | None, verb: str) -> Item | Rejected:
     """The item, if ``token`` is its newest fencing token and belongs to ``holder``; otherwise the rejection.
 
     An item that this verb and token made final is returned too, so that a repeat gets the first answer.
@@ -199,7 +199,7 @@ def held(tables: Tables, work_id: str, token: int, holder: str | None, verb: str
 
 
 def wrong_state(item: Item, wanted: str) -> Rejected:
-    told = f"{item.spec.work_id} is {item.state.value}"
+    message = f"{item.spec.work_id} is {item.state.value}"
     if item.grant is not None and item.grant.verdict:
-        told += f", its lease ended: {item.grant.verdict}"
-    return Rejected("wrong_state", f"{told}; {wanted}", members={"state": item.state.value})
+        message += f", its lease ended: {item.grant.verdict}"
+    return Rejected("wrong_state", f"{message}; {wanted}", members={"state": item.state.value})

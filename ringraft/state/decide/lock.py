@@ -20,7 +20,7 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
         return fault
     held = tables.locks.get(op.name)
     if held is not None:
-        return _again_by_lease_id(tables, held, op, at)
+        return _replay_by_lease_id(tables, held, op, at)
     limit = tables.limits.locks_max
     if len(tables.locks) >= limit:
         return Rejected("queue_full", f"locks_max of {limit} is reached: wait until some are released")
@@ -28,7 +28,7 @@ def request(tables: Tables, op: ops.LockRequest, at: EntryContext) -> Decision |
         return Rejected("queue_full", "the log entry has reached its limit of grants: send the request again")
     token = at.index * TOKENS_PER_ENTRY + at.grants
     lock = LockRecord(op.name, op.holder, token, op.ttl_ms, at.log_ms + op.ttl_ms, op.lease_id, at.wall_ms)
-    events = (_news("LOCK_GRANTED", lock),)
+    events = (_event("LOCK_GRANTED", lock),)
     return Decision(
         _granted(lock, at), events=events, locks={op.name: lock}, grants=1, remembered=_key(tables, at, op.name, token)
     )
@@ -40,25 +40,25 @@ def _key(tables: Tables, at: EntryContext, name: str = "", token: int = 0) -> Ke
     return KeyRecord("", "", b"", b"", until_log_ms=at.log_ms + tables.limits.key_grace_ms, lock=lock)
 
 
-def _again_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
+def _replay_by_lease_id(tables: Tables, held: LockRecord, op: ops.LockRequest, at: EntryContext) -> Decision | Rejected:
     """Return the existing grant if the request has its ``lease_id`` and holder; otherwise reject the request."""
     if op.lease_id is None or (op.lease_id, op.holder) != (held.lease_id, held.holder):
         return _held(held, at)
     if op.ttl_ms != held.ttl_ms:
-        told = f"lease_id {op.lease_id} was granted for {held.ttl_ms / 1000} s, not {op.ttl_ms / 1000} s: renew it"
-        return Rejected("idempotency_mismatch", told)
+        message = f"lease_id {op.lease_id} was granted for {held.ttl_ms / 1000} s, not {op.ttl_ms / 1000} s: renew it"
+        return Rejected("idempotency_mismatch", message)
     return Decision(_granted(held, at), remembered=_key(tables, at, held.name, held.token))
 
 
-def again(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Rejected:
+def replay(tables: Tables, name: str, token: int, at: EntryContext) -> Done | Rejected:
     """The outcome for a repeat of the request that was granted ``token``.
 
     A repeat never gets a new grant: a forwarded request that arrives twice must not leave an orphaned lock.
     """
     held = tables.locks.get(name)
     if held is None or held.token != token:
-        told = f"the grant of {name} for this idempotency key has ended: request the lock with a new key"
-        return Rejected("conflict", told)
+        message = f"the grant of {name} for this idempotency key has ended: request the lock with a new key"
+        return Rejected("conflict", message)
     return _granted(held, at)
 
 
@@ -84,13 +84,13 @@ def release(tables: Tables, op: ops.LockRelease, at: EntryContext) -> Decision |
     if isinstance(lock, Rejected):
         return lock
     done = _released(lock.name, lock.holder, lock.token)
-    events = (_news("LOCK_RELEASED", lock),)
+    events = (_event("LOCK_RELEASED", lock),)
     return Decision(done, events=events, locks={lock.name: None}, remembered=_key(tables, at))
 
 
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     """Expire a lock."""
-    return Decision(Done({}), events=(_news("LOCK_EXPIRED", tables.locks[name]),), locks={name: None})
+    return Decision(Done({}), events=(_event("LOCK_EXPIRED", tables.locks[name]),), locks={name: None})
 
 
 def page(tables: Tables, cursor: str | None, limit: int) -> tuple[list[LockRecord], str | None]:
@@ -124,17 +124,17 @@ def _released(name: str, holder: str | None, token: int) -> Done:
 
 def _held(lock: LockRecord, at: EntryContext) -> Rejected:
     left_s = max(0, lock.expires_log_ms - at.log_ms) / 1000
-    told = f"{lock.holder} holds {lock.name} for {left_s} s more unless it renews: try again then"
-    return Rejected("lease_held", told, members={"name": lock.name, "holder": lock.holder, "expires_in_s": left_s})
+    message = f"{lock.holder} holds {lock.name} for {left_s} s more unless it renews: try again then"
+    return Rejected("lease_held", message, members={"name": lock.name, "holder": lock.holder, "expires_in_s": left_s})
 
 
 def _ttl_fault(tables: Tables, ttl_ms: int) -> Rejected | None:
     limits = tables.limits
     if limits.lock_ttl_min_ms <= ttl_ms <= limits.lock_ttl_max_ms:
         return None
-    told = f"{ttl_ms / 1000} s is not from {limits.lock_ttl_min_ms / 1000} to {limits.lock_ttl_max_ms / 1000} s"
-    return Rejected("invalid_field", told, (("/ttl_s", told),))
+    message = f"{ttl_ms / 1000} s is not from {limits.lock_ttl_min_ms / 1000} to {limits.lock_ttl_max_ms / 1000} s"
+    return Rejected("invalid_field", message, (("/ttl_s", message),))
 
 
-def _news(kind: str, lock: LockRecord) -> PendingEvent:
+def _event(kind: str, lock: LockRecord) -> PendingEvent:
     return kind, {"name": lock.name, "holder": lock.holder, "token": lock.token}

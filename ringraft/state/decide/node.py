@@ -10,7 +10,7 @@ from itertools import islice
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import full
-from ringraft.state.decide.item import freed, lease_news, spent
+from ringraft.state.decide.item import after_failed_attempt, lease_event_data, requeued
 from ringraft.state.decide.limits import changed_settings
 from ringraft.state.decide.voter import try_again
 from ringraft.state.matching import capabilities_fault
@@ -38,16 +38,16 @@ def register_node(tables: Tables, op: ops.RegisterNode, at: EntryContext) -> Dec
     name = op.node_id.lower()
     old = tables.nodes.get(name)
     if old is not None and op.incarnation < old.incarnation:
-        told = f"{op.node_id} is registered with the newer incarnation {old.incarnation}, not {op.incarnation}"
-        return Rejected("conflict", told)
+        message = f"{op.node_id} is registered with the newer incarnation {old.incarnation}, not {op.incarnation}"
+        return Rejected("conflict", message)
     is_new = old is None or op.incarnation > old.incarnation
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
     if old is not None and 0 < old.incarnation < op.incarnation:
         for item in held_by(tables, name):
-            items[item.spec.id], told_of = _superseded(tables, item, op.node_id, at)
-            events += told_of
-    if is_new and not _was_told_online(old):
+            items[item.spec.id], emitted = _superseded(tables, item, op.node_id, at)
+            events += emitted
+    if is_new and not _was_reported_online(old):
         events.append(("HOST_ONLINE", {"node_id": op.node_id, "incarnation": op.incarnation}))
     record = NodeRecord(
         op.node_id,
@@ -80,8 +80,8 @@ def _known(
     gone = _longest_gone(tables)
     if gone is None:
         return full("nodes_max", limit, "no known node is down and can be forgotten")
-    nodes, paces, told = _forgotten(tables, gone)
-    return Decision(answer, items, [told, *events], nodes={**nodes, name: record}, records=paces)
+    nodes, paces, event = _forgotten(tables, gone)
+    return Decision(answer, items, [event, *events], nodes={**nodes, name: record}, records=paces)
 
 
 def _retire_log_ms(tables: Tables, at: EntryContext) -> int | None:
@@ -92,12 +92,12 @@ def _longest_gone(tables: Tables) -> str | None:
     """The lower-case id of the node that has been down longest, among those that may be forgotten."""
     if tables.version >= RETIRES_SINCE:
         for entry in islice(tables.indexes.node_timers.walk(), GONE_LOOKS_MAX):
-            if _may_go(tables, entry[-1]):
+            if _may_forget(tables, entry[-1]):
                 return str(entry[-1])
     return None
 
 
-def _may_go(tables: Tables, name: str) -> bool:
+def _may_forget(tables: Tables, name: str) -> bool:
     """A node with a lease may return with its result, and a drained node must not return undrained."""
     return name not in tables.indexes.leases and name not in tables.drained
 
@@ -111,13 +111,13 @@ def _forgotten(tables: Tables, name: str) -> tuple[dict[str, NodeRecord | None],
 def due(tables: Tables, name: str, at: EntryContext) -> Decision:
     """Forget a node that has been down for the retention period. If it must be kept, check again later."""
     record = tables.nodes[name]
-    if record.retire_log_ms is None or not _may_go(tables, name):
+    if record.retire_log_ms is None or not _may_forget(tables, name):
         return Decision(Done({}), nodes={name: replace(record, retire_log_ms=_retire_log_ms(tables, at))})
-    nodes, paces, told = _forgotten(tables, name)
-    return Decision(Done({}), events=(told,), nodes=nodes, records=paces)
+    nodes, paces, event = _forgotten(tables, name)
+    return Decision(Done({}), events=(event,), nodes=nodes, records=paces)
 
 
-def still_there(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRecord | None]:
+def postpone_expiry(tables: Tables, name: str, at: EntryContext) -> dict[str, NodeRecord | None]:
     """Postpone the expiry of a node that is marked down but still claims work. Writes at most twice per period."""
     record = tables.nodes.get(name)
     if record is None or record.retire_log_ms is None:
@@ -136,11 +136,11 @@ def held_by(tables: Tables, node_id: str) -> list[Item]:
 def _superseded(tables: Tables, item: Item, node_id: str, at: EntryContext) -> tuple[Item, list[PendingEvent]]:
     """End a lease of a node's previous incarnation. The attempt counts only if it had started."""
     assert item.grant is not None
-    data = lease_news(item.spec, item.grant) | {"reason": "superseded"}
+    data = lease_event_data(item.spec, item.grant) | {"reason": "superseded"}
     if item.state is not WorkState.RUNNING:
-        return freed(item, at, tables.limits, "superseded"), [("WORK_RELEASED", data)]
+        return requeued(item, at, tables.limits, "superseded"), [("WORK_RELEASED", data)]
     reason = f"{node_id} was restarted"
-    after = spent(item, at, tables.limits, "superseded", reason=reason)
+    after = after_failed_attempt(item, at, tables.limits, "superseded", reason=reason)
     events: list[PendingEvent] = [("WORK_RELEASED", data)]
     if after.state is WorkState.FAILED:
         events.append(("WORK_FAILED", data))
@@ -161,12 +161,12 @@ def node_status(tables: Tables, op: ops.NodeStatus, at: EntryContext) -> Decisio
         record = replace(old, is_up=op.up, changed_wall_ms=at.wall_ms, retire_log_ms=retire_log_ms)
         if op.up and _will_register(old, op):
             return Decision(Done({}), nodes={name: record})
-    told = "HOST_ONLINE" if op.up else "HOST_OFFLINE"
+    kind = "HOST_ONLINE" if op.up else "HOST_OFFLINE"
     data = {"node_id": record.node_id, "incarnation": op.incarnation}
-    return _known(tables, record, Done({}), {}, [(told, data)])
+    return _known(tables, record, Done({}), {}, [(kind, data)])
 
 
-def _was_told_online(old: NodeRecord | None) -> bool:
+def _was_reported_online(old: NodeRecord | None) -> bool:
     """Whether HOST_ONLINE was already emitted by a status change before the node's first registration."""
     return old is not None and old.is_up and old.incarnation == 0
 
@@ -193,8 +193,8 @@ def _leader_lost(tables: Tables) -> tuple[PendingEvent, ...]:
 
 def set_mode(tables: Tables, op: ops.SetMode, at: EntryContext) -> Decision | Rejected:
     if op.mode not in MODES:
-        told = f"{op.mode!r} is not one of {', '.join(MODES)}"
-        return Rejected("invalid_field", f"mode {told}", (("/mode", told),))
+        message = f"{op.mode!r} is not one of {', '.join(MODES)}"
+        return Rejected("invalid_field", f"mode {message}", (("/mode", message),))
     if op.mode == tables.mode:
         return Decision(Done({"status": "exists", "mode": op.mode}))
     if at.epoch != tables.epoch or op.before != tables.mode:
@@ -209,8 +209,8 @@ def set_mode(tables: Tables, op: ops.SetMode, at: EntryContext) -> Decision | Re
 
 def set_membership(tables: Tables, op: ops.SetMembership, at: EntryContext) -> Decision | Rejected:
     if op.mode not in MEMBERSHIP_MODES:
-        told = f"{op.mode!r} is not one of {', '.join(MEMBERSHIP_MODES)}"
-        return Rejected("invalid_field", f"membership {told}", (("/mode", told),))
+        message = f"{op.mode!r} is not one of {', '.join(MEMBERSHIP_MODES)}"
+        return Rejected("invalid_field", f"membership {message}", (("/mode", message),))
     before = tables.membership
     if op.mode == before:
         return Decision(Done({"status": "exists", "mode": op.mode}))

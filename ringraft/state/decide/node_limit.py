@@ -21,23 +21,23 @@ NODE_LIMITS_MAX = 4096
 
 def set_limits(tables: Tables, op: ops.SetNodeLimits, at: EntryContext) -> Decision | Rejected:
     faults = []
-    said: dict[tuple[str, str], NodeLimitRecord | None] = {}
+    given: dict[tuple[str, str], NodeLimitRecord | None] = {}
     for number, (node_id, work_type, limit) in enumerate(op.limits):
         if limit is not None and not 0 <= limit <= NODE_LIMIT_MAX:
             faults.append((f"/limits/{number}/limit", f"{limit} is not from 0 to {NODE_LIMIT_MAX}"))
         name = node_id.lower()
-        said[name, work_type] = None if limit is None else NodeLimitRecord(name, work_type, limit)
+        given[name, work_type] = None if limit is None else NodeLimitRecord(name, work_type, limit)
     if faults:
         return Rejected("invalid_field", f"the limit {faults[0][1]}", tuple(faults))
-    changed = {key: record for key, record in said.items() if tables.node_limits.get(key) != record}
+    changed = {key: record for key, record in given.items() if tables.node_limits.get(key) != record}
     gone = {key for key, record in changed.items() if record is None}
     if len((tables.node_limits.keys() | changed.keys()) - gone) > NODE_LIMITS_MAX:
         return Rejected("conflict", f"there would be more than {NODE_LIMITS_MAX} limits: set some to null first")
-    told = [
+    listed = [
         {"node_id": key[0], "work_type": key[1], "limit": None if record is None else record.limit}
         for key, record in changed.items()
     ]
-    events = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": told}),) if changed else ()
+    events = (("NODE_LIMITS_CHANGED", {"name": EVERY_NODE, "limits": listed}),) if changed else ()
     records = {("node_limit", key): record for key, record in changed.items()}
     answer = Done({"status": "set", "count": len(changed)})
     return Decision(answer, events=events, records=records, remembered=remembered(tables, at))

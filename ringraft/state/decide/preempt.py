@@ -20,38 +20,38 @@ from typing import Any
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.checkpoint import with_notice
-from ringraft.state.decide.gang import begun, begun_news, offer, remembered_grant, withdraw
-from ringraft.state.decide.item import freed, lease_news
-from ringraft.state.decide.node import still_there
+from ringraft.state.decide.gang import gathering_events, offer, open_gathering, remembered_grant, withdraw
+from ringraft.state.decide.item import lease_event_data, requeued
+from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import priority_at
 from ringraft.state.model import TOKENS_PER_ENTRY, Done, WorkState
 from ringraft.state.records import Grant, Item, NodeRecord, PlaceRecord, class_of_shape
 from ringraft.state.scheduling.games import with_late_game
-from ringraft.state.scheduling.gang import OFFER_MS, is_free, size_of, standing_offers, standing_promises
+from ringraft.state.scheduling.gang import OFFER_MS, is_free, size_of, valid_offers, valid_promises
 from ringraft.state.scheduling.policy import (
-    Spare,
+    FreeCapacity,
     after_grant,
-    can_come,
+    can_form,
+    cooldown_until,
     gathering,
     has_room,
+    is_binding,
     is_drained,
-    is_firm,
     is_quarantined,
-    lets_others_first,
     offered_classes,
-    rests_until,
     worker_refused_because,
+    yields_to_others,
 )
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import unpacked_map
 
-PLACE_MS = 60_000
+RESERVATION_MS = 60_000
 """How long a reservation lasts: longer than a worker needs to stop a process and claim again."""
 
-PLACES_MAX = 64
+RESERVATIONS_MAX = 64
 """The most reservations at once."""
 
-PATIENCE_MS = 10_000
+PREEMPT_AFTER_MS = 10_000
 """An item must wait this long before it preempts, because an idle worker may still claim it."""
 
 PREEMPTED = "preempted"
@@ -73,7 +73,7 @@ def yields_to(tables: Tables, node: NodeRecord, one: Item, other: Item) -> bool:
     """Whether ``other`` outranks ``one`` by the margin and would fit on the node once ``one`` is stopped."""
     if other.priority < one.priority + tables.limits.preempt_margin:
         return False
-    spare = Spare(tables, node.node_id.lower(), node.capabilities)
+    spare = FreeCapacity(tables, node.node_id.lower(), node.capabilities)
     spare.give_back(one)
     has_type = other.spec.shape[0] == one.spec.shape[0] or has_room(tables, spare.node_id, other.spec.shape[0])
     return has_type and spare.has(other.spec.shape)
@@ -84,7 +84,7 @@ def _lowest_for_one(
 ) -> tuple[Item, Item] | None:
     """The node's lowest running item that blocks a higher single-worker item, and that waiting item."""
     places = {one.work_id for one in tables.places.values() if one.until_log_ms > at.log_ms}
-    if len(places) >= PLACES_MAX:
+    if len(places) >= RESERVATIONS_MAX:
         return None
     waiting = _waiting_for(tables, node, running[0].priority + tables.limits.preempt_margin, at)
     waiting = [other for other in waiting if other.spec.id not in places]
@@ -107,7 +107,7 @@ def _waiting_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryC
 
 
 def _is_old(item: Item, at: EntryContext) -> bool:
-    return at.wall_ms - item.spec.created_wall_ms >= PATIENCE_MS
+    return at.wall_ms - item.spec.created_wall_ms >= PREEMPT_AFTER_MS
 
 
 def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryContext) -> Item | None:
@@ -115,10 +115,10 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
 
     A binding gathering goes first, then the highest priority. Gangs that must yield after a timeout come last.
     """
-    if rests_until(tables) > at.log_ms:
+    if cooldown_until(tables) > at.log_ms:
         return None
     found = gathering(tables)
-    if found is not None and is_firm(tables, found[1].spec.shape):
+    if found is not None and is_binding(tables, found[1].spec.shape):
         items = [found[1]]
     else:
         tops = [(key, shape.ready.top()) for key, shape in tables.indexes.gangs.items()]
@@ -131,11 +131,11 @@ def _gang_for(tables: Tables, node: NodeRecord, priority_min: int, at: EntryCont
         and _is_old(item, at)
         and not is_quarantined(tables, item.spec.shape)
         and worker_refused_because(tables, item.spec.shape, node) is None
-        and can_come(tables, item.spec.shape)
+        and can_form(tables, item.spec.shape)
     ]
     return min(
         able,
-        key=lambda item: (lets_others_first(tables, item.spec.shape), -item.priority, item.spec.seq),
+        key=lambda item: (yields_to_others(tables, item.spec.shape), -item.priority, item.spec.seq),
         default=None,
     )
 
@@ -158,12 +158,12 @@ def make_room(
         if promised is not None:
             lowest, records, events = promised
             decision = Decision(Done({"leases": answers}), renewed, events, records=records)
-            return decision if lowest is None else _taken_back(tables, decision, lowest, gang, at)
+            return decision if lowest is None else _preempted(tables, decision, lowest, gang, at)
     if found is None:
         return None
-    record = PlaceRecord(op.node_id.lower(), found[1].spec.id, at.log_ms + PLACE_MS)
+    record = PlaceRecord(op.node_id.lower(), found[1].spec.id, at.log_ms + RESERVATION_MS)
     decision = Decision(Done({"leases": answers}), renewed, records={("place", record.node_id): record})
-    return _taken_back(tables, decision, *found, at)
+    return _preempted(tables, decision, *found, at)
 
 
 def _promise(
@@ -174,11 +174,11 @@ def _promise(
     Returns the item to preempt now (only if all other members are ready), the records and the events.
     """
     name, lowest = node.node_id.lower(), next((one for one in running if yields_to(tables, node, one, gang)), None)
-    record, records = begun(tables, gang, at)
-    free = {one[0].lower() for one in standing_offers(tables, record, at.log_ms) if is_free(tables, one[0], gang)}
-    standing = list(standing_promises(tables, record, at.log_ms))
-    own = next((one for one in standing if one[0] == name), None)
-    others = [one for one in standing if one is not own]
+    record, records = open_gathering(tables, gang, at)
+    free = {one[0].lower() for one in valid_offers(tables, record, at.log_ms) if is_free(tables, one[0], gang)}
+    valid = list(valid_promises(tables, record, at.log_ms))
+    own = next((one for one in valid if one[0] == name), None)
+    others = [one for one in valid if one is not own]
     missing = size_of(gang.spec.shape) - len(free.union(one[0] for one in others))
     if own is not None and (own[2] or (missing > 1 and own[1] - at.log_ms > OFFER_MS // 2)):
         return None, {}, ()
@@ -186,25 +186,27 @@ def _promise(
         return None
     promises = (*others, (name, at.log_ms + OFFER_MS, missing == 1))
     records["gathering", gang.spec.id] = replace(record, promises=promises)
-    return lowest if missing == 1 else None, records, begun_news(tables, gang, record.offers)
+    return lowest if missing == 1 else None, records, gathering_events(tables, gang, record.offers)
 
 
-def _taken_back(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
+def _preempted(tables: Tables, renewal: Decision, lowest: Item, waiting: Item, at: EntryContext) -> Decision:
     """Change a renewal so that it preempts ``lowest`` in favour of ``waiting``."""
     assert lowest.grant is not None and isinstance(renewal.outcome, Done)
-    back = with_notice(freed(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
-    told = [
+    back = with_notice(requeued(lowest, at, tables.limits, PREEMPTED, f"made room for {waiting.spec.work_id}"), at)
+    answers = [
         {"work_id": one["work_id"], "ok": False, "code": PREEMPTED} if one["work_id"].lower() == lowest.spec.id else one
         for one in renewal.outcome.value["leases"]
     ]
-    data = lease_news(lowest.spec, lowest.grant) | {"reason": PREEMPTED, "made_room_for": waiting.spec.work_id}
-    renewal.outcome = Done({"leases": told})
+    data = lease_event_data(lowest.spec, lowest.grant) | {"reason": PREEMPTED, "made_room_for": waiting.spec.work_id}
+    renewal.outcome = Done({"leases": answers})
     renewal.items = {**renewal.items, lowest.spec.id: back}
     renewal.events = (*renewal.events, ("WORK_RELEASED", data))
     return renewal
 
 
-def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: EntryContext) -> Decision | None:
+def claim_reserved(
+    tables: Tables, op: ops.Claim, spare: FreeCapacity, lease_ms: int, at: EntryContext
+) -> Decision | None:
     """Grant the item that is reserved for the claiming node; None if there is none or it cannot be granted now."""
     place = tables.places.get(spare.node_id)
     if place is None or place.until_log_ms <= at.log_ms:
@@ -228,9 +230,9 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: E
     return Decision(
         Done({"claimed": [item.spec.work_id], "tokens": [token], "reasons": {}}),
         {item.spec.id: item._replace(state=WorkState.ASSIGNED, grant=grant, shared_gpus=spare.take(shape, token))},
-        (("WORK_CLAIMED", lease_news(item.spec, grant)),),
+        (("WORK_CLAIMED", lease_event_data(item.spec, grant)),),
         {turn.key: turn},
-        nodes=still_there(tables, spare.node_id, at),
+        nodes=postpone_expiry(tables, spare.node_id, at),
         grants=1,
         clock=clock,
         records=records,
@@ -238,7 +240,7 @@ def take_place(tables: Tables, op: ops.Claim, spare: Spare, lease_ms: int, at: E
     )
 
 
-def in_vain(tables: Tables) -> list[str]:
+def obsolete_reservations(tables: Tables) -> list[str]:
     """The nodes whose reservation has expired, or whose reserved item is no longer ready."""
     return [
         node_id

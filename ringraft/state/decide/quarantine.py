@@ -49,9 +49,9 @@ def after_failure(
         nodes = (*nodes, node_id)
     failures = known.failures + 1
     is_over = failures >= limits.quarantine_failures and len(nodes) >= limits.quarantine_nodes
-    told = error[:ERROR_CHARS_MAX]
-    after = FaultRecord(*key, failures, nodes, told, at.wall_ms if is_over else None)
-    data = {"work_type": key[0], "config": key[1], "failures": failures, "nodes": list(nodes), "error": told}
+    excerpt = error[:ERROR_CHARS_MAX]
+    after = FaultRecord(*key, failures, nodes, excerpt, at.wall_ms if is_over else None)
+    data = {"work_type": key[0], "config": key[1], "failures": failures, "nodes": list(nodes), "error": excerpt}
     return {("fault", key): after}, [("CONFIG_QUARANTINED", data)] if is_over else []
 
 

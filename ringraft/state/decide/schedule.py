@@ -15,7 +15,7 @@ from ringraft.state.decide.add import NewItems, full
 from ringraft.state.decide.control import remembered
 from ringraft.state.decide.item import cancelled
 from ringraft.state.model import Done, NewItem, Rejected, WorkState
-from ringraft.state.records import BIRTHS_PER_ENTRY, Item, ScheduleOrder, ScheduleRecord
+from ringraft.state.records import SEQS_PER_ENTRY, Item, ScheduleOrder, ScheduleRecord
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 
 OVERLAPS = ("skip", "queue", "cancel", "allow")
@@ -29,8 +29,8 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
     fault = _fault(op.order)
     if fault is not None:
         return fault
-    born = at.index * BIRTHS_PER_ENTRY + at.births
-    schedule_id = op.schedule_id if op.schedule_id is not None else f"s{at.index:x}-{at.births:x}"
+    born = at.index * SEQS_PER_ENTRY + at.added
+    schedule_id = op.schedule_id if op.schedule_id is not None else f"s{at.index:x}-{at.added:x}"
     known = tables.schedules.get(schedule_id.lower())
     if known is not None:
         if known.order == op.order:
@@ -39,8 +39,8 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
     if len(tables.schedules) >= tables.limits.schedules_max:
         return full("schedules_max", tables.limits.schedules_max, "schedules")
     # Reject an invalid item now instead of at the first firing.
-    births = NewItems(tables, at, parent=None)
-    refused = births.plan((op.order.item,), ("/item",))
+    planned = NewItems(tables, at, parent=None)
+    refused = planned.plan((op.order.item,), ("/item",))
     if refused is not None and refused.code != "queue_full":
         return refused
     record = ScheduleRecord(schedule_id, born, op.order, op.due_wall_ms, at.wall_ms)
@@ -48,7 +48,7 @@ def create(tables: Tables, op: ops.CreateSchedule, at: EntryContext) -> Decision
         Done({"status": "created", "schedule_id": schedule_id}),
         events=[("SCHEDULE_CREATED", {"schedule_id": schedule_id})],
         records={("schedule", schedule_id.lower()): record},
-        births=1,
+        added=1,
         remembered=remembered(tables, at),
     )
 
@@ -58,8 +58,8 @@ def _fault(order: ScheduleOrder) -> Rejected | None:
     if bool(order.cron) == (order.every_ms is not None):
         faults.append(("", "give either cron or every_s"))
     if order.every_ms is not None and not EVERY_MIN_MS <= order.every_ms <= SPAN_MAX_MS:
-        told = f"{order.every_ms / 1000} s is not from {EVERY_MIN_MS / 1000} to {SPAN_MAX_MS / 1000} s"
-        faults.append(("/every_s", told))
+        message = f"{order.every_ms / 1000} s is not from {EVERY_MIN_MS / 1000} to {SPAN_MAX_MS / 1000} s"
+        faults.append(("/every_s", message))
     if order.overlap not in OVERLAPS:
         faults.append(("/overlap", f"{order.overlap} is not one of {', '.join(OVERLAPS)}"))
     if not 0 <= order.catch_up_ms <= SPAN_MAX_MS:
@@ -70,7 +70,7 @@ def _fault(order: ScheduleOrder) -> Rejected | None:
 
 
 def pause(tables: Tables, op: ops.PauseSchedule, at: EntryContext) -> Decision | Rejected:
-    return _steer(tables, op.schedule_id, at, "paused", is_paused=True)
+    return _change(tables, op.schedule_id, at, "paused", is_paused=True)
 
 
 def resume(tables: Tables, op: ops.ResumeSchedule, at: EntryContext) -> Decision | Rejected:
@@ -78,16 +78,16 @@ def resume(tables: Tables, op: ops.ResumeSchedule, at: EntryContext) -> Decision
     if found is not None and not found.is_paused:
         answer = Done({"status": "resumed", "schedule_id": found.schedule_id})
         return Decision(answer, remembered=remembered(tables, at))
-    return _steer(tables, op.schedule_id, at, "resumed", is_paused=False, due_wall_ms=op.due_wall_ms)
+    return _change(tables, op.schedule_id, at, "resumed", is_paused=False, due_wall_ms=op.due_wall_ms)
 
 
-def _steer(tables: Tables, schedule_id: str, at: EntryContext, told: str, **changes: Any) -> Decision | Rejected:
+def _change(tables: Tables, schedule_id: str, at: EntryContext, status: str, **changes: Any) -> Decision | Rejected:
     found = tables.schedules.get(schedule_id.lower())
     if found is None:
         return Rejected("not_found", f"there is no schedule {schedule_id}")
     return Decision(
-        Done({"status": told, "schedule_id": found.schedule_id}),
-        events=[(f"SCHEDULE_{told.upper()}", {"schedule_id": found.schedule_id})],
+        Done({"status": status, "schedule_id": found.schedule_id}),
+        events=[(f"SCHEDULE_{status.upper()}", {"schedule_id": found.schedule_id})],
         records={("schedule", schedule_id.lower()): replace(found, **changes)},
         remembered=remembered(tables, at),
     )
@@ -112,13 +112,13 @@ def fire(tables: Tables, op: ops.FireSchedule, at: EntryContext) -> Decision | R
             "conflict", f"{op.schedule_id} is not due at this time: it was already fired, paused or changed"
         )
     if at.wall_ms < op.due_wall_ms:
-        told = f"the leader's clock is {op.due_wall_ms - at.wall_ms} ms before the time"
-        return Rejected("conflict", f"{op.schedule_id} is not due: {told}")
+        message = f"the leader's clock is {op.due_wall_ms - at.wall_ms} ms before the time"
+        return Rejected("conflict", f"{op.schedule_id} is not due: {message}")
     if op.next_wall_ms is not None and op.next_wall_ms <= op.due_wall_ms:
         return Rejected("invalid_field", "the next time must be after this one")
     moved = replace(found, due_wall_ms=op.next_wall_ms)
     if at.wall_ms - op.due_wall_ms > found.order.catch_up_ms + GRACE_MS:
-        return _told(replace(moved, missed=found.missed + 1), "missed", None)
+        return _reported(replace(moved, missed=found.missed + 1), "missed", None)
     return _add(tables, moved, at)
 
 
@@ -144,23 +144,23 @@ def _add(tables: Tables, record: ScheduleRecord, at: EntryContext) -> Decision:
     if before is not None:
         # The ``queue`` policy keeps at most one item waiting; a second one would only be late too.
         if order.overlap == "skip" or (order.overlap == "queue" and before.state is WorkState.BLOCKED):
-            return _told(replace(record, skipped=record.skipped + 1), "skipped", None)
+            return _reported(replace(record, skipped=record.skipped + 1), "skipped", None)
         if order.overlap == "queue":
             depends_on = (*new.depends_on, before.spec.work_id)
             new = replace(new, depends_on=depends_on, on_dependency_failure="run")
         elif order.overlap == "cancel":
             items[before.spec.id], event = cancelled(before, at, tables.limits, f"{record.schedule_id} comes again")
             events.append(event)
-    births = NewItems(tables, at, parent=None)
-    refused = births.plan((new,), ("/item",))
+    planned = NewItems(tables, at, parent=None)
+    refused = planned.plan((new,), ("/item",))
     if refused is not None:
-        told = refused.detail[:WHY_CHARS_MAX]
-        return _told(replace(record, refused=record.refused + 1, why=told), "refused", None)
-    work_id = births.answers[0]["work_id"]
+        message = refused.detail[:WHY_CHARS_MAX]
+        return _reported(replace(record, refused=record.refused + 1, why=message), "refused", None)
+    work_id = planned.answers[0]["work_id"]
     fired = replace(record, fired=record.fired + 1, last_wall_ms=at.wall_ms, last_work_id=work_id)
-    decision = _told(fired, "fired", work_id)
-    decision.items, decision.births = {**items, **births.items}, len(births.items)
-    decision.events = [*events, *births.events, *decision.events]
+    decision = _reported(fired, "fired", work_id)
+    decision.items, decision.added = {**items, **planned.items}, len(planned.items)
+    decision.events = [*events, *planned.events, *decision.events]
     return decision
 
 
@@ -169,7 +169,7 @@ def _live(tables: Tables, work_id: str | None) -> Item | None:
     return item if item is not None and item.end is None else None
 
 
-def _told(record: ScheduleRecord, status: str, work_id: str | None) -> Decision:
+def _reported(record: ScheduleRecord, status: str, work_id: str | None) -> Decision:
     data = {"schedule_id": record.schedule_id, "work_id": work_id}
     return Decision(
         Done({"status": status, **data}),

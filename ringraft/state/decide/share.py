@@ -18,20 +18,22 @@ BOUNDS = {"weight": (1, WEIGHT_MAX), "items": (0, 1 << 32), "leases": (0, TOKENS
 
 def set_shares(tables: Tables, op: ops.SetShares, at: EntryContext) -> Decision | Rejected:
     faults = []
-    said: dict[str, ShareRecord] = {}
+    given: dict[str, ShareRecord] = {}
     for number, (submitter, part, value) in enumerate(op.changes):
         least, most = BOUNDS.get(part, (0, -1))
         if value is not None and not least <= value <= most:
-            told = f"{value} is not from {least} to {most}" if part in BOUNDS else f"is not one of {', '.join(BOUNDS)}"
-            faults.append((f"/changes/{number}/{part}", told))
+            message = (
+                f"{value} is not from {least} to {most}" if part in BOUNDS else f"is not one of {', '.join(BOUNDS)}"
+            )
+            faults.append((f"/changes/{number}/{part}", message))
             continue
         name = "" if submitter == OPERATOR else submitter
-        one = said.get(name) or tables.shares.get(name) or ShareRecord(name)
+        one = given.get(name) or tables.shares.get(name) or ShareRecord(name)
         parts = {"weight": one.weight, "items": one.items, "leases": one.leases, part: value}
-        said[name] = ShareRecord(name, parts["weight"], parts["items"], parts["leases"])
+        given[name] = ShareRecord(name, parts["weight"], parts["items"], parts["leases"])
     if faults:
         return Rejected("invalid_field", f"the share {faults[0][1]}", tuple(faults))
-    changed = {name: one if one != ShareRecord(name) else None for name, one in said.items()}
+    changed = {name: one if one != ShareRecord(name) else None for name, one in given.items()}
     changed = {name: one for name, one in changed.items() if tables.shares.get(name) != one}
     gone = {name for name, one in changed.items() if one is None}
     if len((tables.shares.keys() | changed.keys()) - gone) > SHARES_MAX:

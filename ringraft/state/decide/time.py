@@ -8,7 +8,15 @@ from dataclasses import replace
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import BROKEN
 from ringraft.state.decide.checkpoint import with_notice
-from ringraft.state.decide.item import cancelled, freed, lease_news, news_of, place, spent, unblocked_state
+from ringraft.state.decide.item import (
+    after_failed_attempt,
+    cancelled,
+    item_event_data,
+    lease_event_data,
+    place,
+    requeued,
+    unblocked_state,
+)
 from ringraft.state.decide.node import RETIRES_SINCE
 from ringraft.state.model import Done, Rejected, WorkState
 from ringraft.state.records import AgendaRecord, Grant, Item, KeyId, KeyRecord
@@ -18,7 +26,7 @@ from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
 KEY_RECHECK_MS = 1_000
 """Delay before rechecking an idempotency key whose leases are overdue but not yet expired."""
 
-TWINS_HEAR_SINCE = 5
+BATCH_DEPENDENTS_SINCE = 5
 """Since this version, an item that is cancelled as it is added or retried also notifies dependents from the same
 command.
 
@@ -64,22 +72,22 @@ def _wake(item: Item, at: EntryContext) -> Decision:
 def _lease_over(tables: Tables, item: Item, at: EntryContext) -> Decision:
     grant, limits = item.grant, tables.limits
     assert grant is not None
-    data = lease_news(item.spec, grant)
+    data = lease_event_data(item.spec, grant)
     timeout_ms = item.spec.new.timeout_ms
     if timeout_ms is not None and grant.started_log_ms is not None:
         if grant.started_log_ms + timeout_ms <= grant.expires_log_ms:
             reason = f"ran longer than {timeout_ms / 1000} s on {grant.node_id}"
-            after = with_notice(spent(item, at, limits, "timeout", reason=reason, is_delayed=True), at)
+            after = with_notice(after_failed_attempt(item, at, limits, "timeout", reason=reason, is_delayed=True), at)
             return _ended(item, after, "WORK_TIMEOUT", data | {"attempt": after.attempt})
-    reason = f"{_silent(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
+    reason = f"{_expired_holder(item, grant)} did not renew its lease of {grant.lease_ms / 1000} s"
     if item.state is WorkState.RUNNING:
-        after = spent(item, at, limits, "expired", reason=reason)
+        after = after_failed_attempt(item, at, limits, "expired", reason=reason)
     else:
-        after = freed(item, at, limits, "expired", reason)
+        after = requeued(item, at, limits, "expired", reason)
     return _ended(item, after, "WORK_EXPIRED", data | {"attempt": after.attempt})
 
 
-def _silent(item: Item, grant: Grant) -> str:
+def _expired_holder(item: Item, grant: Grant) -> str:
     """Describe the holder whose lease expired."""
     for rank, member in enumerate(item.members):
         if not member.is_done and member.expires_log_ms == grant.expires_log_ms:
@@ -87,8 +95,8 @@ def _silent(item: Item, grant: Grant) -> str:
     return grant.node_id
 
 
-def _ended(item: Item, after: Item, told: str, data: dict[str, object]) -> Decision:
-    events: list[PendingEvent] = [(told, data)]
+def _ended(item: Item, after: Item, kind: str, data: dict[str, object]) -> Decision:
+    events: list[PendingEvent] = [(kind, data)]
     if after.state is WorkState.FAILED:
         events.append(("WORK_FAILED", data))
     return Decision(Done({}), {item.spec.id: after}, events)
@@ -98,10 +106,10 @@ def _retire(tables: Tables, item: Item) -> Decision:
     """Remove a final item. The idempotency key that added it is removed with the last item of that command."""
     key_id = tables.indexes.key_with(item.spec)
     keys = {} if key_id is None else {key_id: None}
-    return Decision(Done({}), {item.spec.id: None}, (("WORK_RETIRED", news_of(item.spec)),), keys=keys)
+    return Decision(Done({}), {item.spec.id: None}, (("WORK_RETIRED", item_event_data(item.spec)),), keys=keys)
 
 
-def lives(tables: Tables, record: KeyRecord, log_ms: int) -> bool:
+def is_key_live(tables: Tables, record: KeyRecord, log_ms: int) -> bool:
     """Whether a repeat of the key's command still gets the first outcome."""
     if record.until_log_ms is None or log_ms < record.until_log_ms:
         return True
@@ -127,7 +135,7 @@ def is_locked_as(tables: Tables, name: str, token: int) -> bool:
 def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
     """Expire an idempotency key, or postpone that while its leases or its lock are held."""
     record = tables.keys[key_id]
-    if not lives(tables, record, at.log_ms):
+    if not is_key_live(tables, record, at.log_ms):
         return Decision(Done({}), keys={key_id: None})
     ends = [
         item.grant.expires_log_ms
@@ -140,19 +148,19 @@ def key_due(tables: Tables, key_id: KeyId, at: EntryContext) -> Decision:
     return Decision(Done({}), keys={key_id: replace(record, recheck_log_ms=recheck_log_ms)})
 
 
-def is_heard(tables: Tables, old: Item | None, new: Item) -> bool:
+def notifies_dependents(tables: Tables, old: Item | None, new: Item) -> bool:
     """Whether the item has just become final and may have dependents.
 
     Those from the same command are not indexed yet.
     """
-    if tables.version >= TWINS_HEAR_SINCE:
+    if tables.version >= BATCH_DEPENDENTS_SINCE:
         return old is None or old.end is not new.end
     return (old is None or old.end is None) and new.spec.id in tables.indexes.dependents
 
 
 def to_settle(tables: Tables, finished: list[str]) -> list[AgendaRecord]:
     """The agenda records for items that just became final. Call it after all items of the command are installed."""
-    if tables.version >= TWINS_HEAR_SINCE:
+    if tables.version >= BATCH_DEPENDENTS_SINCE:
         finished = [work_id for work_id in finished if work_id in tables.indexes.dependents]
     first = next(reversed(tables.agenda)) + 1 if tables.agenda else 0
     return [AgendaRecord(first + number, work_id, -1) for number, work_id in enumerate(finished)]
@@ -164,15 +172,15 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContex
     waiting = tables.indexes.dependents.get(agenda.work_id, [])
     source = tables.items.get(agenda.work_id)
     first = bisect_right(waiting, (agenda.after_seq + 1, ""))
-    told = waiting[first : first + count_max]
-    if source is None or source.end is None or not told:
+    batch = waiting[first : first + count_max]
+    if source is None or source.end is None or not batch:
         # The item was retired or retried meanwhile, so the remaining dependents need no notification.
         return Decision(Done({}), agenda={order: None}), 0
 
     state_of = tables.dependency_state
     items: dict[str, Item | None] = {}
     events: list[PendingEvent] = []
-    for _, name in told:
+    for _, name in batch:
         item = tables.items[name]
         if item.state is not WorkState.BLOCKED:
             continue
@@ -184,10 +192,10 @@ def settle(tables: Tables, agenda: AgendaRecord, count_max: int, at: EntryContex
             events.append(event)
         elif state is WorkState.PENDING:
             items[name] = place(item, state, at)
-            events.append(("WORK_UNBLOCKED", news_of(item.spec)))
-    is_over = first + len(told) == len(waiting)
-    rest = None if is_over else replace(agenda, after_seq=told[-1][0])
-    return Decision(Done({}), items, events, agenda={order: rest}), len(told)
+            events.append(("WORK_UNBLOCKED", item_event_data(item.spec)))
+    is_over = first + len(batch) == len(waiting)
+    rest = None if is_over else replace(agenda, after_seq=batch[-1][0])
+    return Decision(Done({}), items, events, agenda={order: rest}), len(batch)
 
 
 def tick(tables: Tables, op: ops.Tick, at: EntryContext) -> Decision | Rejected:

@@ -32,8 +32,8 @@ def _refused(tables: Tables, at: EntryContext, basis: int) -> Rejected | None:
     if at.index == tables.voters_index:
         return try_again("this entry has changed the voters already: one change at a time")
     if basis != tables.voters_index:
-        told = f"the change was based on the voters at entry {basis}, but entry {tables.voters_index} changed them"
-        return try_again(told)
+        message = f"the change was based on the voters at entry {basis}, but entry {tables.voters_index} changed them"
+        return try_again(message)
     return None
 
 
@@ -45,13 +45,13 @@ def form(tables: Tables, op: ops.FormVoters, at: EntryContext) -> Decision | Rej
         return Rejected("conflict", f"the cluster is already formed: {_names(tables)}")
     rows = {founder.node_id.lower(): founder for founder in op.founders}
     if not 0 < len(op.founders) <= VOTERS_MAX or len(rows) != len(op.founders):
-        told = f"a cluster needs 1 to {VOTERS_MAX} initial voters with different ids, not {len(op.founders)}"
-        return Rejected("invalid_field", told, (("/founders", told),))
+        message = f"a cluster needs 1 to {VOTERS_MAX} initial voters with different ids, not {len(op.founders)}"
+        return Rejected("invalid_field", message, (("/founders", message),))
     if not op.formation_id or not all(founder.is_voter for founder in op.founders):
-        told = "a new cluster needs a formation id, and all its initial nodes must be voters"
-        return Rejected("invalid_field", told, (("/founders", told),))
-    events = ("VOTERS_FORMED", {"voters": [founder.node_id for founder in op.founders]})
-    return _changed(at, rows, "formed", events, formation_id=op.formation_id)
+        message = "a new cluster needs a formation id, and all its initial nodes must be voters"
+        return Rejected("invalid_field", message, (("/founders", message),))
+    event = ("VOTERS_FORMED", {"voters": [founder.node_id for founder in op.founders]})
+    return _changed(at, rows, "formed", event, formation_id=op.formation_id)
 
 
 def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rejected:
@@ -59,13 +59,13 @@ def refound(tables: Tables, op: ops.Refound, at: EntryContext) -> Decision | Rej
         return Rejected("conflict", f"generation {at.epoch.generation} is not newer than {tables.epoch.generation}")
     rows: dict[str, VoterRecord | None] = {record.node_id.lower(): record for record in op.voters}
     if not 0 < len(op.voters) <= VOTERS_MAX or len(rows) != len(op.voters):
-        told = f"a cluster needs 1 to {VOTERS_MAX} voters and learners with different ids, not {len(op.voters)}"
-        return Rejected("invalid_field", told)
+        message = f"a cluster needs 1 to {VOTERS_MAX} voters and learners with different ids, not {len(op.voters)}"
+        return Rejected("invalid_field", message)
     if not op.formation_id or not any(record.is_voter for record in op.voters):
         return Rejected("invalid_field", "a cluster needs a formation id and at least one voter")
     gone: dict[str, VoterRecord | None] = {name: None for name in tables.voters}
-    events = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
-    return _changed(at, gone | rows, "refounded", events, formation_id=op.formation_id, epoch=at.epoch)
+    event = ("CLUSTER_REFOUNDED", {"voters": [record.node_id for record in op.voters if record.is_voter]})
+    return _changed(at, gone | rows, "refounded", event, formation_id=op.formation_id, epoch=at.epoch)
 
 
 def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decision | Rejected:
@@ -77,12 +77,12 @@ def announce(tables: Tables, op: ops.AnnounceVoter, at: EntryContext) -> Decisio
     if fault is not None:
         return fault
     if record.data_id not in ("", op.data_id):
-        told = f"{op.node_id} is known with another data directory: it must catch up and be admitted"
-        return Rejected("conflict", told)
-    said = _said(record, op, at)
-    if said == record:
+        message = f"{op.node_id} is known with another data directory: it must catch up and be admitted"
+        return Rejected("conflict", message)
+    given = _announced(record, op, at)
+    if given == record:
         return Decision(Done({"status": "exists"}))
-    return Decision(Done({"status": "announced"}), voters={op.node_id.lower(): said})
+    return Decision(Done({"status": "announced"}), voters={op.node_id.lower(): given})
 
 
 def admit(tables: Tables, op: ops.AdmitVoter, at: EntryContext) -> Decision | Rejected:
@@ -92,11 +92,11 @@ def admit(tables: Tables, op: ops.AdmitVoter, at: EntryContext) -> Decision | Re
         return fault
     if record is None:
         return _not_a_voter(tables, op.node_id)
-    admitted = replace(_said(record, op, at), is_voter=True)
+    admitted = replace(_announced(record, op, at), is_voter=True)
     if admitted == record:
         return Decision(Done({"status": "exists"}))
-    events = ("VOTER_ADMITTED", {"node_id": record.node_id, "incarnation": op.incarnation})
-    return _changed(at, {op.node_id.lower(): admitted}, "admitted", events)
+    event = ("VOTER_ADMITTED", {"node_id": record.node_id, "incarnation": op.incarnation})
+    return _changed(at, {op.node_id.lower(): admitted}, "admitted", event)
 
 
 def add_learner(tables: Tables, op: ops.AddLearner, at: EntryContext) -> Decision | Rejected:
@@ -115,8 +115,8 @@ def add_learner(tables: Tables, op: ops.AddLearner, at: EntryContext) -> Decisio
         return try_again("the cluster is not formed yet")
     else:
         record = VoterRecord(op.node_id, op.address, changed_wall_ms=at.wall_ms)
-    events = ("LEARNER_ADDED", {"node_id": record.node_id, "address": op.address})
-    return _changed(at, {name: record}, "added", events)
+    event = ("LEARNER_ADDED", {"node_id": record.node_id, "address": op.address})
+    return _changed(at, {name: record}, "added", event)
 
 
 def remove(tables: Tables, op: ops.RemoveVoter, at: EntryContext) -> Decision | Rejected:
@@ -128,39 +128,39 @@ def remove(tables: Tables, op: ops.RemoveVoter, at: EntryContext) -> Decision | 
         return _not_a_voter(tables, op.node_id)
     if record.is_voter and sum(one.is_voter for one in tables.voters.values()) == 1:
         return Rejected("conflict", f"{record.node_id} is the last voter: add another one first")
-    events = ("VOTER_REMOVED", {"node_id": record.node_id})
-    return _changed(at, {op.node_id.lower(): None}, "removed", events)
+    event = ("VOTER_REMOVED", {"node_id": record.node_id})
+    return _changed(at, {op.node_id.lower(): None}, "removed", event)
 
 
 def _changed(
     at: EntryContext,
     voters: Mapping[str, VoterRecord | None],
     status: str,
-    events: tuple[str, dict[str, Any]],
+    event: tuple[str, dict[str, Any]],
     formation_id: str | None = None,
     epoch: Epoch | None = None,
 ) -> Decision:
     done = Done({"status": status, "index": at.index})
-    return Decision(done, events=(events,), voters=voters, changes_voters=True, formation_id=formation_id, epoch=epoch)
+    return Decision(done, events=(event,), voters=voters, changes_voters=True, formation_id=formation_id, epoch=epoch)
 
 
-def _said(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: EntryContext) -> VoterRecord:
+def _announced(record: VoterRecord, op: ops.AnnounceVoter | ops.AdmitVoter, at: EntryContext) -> VoterRecord:
     """The row updated with the node's announcement."""
-    said = replace(
+    given = replace(
         record,
         address=op.address or record.address,
         data_id=op.data_id,
         incarnation=op.incarnation,
         command_version=op.command_version,
     )
-    return said if said == record else replace(said, changed_wall_ms=at.wall_ms)
+    return given if given == record else replace(given, changed_wall_ms=at.wall_ms)
 
 
 def _older(record: VoterRecord, op: ops.AnnounceVoter) -> Rejected | None:
     if op.data_id != record.data_id or op.incarnation >= record.incarnation:
         return None
-    told = f"{record.node_id} is known with incarnation {record.incarnation}, and {op.incarnation} is older"
-    return Rejected("conflict", told)
+    message = f"{record.node_id} is known with incarnation {record.incarnation}, and {op.incarnation} is older"
+    return Rejected("conflict", message)
 
 
 def _not_a_voter(tables: Tables, node_id: str) -> Rejected:

@@ -21,10 +21,10 @@ from ringraft.state.encoding.fields import (
     RecordCodec,
     codec_for,
     optional,
+    path_of,
     plain_codec,
     read_parts,
     sequence,
-    told,
 )
 from ringraft.state.encoding.versions import OPS, TAGS
 from ringraft.state.model import Command, Entry, Epoch, HistoryEntry, Key, Limits, WorkState
@@ -127,10 +127,10 @@ def decode_command(data: bytes) -> Command:
 
 def _command_from_list(value: Any, where: Place) -> Command:
     if type(value) is not list or len(value) not in (2, 3):
-        raise CodecError(f"{told(where)} is not a list of verb, fields and key")
+        raise CodecError(f"{path_of(where)} is not a list of verb, fields and key")
     form = _OP_FORMS.get(value[0]) if type(value[0]) is str else None
     if form is None:
-        raise CodecError(f"{told(where)} has the unknown verb {value[0]!r}: it is from a newer version, or damaged")
+        raise CodecError(f"{path_of(where)} has the unknown verb {value[0]!r}: it is from a newer version, or damaged")
     key = _KEY.from_list(value[2], (where, "key")) if len(value) == 3 else None
     return Command(form.from_map(value[1], (where, value[0])), key)
 
@@ -279,7 +279,7 @@ def spec_from_list(value: list[Any], where: Place) -> ItemSpec:
 def item_from_list(value: list[Any], spec: ItemSpec, where: Place) -> Item:
     """Build an ``Item`` from the decoded output of ``pack_item`` and its spec."""
     if not ITEM_PARTS_MIN <= len(value) - 2 <= len(_ITEM_PARTS) or value[1] != spec.seq:
-        raise CodecError(f"{told(where)} is not the item that belongs to {spec.work_id}")
+        raise CodecError(f"{path_of(where)} is not the item that belongs to {spec.work_id}")
     # Fast path: most items in a large state are still waiting.
     if value[2:] == UNTOUCHED:
         return Item(spec, WorkState.PENDING)
@@ -290,7 +290,9 @@ def record_from_list(value: list[Any], where: Place) -> Record:
     """Build a record from the decoded output of ``pack_record``."""
     form = _OTHERS.get(value[0])
     if form is None:
-        raise CodecError(f"{told(where)} is of the unknown kind {value[0]!r}: it is from a newer version, or damaged")
+        raise CodecError(
+            f"{path_of(where)} is of the unknown kind {value[0]!r}: it is from a newer version, or damaged"
+        )
     record: Record = form.from_list(value[1:], where)
     return record
 

@@ -27,12 +27,12 @@ class CodecError(ValueError):
     """A value cannot be encoded or decoded. The message gives its location and the reason."""
 
 
-def told(where: Place) -> str:
+def path_of(where: Place) -> str:
     """Format a location, such as ``entry.commands[3].add.item``."""
     if isinstance(where, str):
         return where
     around, part = where
-    return f"{told(around)}[{part}]" if isinstance(part, int) else f"{told(around)}.{part}"
+    return f"{path_of(around)}[{part}]" if isinstance(part, int) else f"{path_of(around)}.{part}"
 
 
 class FieldCodec(NamedTuple):
@@ -54,9 +54,9 @@ def plain_codec(kind: type[Any]) -> FieldCodec:
 
     def decode(value: Any, where: Place) -> Any:
         if type(value) is not kind:
-            raise CodecError(f"{told(where)} is {type(value).__name__}, not {kind.__name__}")
+            raise CodecError(f"{path_of(where)} is {type(value).__name__}, not {kind.__name__}")
         if is_int and not -INT_MAX <= value <= INT_MAX:
-            raise CodecError(f"{told(where)} is {value}, beyond {INT_MAX}")
+            raise CodecError(f"{path_of(where)} is {value}, beyond {INT_MAX}")
         return value
 
     return FieldCodec(encode, decode, kind)
@@ -80,7 +80,7 @@ def sequence(inner: FieldCodec) -> FieldCodec:
 
     def decode(value: Any, where: Place) -> Any:
         if type(value) is not list:
-            raise CodecError(f"{told(where)} is {type(value).__name__}, not a list")
+            raise CodecError(f"{path_of(where)} is {type(value).__name__}, not a list")
         return tuple([inner.decode(one, (where, number)) for number, one in enumerate(value)])
 
     return FieldCodec(encode, decode)
@@ -94,7 +94,7 @@ def _pair(inner: list[FieldCodec], kind: type[Any] = tuple) -> FieldCodec:
 
     def decode(value: Any, where: Place) -> Any:
         if type(value) is not list or len(value) != len(inner):
-            raise CodecError(f"{told(where)} is not a list of {len(inner)}")
+            raise CodecError(f"{path_of(where)} is not a list of {len(inner)}")
         return tuple([one.decode(part, where) for one, part in zip(inner, value, strict=True)])
 
     return FieldCodec(encode, decode)
@@ -110,7 +110,7 @@ def _enum(kind: type[StrEnum]) -> FieldCodec:
 
     def decode(value: Any, where: Place) -> Any:
         if not isinstance(value, str) or value not in known:
-            raise CodecError(f"{told(where)} is {value!r}, which is not a {kind.__name__}")
+            raise CodecError(f"{path_of(where)} is {value!r}, which is not a {kind.__name__}")
         return known[value]
 
     return FieldCodec(encode, decode)
@@ -192,20 +192,20 @@ class RecordCodec:
 
     def from_map(self, value: Any, where: Place) -> Any:
         if type(value) is not dict:
-            raise CodecError(f"{told(where)} is {type(value).__name__}, not a map")
+            raise CodecError(f"{path_of(where)} is {type(value).__name__}, not a map")
         parts = {}
         for name, part in value.items():
             coding = self._codings.get(name)
             if coding is None:
                 raise CodecError(
-                    f"{told(where)} has the unknown field {name!r}: it is from a newer version, or damaged"
+                    f"{path_of(where)} has the unknown field {name!r}: it is from a newer version, or damaged"
                 )
             if type(part) is coding.plain and (coding.plain is not int or -INT_MAX <= part <= INT_MAX):
                 parts[name] = part
             else:
                 parts[name] = coding.decode(part, (where, name))
         if not self._required <= parts.keys():
-            raise CodecError(f"{told(where)} lacks {', '.join(sorted(self._required - parts.keys()))}")
+            raise CodecError(f"{path_of(where)} lacks {', '.join(sorted(self._required - parts.keys()))}")
         return self._kind(**parts)
 
     def listed(self, value: Any) -> tuple[Any, ...]:
@@ -224,5 +224,5 @@ class RecordCodec:
 
     def from_list(self, value: Any, where: Place) -> Any:
         if type(value) is not list or not self._shortest <= len(value) <= len(self._fields):
-            raise CodecError(f"{told(where)} is not a list of {len(self._fields)} fields")
+            raise CodecError(f"{path_of(where)} is not a list of {len(self._fields)} fields")
         return self._kind(*read_parts(value, self._readers, where))

@@ -114,8 +114,8 @@ RUN_SINCE = 6
 
 def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
     """The lowest version that the voters announced, and at least ``before``. Voters that never joined are ignored."""
-    said = [one.command_version for one in voters if one.is_voter and one.data_id]
-    return max(before, min(said, default=before))
+    given = [one.command_version for one in voters if one.is_voter and one.data_id]
+    return max(before, min(given, default=before))
 
 
 def fitted(command: Command, table: VoterTable) -> Command | Rejected:
@@ -129,10 +129,10 @@ def fitted(command: Command, table: VoterTable) -> Command | Rejected:
     since = max(newer.values())
     rows = table.voters.values()
     behind = sorted(one.node_id for one in rows if one.is_voter and one.data_id and one.command_version < since)
-    told = f"{', '.join(newer)} needs command version {since}, but the voters have agreed on {table.version}"
+    message = f"{', '.join(newer)} came with version {since}, but the voters have agreed on {table.version}"
     if not behind:
-        return Rejected("starting", f"{told}: the cluster is being formed")
-    return Rejected("upgrading", f"{told}: upgrade {', '.join(behind)}, then send it again")
+        return Rejected("starting", f"{message}: the cluster is being formed")
+    return Rejected("upgrading", f"{message}: upgrade {', '.join(behind)}, then send it again")
 
 
 def _newer_parts(value: Any, version: int) -> Iterator[tuple[str, int]]:
@@ -179,7 +179,7 @@ def _without_hints(value: Any, version: int) -> Any:
     for field in fields(value):
         part, mark = getattr(value, field.name), later.get(field.name)
         is_unknown = mark is not None and mark.is_hint and mark.version > version
-        told = field.default if is_unknown else _without_hints(part, version)
-        if told is not part and field.init:
-            changes[field.name] = told
+        fitting = field.default if is_unknown else _without_hints(part, version)
+        if fitting is not part and field.init:
+            changes[field.name] = fitting
     return replace(value, **changes) if changes else value

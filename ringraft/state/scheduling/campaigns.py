@@ -17,7 +17,7 @@ from ringraft.state.commands import Claim
 from ringraft.state.model import NewItem, WorkState
 from ringraft.state.records import (
     ACTIVE,
-    BIRTHS_PER_ENTRY,
+    SEQS_PER_ENTRY,
     CampaignOrder,
     CampaignRecord,
     ClassKey,
@@ -27,10 +27,10 @@ from ringraft.state.records import (
     TallyRecord,
     with_code,
 )
-from ringraft.state.scheduling.fair_share import Queue
+from ringraft.state.scheduling.fair_share import ClassQueue
 from ringraft.state.scheduling.games import game_of, requirements_of, with_game
 from ringraft.state.scheduling.policy import (
-    Spare,
+    FreeCapacity,
     has_room,
     is_quarantined,
     leases_left,
@@ -38,7 +38,7 @@ from ringraft.state.scheduling.policy import (
 )
 from ringraft.state.tables import EntryContext, RecordId, Tables
 
-MENDED_SINCE = 5
+CAMPAIGN_FIXES_SINCE = 5
 """Since this version, held campaigns still mint for idle nodes, items may lack a unit count, and a training consumes
 its games when it completes instead of when it starts.
 """
@@ -75,7 +75,7 @@ def units_wanted(campaign: CampaignRecord, tally: TallyRecord, log_ms: int) -> i
     return 1 if left is None else min(1, left)
 
 
-def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Spare) -> Iterator[CampaignRecord]:
+def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: FreeCapacity) -> Iterator[CampaignRecord]:
     """The campaigns whose type, limits and requirements allow them to mint for this node."""
     for campaign in tables.campaigns.values():
         order = campaign.order
@@ -90,11 +90,11 @@ def open_campaigns(tables: Tables, work_types: tuple[str, ...] | None, spare: Sp
             yield campaign
 
 
-def could_mint(tables: Tables, op: Claim, spare: Spare) -> bool:
+def could_mint(tables: Tables, op: Claim, spare: FreeCapacity) -> bool:
     """Whether any campaign would mint an item for this claim."""
     if not tables.campaigns or len(tables.items) >= tables.limits.items_max:
         return False
-    if tables.held and tables.version < MENDED_SINCE:
+    if tables.held and tables.version < CAMPAIGN_FIXES_SINCE:
         return False
     return any(
         units_wanted(campaign, tables.tallies[name], tables.log_ms) != 0
@@ -103,7 +103,7 @@ def could_mint(tables: Tables, op: Claim, spare: Spare) -> bool:
     )
 
 
-def able(tables: Tables) -> Iterator[CampaignRecord]:
+def mintable(tables: Tables) -> Iterator[CampaignRecord]:
     """The campaigns that could mint an item now for a suitable node, ignoring the hold."""
     if len(tables.items) >= tables.limits.items_max:
         return
@@ -117,12 +117,12 @@ def able(tables: Tables) -> Iterator[CampaignRecord]:
 
 def competing(tables: Tables) -> Iterable[CampaignRecord]:
     """The campaigns that compete with queued items for turns; none during a hold."""
-    return () if tables.held else able(tables)
+    return () if tables.held else mintable(tables)
 
 
 def unmet_campaigns(tables: Tables) -> list[CampaignRecord]:
     """The campaigns that could mint an item now, but whose items no registered worker can run."""
-    return [one for one in able(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
+    return [one for one in mintable(tables) if unsatisfiable_because(tables, shape_of(tables, one.order)) is not None]
 
 
 def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
@@ -131,8 +131,8 @@ def idle_because(tables: Tables, campaign: CampaignRecord) -> str:
     if order.work_type in tables.paused:
         return f"the work type {order.work_type} is paused"
     if is_quarantined(tables, class_of(order)):
-        told = f"{order.work_type}/{order.class_key} is in quarantine"
-        return f"{told} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"
+        message = f"{order.work_type}/{order.class_key} is in quarantine"
+        return f"{message} ({tables.faults[class_of(order)[:2]].error}): fix the cause and release the quarantine"
     why = unsatisfiable_because(tables, shape_of(tables, order))
     if why is not None:
         return why
@@ -147,15 +147,15 @@ def has_shape(tables: Tables, order: CampaignOrder) -> bool:
     return len(shapes) < tables.limits.shapes_max or shape_of(tables, order) in shapes
 
 
-class Mint:
+class Minter:
     """Mints campaign items for one claim. It changes no state; the claim's decision installs the results."""
 
-    def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: Spare) -> None:
+    def __init__(self, tables: Tables, op: Claim, at: EntryContext, spare: FreeCapacity) -> None:
         self._tables = tables
         self._at = at
         self._op = op
         self._spare = spare
-        self._is_mended = tables.version >= MENDED_SINCE
+        self._has_fixes = tables.version >= CAMPAIGN_FIXES_SINCE
         self._room = tables.limits.items_max - len(tables.items)
         self._new_shapes: set[ShapeKey] = set()
         self._paces = {(work_type, class_key): unit_us for work_type, class_key, unit_us in op.paces}
@@ -164,20 +164,20 @@ class Mint:
         self.tallies: dict[str, TallyRecord] = {}
         """The changed tallies."""
 
-    def join(self, queues: dict[ClassKey, Queue]) -> Iterable[tuple[ClassKey, Queue | Source]]:
+    def join(self, queues: dict[ClassKey, ClassQueue]) -> Iterable[tuple[ClassKey, ClassQueue | CampaignQueue]]:
         """Combine each class's queue of ready items with the campaigns of that class.
 
         During a hold, campaigns mint only if the node would otherwise get nothing.
         """
-        if not self._tables.campaigns or (self._tables.held and (queues or not self._is_mended)):
+        if not self._tables.campaigns or (self._tables.held and (queues or not self._has_fixes)):
             return queues.items()
         campaigns: dict[ClassKey, list[CampaignRecord]] = {}
         for campaign in open_campaigns(self._tables, self._op.work_types, self._spare):
             if self.units(campaign):
                 campaigns.setdefault(class_of(campaign.order), []).append(campaign)
-        joined: dict[ClassKey, Queue | Source] = dict(queues)
+        joined: dict[ClassKey, ClassQueue | CampaignQueue] = dict(queues)
         for key, found in campaigns.items():
-            joined[key] = Source(self, queues.get(key), found)
+            joined[key] = CampaignQueue(self, queues.get(key), found)
         return joined.items()
 
     def records(self) -> dict[RecordId, TallyRecord]:
@@ -206,7 +206,7 @@ class Mint:
         wanted = units_wanted(campaign, self._tally(campaign.campaign_id.lower()), self._at.log_ms)
         if wanted == 0 or order.games is not None:
             return wanted or 0
-        if not order.unit and self._is_mended:
+        if not order.unit and self._has_fixes:
             return 1
         size = order.item_units or self._expected(order)
         return size if wanted is None else min(size, wanted)
@@ -227,7 +227,7 @@ class Mint:
         unit_us = self._paces.get(key[:2]) or measured(self._tables, self._spare.node_id, key)
         if unit_us is None:
             # In earlier versions, ``units_max`` did not limit the first item.
-            return min(units_max, limits.campaign_first_units) if self._is_mended else limits.campaign_first_units
+            return min(units_max, limits.campaign_first_units) if self._has_fixes else limits.campaign_first_units
         return max(1, min(units_max, limits.campaign_item_ms * 1000 // unit_us))
 
     def make(self, campaign: CampaignRecord) -> str:
@@ -235,8 +235,8 @@ class Mint:
         at, order, units = self._at, campaign.order, self.units(campaign)
         name = campaign.campaign_id.lower()
         tally = self._tally(name)
-        position = at.births + len(self.items)
-        assert position < BIRTHS_PER_ENTRY
+        position = at.added + len(self.items)
+        assert position < SEQS_PER_ENTRY
         new = NewItem(
             order.work_type,
             config_of(order, tally, units, self._tables),
@@ -247,7 +247,7 @@ class Mint:
             class_key=order.class_key,
         )
         new = with_game(self._tables, new)
-        seq = at.index * BIRTHS_PER_ENTRY + position
+        seq = at.index * SEQS_PER_ENTRY + position
         work_id = self._name(campaign, tally.minted)
         spec = ItemSpec(work_id, seq, new, None, at.wall_ms, (name, campaign.born, units))
         self.items[spec.id] = Item(spec, WorkState.PENDING)
@@ -258,8 +258,8 @@ class Mint:
             open=tally.open + units,
             minted=tally.minted + 1,
             spent=tally.spent + SHARE_TURN // order.share,
-            fresh=tally.fresh if self._is_mended or order.games is None else 0,
-            taken=tally.fresh if self._is_mended else 0,
+            fresh=tally.fresh if self._has_fixes or order.games is None else 0,
+            taken=tally.fresh if self._has_fixes else 0,
             minted_log_ms=at.log_ms,
         )
         return spec.id
@@ -273,12 +273,12 @@ class Mint:
         return name
 
 
-class Source:
+class CampaignQueue:
     """A class's ready items combined with its campaigns. It has the interface of ``fair_share.ClassQueue``."""
 
     __slots__ = ("_campaigns", "_mint", "_queue")
 
-    def __init__(self, mint: Mint, queue: Queue | None, campaigns: list[CampaignRecord]) -> None:
+    def __init__(self, mint: Minter, queue: ClassQueue | None, campaigns: list[CampaignRecord]) -> None:
         self._mint = mint
         self._queue = queue
         self._campaigns = campaigns
@@ -307,7 +307,7 @@ def config_of(order: CampaignOrder, tally: TallyRecord, units: int, tables: Tabl
     """The config of a new item, with sorted keys: the campaign's config plus its units or files, and the best model."""
     config: dict[str, Any] = msgpack.unpackb(order.config, strict_map_key=False)
     if order.games is None:
-        config |= {order.unit: units} if order.unit or tables.version < MENDED_SINCE else {}
+        config |= {order.unit: units} if order.unit or tables.version < CAMPAIGN_FIXES_SINCE else {}
     else:
         config["files"] = [file.hex() for file in tally.files]
     known = tables.configs.get(order.class_key)

@@ -11,29 +11,29 @@ from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME
-from ringraft.state.scheduling.gang import has_place, may_offer, size_of, standing_offers, standing_promises
+from ringraft.state.scheduling.gang import has_place, may_offer, size_of, valid_offers, valid_promises
 from ringraft.state.scheduling.policy import (
     DRAINING,
     OPERATOR,
-    Spare,
+    FreeCapacity,
+    cooldown_until,
     cost_of,
     cost_of_submitter,
     due_at,
     gathering,
     has_leases,
     has_room,
+    is_binding,
     is_drained,
-    is_firm,
     is_quarantined,
     leases_left,
-    lets_others_first,
     limit_of,
     offered_classes,
-    rests_until,
     room_for,
     share_of,
     unsatisfiable_because,
     worker_refused_because,
+    yields_to_others,
 )
 from ringraft.state.scheduling.run_items import why_no_worker
 from ringraft.state.tables import Tables
@@ -48,8 +48,8 @@ PAIR_LOOKS_MAX = 10_000
 NAMES_SHOWN = 3
 """The most nodes or classes that a message names. It gives a count of the rest."""
 
-DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
-FOR_NOW = frozenset({DOWN, UNWELL, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
+DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY = "down", "unhealthy", "leases", "node_limit", "gang", "busy"
+TEMPORARY = frozenset({DOWN, UNHEALTHY, LEASES, NODE_LIMIT, GANG, BUSY, DRAINING})
 """The temporary reasons why a suitable worker gets nothing. ``worker_refused_because`` gives the permanent ones."""
 
 UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
@@ -58,12 +58,12 @@ UNOFFERED = frozenset({"work_type", NO_GAME, NO_CODE})
 Reason = tuple[str, str]
 """(code, detail)."""
 
-Unwell = Mapping[str, str]
+UnhealthyWorkers = Mapping[str, str]
 """Lower-case id -> problem, for each worker that has stopped claiming because its machine is unhealthy."""
-NOBODY: Unwell = {}
+ALL_HEALTHY: UnhealthyWorkers = {}
 
 
-LADDER = (
+REASON_ORDER = (
     *("Deactivated", "Held", "QueuePaused", "NotBefore", "DependencyWait", "DependencyFailed", "Unsatisfiable"),
     *("NoMatchingWorker", "WorkersUnhealthy", "WorkersBusy", "QuotaExceeded", "FairShare", "GangWait"),
     *("LowerPriority", "RetryBackoff", "Ready"),
@@ -74,26 +74,26 @@ NODE_LOOKS_MAX = 2_000
 """The most (worker, shape) pairs that ``pending_by_reason`` examines, at about 2 µs each."""
 
 
-def pending_by_reason(tables: Tables, unwell: Unwell = NOBODY) -> dict[str, int]:
+def pending_by_reason(tables: Tables, unhealthy: UnhealthyWorkers = ALL_HEALTHY) -> dict[str, int]:
     """Count the waiting items by their first reason, using only the indexes.
 
     A campaign that no worker can run counts as one item. Of the items that a worker could take now, one in the class
     that is due counts as Ready. Shapes beyond ``NODE_LOOKS_MAX`` count as if workers were free.
     """
-    found = dict.fromkeys(LADDER[1:], 0)
-    standings = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
-    for (work_type, standing), count in tables.indexes.counts.items():
-        if work_type in tables.paused and (standing in standings or standing == READY):
+    found = dict.fromkeys(REASON_ORDER[1:], 0)
+    substates = {NOT_BEFORE: "NotBefore", RETRY_BACKOFF: "RetryBackoff", WorkState.BLOCKED.value: "DependencyWait"}
+    for (work_type, substate), count in tables.indexes.counts.items():
+        if work_type in tables.paused and (substate in substates or substate == READY):
             found["QueuePaused"] += count
-        elif standing in standings:
-            found[standings[standing]] += count
+        elif substate in substates:
+            found[substates[substate]] += count
     looks_left, free = NODE_LOOKS_MAX, Counter[ClassKey]()
     for key, shape in tables.indexes.shapes.items():
         if not shape.ready or key[0] in tables.paused:
             continue
         code = "Held" if tables.faults and is_quarantined(tables, key) else None
         if code is None and looks_left > 0:
-            code, looks = _blocked_by(tables, key, unwell)
+            code, looks = _blocked_by(tables, key, unhealthy)
             looks_left -= looks
         if code is None and not has_leases(tables, key):
             code = "QuotaExceeded"
@@ -112,7 +112,7 @@ def pending_by_reason(tables: Tables, unwell: Unwell = NOBODY) -> dict[str, int]
     return found
 
 
-def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | None, int]:
+def _blocked_by(tables: Tables, shape: ShapeKey, unhealthy: UnhealthyWorkers) -> tuple[str | None, int]:
     """The reason why no worker can take this shape now (None if one can), and the number of workers examined."""
     codes: set[str] = set()
     held = _held_for_a_gang(tables, None) if tables.gatherings and not size_of(shape) else None
@@ -120,21 +120,21 @@ def _blocked_by(tables: Tables, shape: ShapeKey, unwell: Unwell) -> tuple[str | 
     for node in tables.nodes.values():
         if node.is_worker:
             looks += 1
-            code = _rejection(tables, shape, node, held, unwell)
+            code = _rejection(tables, shape, node, held, unhealthy)
             if code is None:
                 return None, looks
             codes.add(code)
     if codes <= UNOFFERED:
         return "NoMatchingWorker", looks
-    if not codes & FOR_NOW:
+    if not codes & TEMPORARY:
         return "Unsatisfiable", looks
     if codes & {BUSY, GANG}:
         return "WorkersBusy" if BUSY in codes else "GangWait", looks
     return "QuotaExceeded" if codes & {LEASES, NODE_LIMIT} else "WorkersUnhealthy", looks
 
 
-def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -> dict[str, Any]:
-    """The reasons why an item is waiting, in the order of ``LADDER``, and why each worker would not get it.
+def why(tables: Tables, one: Item, grants_per_s: float | None, unhealthy: UnhealthyWorkers) -> dict[str, Any]:
+    """The reasons why an item is waiting, in the order of ``REASON_ORDER``, and why each worker would not get it.
 
     A leased item has no reasons, and Ready is never combined with another reason.
 
@@ -142,18 +142,18 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -
     is no rate, or if the item waits for more than its turn.
     """
     is_waiting = one.state in (WorkState.PENDING, WorkState.BLOCKED)
-    rejections = _rejections(tables, one, unwell) if is_waiting else {}
+    rejections = _rejections(tables, one, unhealthy) if is_waiting else {}
     fitting = [
-        node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *FOR_NOW)
+        node for node in tables.nodes.values() if node.is_worker and rejections.get(node.node_id) in (None, *TEMPORARY)
     ]
     position = _position(tables, one, fitting) if one.is_ready else None
-    reasons = list(_reasons(tables, one, rejections, unwell))
+    reasons = list(_reasons(tables, one, rejections, unhealthy))
     estimate_s = None
     if one.is_ready:
-        rivals = _rivals(tables, one, fitting)
+        competitors = _competitors(tables, one, fitting)
         if not reasons and not size_of(one.spec.shape) and position is not None and grants_per_s:
-            estimate_s = round(_grants_ahead(tables, one, fitting, position, len(rivals)) / grants_per_s, 1)
-        reasons += [*_turn_reasons(one, rivals), *_gang_reasons(tables, one), *_order_reasons(position)]
+            estimate_s = round(_grants_ahead(tables, one, fitting, position, len(competitors)) / grants_per_s, 1)
+        reasons += [*_turn_reasons(one, competitors), *_gang_reasons(tables, one), *_order_reasons(position)]
         reasons += () if position != 0 else _campaign_reasons(tables, one, fitting)
     if one.wake_log_ms is not None:
         spent = f"{one.attempt} of {one.spec.new.max_attempts} attempts are used"
@@ -172,7 +172,7 @@ def why(tables: Tables, one: Item, grants_per_s: float | None, unwell: Unwell) -
     }
 
 
-def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
+def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers) -> Iterator[Reason]:
     """The reasons that do not depend on other waiting items."""
     if one.state in FINAL:
         yield "Deactivated", f"it is {one.state.value}" + (f": {one.error}" if one.error else "")
@@ -180,19 +180,19 @@ def _reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwe
         return
     fault = tables.faults.get(one.spec.shape[:2])
     if fault is not None and fault.since_wall_ms is not None:
-        told = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
-        told += f": it failed quickly on {_listed(fault.nodes)} ({fault.error})"
-        yield "Held", f"{told}; fix the cause and release the quarantine"
+        message = f"{fault.work_type}/{fault.class_key} is in quarantine since {rfc3339(fault.since_wall_ms)}"
+        message += f": it failed quickly on {_listed(fault.nodes)} ({fault.error})"
+        yield "Held", f"{message}; fix the cause and release the quarantine"
     paused = tables.paused.get(one.spec.new.work_type)
     if paused is not None:
-        told = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
-        yield "QueuePaused", f"{told}: resume it"
+        message = f"the work type {paused.work_type} is paused since {rfc3339(paused.since_wall_ms)}"
+        yield "QueuePaused", f"{message}: resume it"
     held_until_ms = _held_until_wall_ms(tables, one)
     if held_until_ms is not None:
         yield "NotBefore", f"it waits until {rfc3339(held_until_ms)}"
     if one.state is WorkState.BLOCKED:
         yield from _dependency_reasons(tables, one)
-    of_workers = list(_worker_reasons(tables, one, rejections, unwell))
+    of_workers = list(_worker_reasons(tables, one, rejections, unhealthy))
     if has_leases(tables, one.spec.shape):
         yield from of_workers
         return
@@ -204,15 +204,15 @@ def _lease_reason(tables: Tables, one: Item) -> str:
     """Explain that the item's submitter has too few leases left in its quota."""
     shape, whose = one.spec.shape, one.spec.submitter or OPERATOR
     most, size = share_of(tables, one.spec.submitter, "leases") or 0, size_of(shape)
-    told = f"{whose} has a quota of {most} leases"
+    message = f"{whose} has a quota of {most} leases"
     if size > most:
-        return f"{told}, but the item needs {size}: raise the quota"
+        return f"{message}, but the item needs {size}: raise the quota"
     if size > 1:
         left = max(0, leases_left(tables, one.spec.submitter, shape))
-        return f"{told} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
+        return f"{message} with {left} free, but the item needs {size}: wait for other items to end, or raise the quota"
     is_kept = any(tables.items[name].spec.submitter == shape[6] for name in tables.gatherings)
     how = "all in use or reserved for its gang" if is_kept else "all in use"
-    return f"{told}, {how}: wait for one to end, or raise the quota"
+    return f"{message}, {how}: wait for one to end, or raise the quota"
 
 
 def _held_until_wall_ms(tables: Tables, one: Item) -> int | None:
@@ -230,11 +230,11 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
         dependency = tables.dependency(one.spec, name)
         if dependency is None or dependency.state is WorkState.COMPLETED:
             continue
-        told = f"{dependency.spec.work_id} ({dependency.state.value})"
+        message = f"{dependency.spec.work_id} ({dependency.state.value})"
         if dependency.state not in FINAL:
-            waits.append(told)
+            waits.append(message)
         elif one.spec.new.on_dependency_failure != "run":
-            broken.append(told)
+            broken.append(message)
     if waits:
         yield "DependencyWait", f"it waits for {', '.join(waits)}"
     if broken:
@@ -243,7 +243,9 @@ def _dependency_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
         yield "DependencyWait", "its dependencies have finished: one of the next log entries will unblock it"
 
 
-def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwell: Unwell) -> Iterator[Reason]:
+def _worker_reasons(
+    tables: Tables, one: Item, rejections: dict[str, str], unhealthy: UnhealthyWorkers
+) -> Iterator[Reason]:
     """The reason why no registered worker can take the item now, if there is one."""
     workers = [node for node in tables.nodes.values() if node.is_worker]
     if any(node.node_id not in rejections for node in workers):
@@ -256,21 +258,21 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
     elif (why := why_no_worker(one.spec.shape, len(workers), codes)) is not None:
         yield "NoMatchingWorker", why
     elif codes == {"work_type"}:
-        told = f"none of the {len(workers)} registered workers offers {new.work_type}"
-        yield "NoMatchingWorker", f"{told}: start one that has an executor for it"
+        message = f"none of the {len(workers)} registered workers offers {new.work_type}"
+        yield "NoMatchingWorker", f"{message}: start one that has an executor for it"
     elif codes <= UNOFFERED:
-        mend = "set worker.allow_code: true on one" if NO_CODE in codes else "add the game, or declare an executor"
-        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {mend}"
+        advice = "set worker.allow_code: true on one" if NO_CODE in codes else "add the game, or declare an executor"
+        yield "NoMatchingWorker", f"{unsatisfiable_because(tables, one.spec.shape)}: {advice}"
     elif codes <= {"work_type", "target_node"}:
-        told = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
-        yield "Unsatisfiable", f"{told}: start that node, or add the item with another target_node"
-    elif not codes & FOR_NOW:
-        told = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
-        yield "Unsatisfiable", f"{told}: start a suitable worker, or add the item with other requirements"
+        message = f"its target_node {new.target_node} is not registered as a worker that offers {new.work_type}"
+        yield "Unsatisfiable", f"{message}: start that node, or add the item with another target_node"
+    elif not codes & TEMPORARY:
+        message = unsatisfiable_because(tables, one.spec.shape) or "no registered worker can run it"
+        yield "Unsatisfiable", f"{message}: start a suitable worker, or add the item with other requirements"
     elif BUSY in codes:
         busy = [node_id for node_id, code in rejections.items() if code == BUSY]
-        told = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
-        yield "WorkersBusy", f"{told}: wait for an item to end, or start another worker"
+        message = f"every suitable worker that is up ({_listed(busy)}) has too few free resources for it"
+        yield "WorkersBusy", f"{message}: wait for an item to end, or start another worker"
     elif GANG in codes:
         held = [node_id for node_id, code in rejections.items() if code == GANG]
         yield (
@@ -279,32 +281,32 @@ def _worker_reasons(tables: Tables, one: Item, rejections: dict[str, str], unwel
         )
     elif LEASES in codes:
         limit = tables.limits.node_leases_max
-        told = f"every suitable worker that is up has reached its lease limit (node_leases_max of {limit})"
-        yield "QuotaExceeded", f"{told}: start another worker"
+        message = f"every suitable worker that is up has reached its lease limit (node_leases_max of {limit})"
+        yield "QuotaExceeded", f"{message}: start another worker"
     elif NODE_LIMIT in codes:
         full = [node_id for node_id, code in rejections.items() if code == NODE_LIMIT]
-        told = f"every suitable worker that is up ({_listed(full)}) has reached its limit for {new.work_type}"
+        message = f"every suitable worker that is up ({_listed(full)}) has reached its limit for {new.work_type}"
         most = limit_of(tables, full[0].lower(), new.work_type)
-        yield "QuotaExceeded", f"{told} ({most} at {full[0]}): raise the limit, or start another worker"
+        yield "QuotaExceeded", f"{message} ({most} at {full[0]}): raise the limit, or start another worker"
     else:
         states = [
             f"{word} ({_listed(names)})"
             for word, of in (("down", DOWN), ("drained", DRAINING))
             if (names := [node_id for node_id, code in rejections.items() if code == of])
         ]
-        sick = [f"{name} ({unwell[name.lower()]})" for name, of in rejections.items() if of == UNWELL]
+        sick = [f"{name} ({unhealthy[name.lower()]})" for name, of in rejections.items() if of == UNHEALTHY]
         states += [f"unhealthy: {_listed(sick)}"] if sick else []
-        mend = "undrain one" if DRAINING in codes else "repair one" if sick else "restart one"
-        yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {mend}, or start another"
+        advice = "undrain one" if DRAINING in codes else "repair one" if sick else "restart one"
+        yield "WorkersUnhealthy", f"every suitable worker is {' or '.join(states)}: {advice}, or start another"
 
 
-def _turn_reasons(one: Item, rivals: Sequence[ClassKey]) -> Iterator[Reason]:
+def _turn_reasons(one: Item, competitors: Sequence[ClassKey]) -> Iterator[Reason]:
     """The FairShare reason: the submitters or classes that are due first."""
-    others = [key[2] or OPERATOR for key in rivals if key[2] != one.spec.submitter]
+    others = [key[2] or OPERATOR for key in competitors if key[2] != one.spec.submitter]
     if others:
         yield "FairShare", f"fair-share scheduling serves other submitters first: {_listed(others)}"
-    elif rivals:
-        names = _listed(["/".join(part for part in key[:2] if part) for key in rivals])
+    elif competitors:
+        names = _listed(["/".join(part for part in key[:2] if part) for key in competitors])
         yield "FairShare", f"fair-share scheduling serves other classes first: {names}"
 
 
@@ -314,24 +316,24 @@ def _gang_reasons(tables: Tables, one: Item) -> Iterator[Reason]:
     if not size:
         return
     record = tables.gatherings.get(one.spec.id)
-    offers = [] if record is None else [offer[0] for offer in standing_offers(tables, record, tables.log_ms)]
-    told = f"it needs {size} workers at once and has {len(offers)}"
+    offers = [] if record is None else [offer[0] for offer in valid_offers(tables, record, tables.log_ms)]
+    message = f"it needs {size} workers at once and has {len(offers)}"
     if record is not None:
         left_s = max(0, record.until_log_ms - tables.log_ms) / 1000
-        told += f" ({_listed(offers)})" if offers else ""
-        promises = sum(1 for *_, is_done in standing_promises(tables, record, tables.log_ms) if not is_done)
-        told += f", {promises} would preempt lower-priority work for it" if promises else ""
-        yield "GangWait", f"{told}; gathering times out in {left_s:g} s"
+        message += f" ({_listed(offers)})" if offers else ""
+        promises = sum(1 for *_, is_done in valid_promises(tables, record, tables.log_ms) if not is_done)
+        message += f", {promises} would preempt lower-priority work for it" if promises else ""
+        yield "GangWait", f"{message}; gathering times out in {left_s:g} s"
         return
     others = [tables.items[name].spec.work_id for name in tables.gatherings]
-    rest_ms = rests_until(tables) - tables.log_ms
+    rest_ms = cooldown_until(tables) - tables.log_ms
     if others:
-        told += f": the gang of {others[0]} is gathering first"
+        message += f": the gang of {others[0]} is gathering first"
     elif rest_ms > 0:
-        told += f": a gang timed out, and workers can be reserved again in {rest_ms / 1000:g} s"
-    elif lets_others_first(tables, one.spec.shape):
-        told += ": a gang like it timed out before, so another gang goes first"
-    yield "GangWait", told
+        message += f": a gang timed out, and workers can be reserved again in {rest_ms / 1000:g} s"
+    elif yields_to_others(tables, one.spec.shape):
+        message += ": a gang like it timed out before, so another gang goes first"
+    yield "GangWait", message
 
 
 def _order_reasons(position: int | None) -> Iterator[Reason]:
@@ -354,35 +356,35 @@ def _campaign_reasons(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) 
                 return
 
 
-def _rivals(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
+def _competitors(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> list[ClassKey]:
     """The classes that are due before the item's class on a suitable worker, earliest first.
 
     Each other submitter is represented by its first class.
     """
     own = class_of_shape(one.spec.shape)
     own_due = due_at(tables, own)
-    standing: dict[ClassKey, list[ShapeKey]] = {}
+    minting: dict[ClassKey, list[ShapeKey]] = {}
     for campaign in competing(tables):
-        standing.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
+        minting.setdefault(class_of(campaign.order), []).append(shape_of(tables, campaign.order))
     offered = {key: of_class.shapes for key, of_class in offered_classes(tables, None)}
-    earlier = sorted(due for key in offered.keys() | standing.keys() if (due := due_at(tables, key)) < own_due)
-    rivals: list[ClassKey] = []
+    earlier = sorted(due for key in offered.keys() | minting.keys() if (due := due_at(tables, key)) < own_due)
+    competitors: list[ClassKey] = []
     others: set[str] = set()
     looks_left = PAIR_LOOKS_MAX
     for *_, key in earlier:
         if key[2] in others:
             continue
-        shapes = [*offered.get(key, ()), *standing.get(key, ())]
+        shapes = [*offered.get(key, ()), *minting.get(key, ())]
         looks_left -= len(shapes) * len(fitting)
         if looks_left < 0:
             break
         if any(_can_take(tables, shape, fitting) for shape in shapes):
-            rivals.append(key)
+            competitors.append(key)
             others |= {key[2]} - {own[2]}
-    return rivals
+    return competitors
 
 
-def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, rivals: int) -> float:
+def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], position: int, competitors: int) -> float:
     """Estimate the grants to suitable workers before this item's: those in its class, plus other classes' turns."""
     own = class_of_shape(one.spec.shape)
     own_cost, turns = cost_of(tables, own), 0.0
@@ -400,7 +402,7 @@ def _grants_ahead(tables: Tables, one: Item, fitting: Sequence[NodeRecord], posi
     account_cost, of_own = cost_of_submitter(tables, own[2]), position + turns
     for submitter, ready in ready_of.items():
         turns += min(ready, of_own * account_cost / cost_of_submitter(tables, submitter))
-    return position + max(turns, rivals)
+    return position + max(turns, competitors)
 
 
 def _can_take(tables: Tables, shape: ShapeKey, nodes: Sequence[NodeRecord]) -> bool:
@@ -413,24 +415,27 @@ def _listed(names: Sequence[str]) -> str:
     return f"{shown} and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else shown
 
 
-def capable_workers(tables: Tables, one: Item, unwell: Unwell) -> list[dict[str, Any]]:
+def capable_workers(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> list[dict[str, Any]]:
     """The workers that could run the item now or after their current work, each with its number of leases."""
     return [
         {"node_id": node.node_id, "leases": len(tables.indexes.leases.get(name, ()))}
         for name, node in sorted(tables.nodes.items())
-        if node.is_worker and _rejection(tables, one.spec.shape, node, None, unwell) in (None, LEASES, NODE_LIMIT, BUSY)
+        if node.is_worker
+        and _rejection(tables, one.spec.shape, node, None, unhealthy) in (None, LEASES, NODE_LIMIT, BUSY)
     ]
 
 
-def _rejections(tables: Tables, one: Item, unwell: Unwell) -> dict[str, str]:
+def _rejections(tables: Tables, one: Item, unhealthy: UnhealthyWorkers) -> dict[str, str]:
     """node id -> the first reason why that worker would not get the item. Workers without a reason are omitted."""
     held = _held_for_a_gang(tables, one) if tables.gatherings else None
     workers = [node for node in tables.nodes.values() if node.is_worker]
-    codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unwell) for node in workers}
+    codes = {node.node_id: _rejection(tables, one.spec.shape, node, held, unhealthy) for node in workers}
     return {node_id: code for node_id, code in sorted(codes.items()) if code is not None}
 
 
-def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unwell: Unwell) -> str | None:
+def _rejection(
+    tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str] | None, unhealthy: UnhealthyWorkers
+) -> str | None:
     """The first reason why a worker would not get this shape. ``held`` are the workers reserved for a gang."""
     name = node.node_id.lower()
     code = worker_refused_because(tables, shape, node)
@@ -440,26 +445,26 @@ def _rejection(tables: Tables, shape: ShapeKey, node: NodeRecord, held: set[str]
         return DOWN
     if is_drained(tables, node.node_id):
         return DRAINING
-    if name in unwell:
-        return UNWELL
+    if name in unhealthy:
+        return UNHEALTHY
     if room_for(tables, node.node_id) < 1:
         return LEASES
     if not has_room(tables, name, shape[0]):
         return NODE_LIMIT
     if held is not None and name in held:
         return GANG
-    return None if Spare(tables, name, node.capabilities).has(shape) else BUSY
+    return None if FreeCapacity(tables, name, node.capabilities).has(shape) else BUSY
 
 
 def _held_for_a_gang(tables: Tables, one: Item | None) -> set[str]:
     """The lower-case ids of the nodes that are reserved for a gang other than ``one``."""
     found = gathering(tables)
-    if found is None or found[1] is one or not is_firm(tables, found[1].spec.shape):
+    if found is None or found[1] is one or not is_binding(tables, found[1].spec.shape):
         return set()
     return {
         name
         for name, node in tables.nodes.items()
-        if may_offer(tables, found[1], spare := Spare(tables, name, node.capabilities), node.work_types)
+        if may_offer(tables, found[1], spare := FreeCapacity(tables, name, node.capabilities), node.work_types)
         and has_place(tables, found[0], spare)
     }
 

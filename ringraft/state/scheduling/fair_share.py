@@ -15,7 +15,7 @@ from ringraft.state.indexes import Shape, priority_at
 from ringraft.state.records import ClassKey, ClassRecord, ShapeKey, SubmitterRecord
 from ringraft.state.scheduling.policy import (
     SHARES_SINCE,
-    Spare,
+    FreeCapacity,
     account_of,
     cost_of,
     cost_of_submitter,
@@ -26,12 +26,12 @@ from ringraft.state.scheduling.policy import (
 from ringraft.state.tables import RecordId, Tables
 
 
-class Queue:
+class ClassQueue:
     """The ready items of one class that one node can run, strictly by priority and then age."""
 
     __slots__ = ("_heads", "_is_taken", "_left", "_shapes", "_spare")
 
-    def __init__(self, shapes: list[Shape], spare: Spare) -> None:
+    def __init__(self, shapes: list[Shape], spare: FreeCapacity) -> None:
         """Each of ``shapes`` has ready items that fit beside the node's leases."""
         self._spare = spare
         self._shapes: list[Shape] | None = shapes
@@ -56,7 +56,7 @@ class Queue:
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
-            self._go_on()
+            self._advance()
         self._is_taken = True
         self._left -= 1
         (_, name), _, shape, _ = self._heads[0]
@@ -70,11 +70,11 @@ class Queue:
         if self._shapes is not None:
             self._open(self._shapes)
         if self._is_taken:
-            self._go_on()
+            self._advance()
             self._is_taken = False
         return priority_at(self._heads[0][0][0])
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         _, number, shape, walk = self._heads[0]
         if walk is None:
             walk = iter(shape.ready)
@@ -93,7 +93,7 @@ class Queue:
         if self._left <= 0 or not self._spare.has_shrunk:
             return self._left > 0
         if self._is_taken:
-            self._go_on()
+            self._advance()
             self._is_taken = False
         # Capacity only shrinks during a claim, so a shape that does not fit now can be dropped.
         while self._heads and not self._spare.fits(self._heads[0][2].key):
@@ -101,7 +101,7 @@ class Queue:
         return bool(self._heads)
 
 
-class Taken(Protocol):
+class ItemSource(Protocol):
     """A source of items for one class: a ``ClassQueue``, possibly combined with campaigns."""
 
     def take(self) -> str: ...
@@ -122,7 +122,7 @@ class Account:
         self.cost = cost_of_submitter(tables, name)
         self.left = leases_left(tables, name)
         """The number of leases left in its quota."""
-        self.waiting: list[tuple[int, ClassKey, Taken, int]] = []
+        self.waiting: list[tuple[int, ClassKey, ItemSource, int]] = []
         self.turns: dict[ClassKey, int] = {}
         """The virtual time of the last turn of each class that had one in this claim."""
 
@@ -141,15 +141,15 @@ class FairQueue:
         self,
         tables: Tables,
         work_types: tuple[str, ...] | None,
-        spare: Spare,
-        join: Callable[[dict[ClassKey, Queue]], Iterable[tuple[ClassKey, Taken]]],
-        may_muster: Callable[[ShapeKey], bool] = lambda _: False,
+        spare: FreeCapacity,
+        join: Callable[[dict[ClassKey, ClassQueue]], Iterable[tuple[ClassKey, ItemSource]]],
+        gang_may_take_turn: Callable[[ShapeKey], bool] = lambda _: False,
         *,
         only_gangs: bool = False,
     ) -> None:
         """Build the queues for one claim.
 
-        ``join`` adds campaigns to each class's ready items. ``may_muster`` selects the gang shapes that may be taken.
+        ``join`` adds campaigns to each class's ready items. ``gang_may_take_turn`` selects the allowed gang shapes.
         With ``only_gangs``, nothing else may be.
         """
         self._version = tables.version
@@ -160,7 +160,7 @@ class FairQueue:
         self._left: dict[str, int] = {}
         """work type -> how many more items the node may hold, for the types that have a limit."""
         self._spare = spare
-        queues: dict[ClassKey, Queue] = {}
+        queues: dict[ClassKey, ClassQueue] = {}
         for key, of_class in offered_classes(tables, work_types):
             if not self._may_take(tables, spare.node_id, key[0]):
                 continue
@@ -168,10 +168,10 @@ class FairQueue:
                 shape
                 for shape in of_class.shapes.values()
                 if spare.refuses(shape.key) is None
-                and (may_muster(shape.key) if shape.key[5] else not only_gangs and spare.fits(shape.key))
+                and (gang_may_take_turn(shape.key) if shape.key[5] else not only_gangs and spare.fits(shape.key))
             ]
             if shapes:
-                queues[key] = Queue(shapes, spare)
+                queues[key] = ClassQueue(shapes, spare)
         accounts: dict[str, Account] = {}
         for key, queue in join(queues):
             # A class with only campaigns has not been checked yet.

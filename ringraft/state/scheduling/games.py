@@ -53,17 +53,17 @@ class Offer(NamedTuple):
 @lru_cache(maxsize=256)
 def offer_of(packed: bytes) -> Offer:
     """Decode an offer. Raises ValueError if it is invalid."""
-    said = unpack_map(packed)
-    types = said.get("types", {})
+    given = unpack_map(packed)
+    types = given.get("types", {})
     if not isinstance(types, dict) or not all(
         isinstance(names, list) and all(isinstance(name, str) for name in names) for names in types.values()
     ):
         raise ValueError("not a map of work types to lists of names")
-    secrets = said.get("secrets", [])
+    secrets = given.get("secrets", [])
     if not isinstance(secrets, list) or not all(isinstance(name, str) for name in secrets):
         raise ValueError("not a list of secret names")
     by_type = {work_type: frozenset(names) for work_type, names in types.items()}
-    return Offer(said.get("code") is True, by_type, said.get("first_release") is True, frozenset(secrets))
+    return Offer(given.get("code") is True, by_type, given.get("first_release") is True, frozenset(secrets))
 
 
 def registered_offer(tables: Tables, node: NodeRecord) -> bytes:

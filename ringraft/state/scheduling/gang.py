@@ -30,7 +30,7 @@ from collections.abc import Iterator
 
 from ringraft.state.records import GatheringRecord, Item, Member, Offer, Promise, ShapeKey
 from ringraft.state.scheduling.policy import (
-    Spare,
+    FreeCapacity,
     has_leases,
     has_room,
     room_for,
@@ -46,7 +46,7 @@ def size_of(shape: ShapeKey) -> int:
     return shape[5]
 
 
-def may_offer(tables: Tables, item: Item, spare: Spare, work_types: tuple[str, ...] | None) -> bool:
+def may_offer(tables: Tables, item: Item, spare: FreeCapacity, work_types: tuple[str, ...] | None) -> bool:
     """Whether a node that claims these work types could be a member of the item's gang."""
     shape = item.spec.shape
     if work_types is not None and shape[0] not in work_types:
@@ -54,7 +54,7 @@ def may_offer(tables: Tables, item: Item, spare: Spare, work_types: tuple[str, .
     return has_room(tables, spare.node_id, shape[0]) and (spare.refuses(shape) is None)
 
 
-def standing_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
+def valid_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Offer]:
     """The offers that have not expired and whose nodes are up, not drained and within their limits."""
     for offer in record.offers:
         node_id, _, until_log_ms = offer
@@ -66,7 +66,7 @@ def standing_offers(tables: Tables, record: GatheringRecord, log_ms: int) -> Ite
             yield offer
 
 
-def standing_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Promise]:
+def valid_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> Iterator[Promise]:
     """The promises that have not expired and whose nodes are up and not drained."""
     for promise in record.promises:
         node = tables.nodes.get(promise[0])
@@ -74,7 +74,7 @@ def standing_promises(tables: Tables, record: GatheringRecord, log_ms: int) -> I
             yield promise
 
 
-def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
+def has_place(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
     """Whether the gathering can use this node: it has already offered, it is free, or offers are still missing.
 
     While the submitter's quota blocks the gang, a free node is used only if free offers are missing.
@@ -82,7 +82,7 @@ def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
     item = tables.items[record.work_id]
     if has_offered(record, spare.node_id):
         return True
-    others = list(standing_offers(tables, record, tables.log_ms))
+    others = list(valid_offers(tables, record, tables.log_ms))
     if spare.has(item.spec.shape):
         if has_leases(tables, item.spec.shape):
             return True
@@ -93,13 +93,13 @@ def has_place(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
 def is_free(tables: Tables, node_id: str, item: Item) -> bool:
     """Whether the item fits beside a node's current leases."""
     node = tables.nodes.get(node_id.lower())
-    return node is None or Spare(tables, node_id.lower(), node.capabilities).has(item.spec.shape)
+    return node is None or FreeCapacity(tables, node_id.lower(), node.capabilities).has(item.spec.shape)
 
 
-def is_complete(tables: Tables, record: GatheringRecord, spare: Spare) -> bool:
+def is_complete(tables: Tables, record: GatheringRecord, spare: FreeCapacity) -> bool:
     """Whether a claim by this node would complete the gang."""
     item = tables.items[record.work_id]
-    others = [one for one in standing_offers(tables, record, tables.log_ms) if one[0].lower() != spare.node_id]
+    others = [one for one in valid_offers(tables, record, tables.log_ms) if one[0].lower() != spare.node_id]
     free = sum(1 for one in others if is_free(tables, one[0], item))
     is_free_too = spare.has(item.spec.shape) and has_leases(tables, item.spec.shape)
     return is_free_too and free + 1 >= size_of(item.spec.shape)

@@ -12,16 +12,16 @@ from ringraft.state.indexes import ClassIndex, Shape, seq_at
 from ringraft.state.matching import GPU_FRACTIONS_SINCE, Load, mismatch, need_of
 from ringraft.state.model import TOKENS_PER_ENTRY, Limits
 from ringraft.state.records import (
-    BIRTHS_PER_ENTRY,
+    SEQS_PER_ENTRY,
     ClassKey,
     ClassRecord,
     ConfigKey,
+    GangTimeout,
     GatheringRecord,
     Item,
     NodeRecord,
     ShapeKey,
     SubmitterRecord,
-    Vain,
 )
 from ringraft.state.scheduling.games import NO_CODE, NO_GAME, game_name, game_refusal, registered_offer, requirements_of
 from ringraft.state.scheduling.run_items import is_run_shape, run_refusal, why_no_worker
@@ -111,20 +111,20 @@ def _ask_all_workers(tables: Tables, shape: ShapeKey) -> str | None:
     if not fitting and (explanation := why_no_worker(shape, workers, reasons)) is not None:
         return explanation
     if not fitting and NO_CODE in reasons and reasons.keys() <= {NO_CODE, NO_GAME, "work_type"}:
-        told = f"none of the {workers} registered workers runs the code of game {game_name(shape[1])}"
-        return f"{told} (worker.allow_code is off)"
+        message = f"none of the {workers} registered workers runs the code of game {game_name(shape[1])}"
+        return f"{message} (worker.allow_code is off)"
     if not fitting and NO_GAME in reasons and reasons.keys() <= {NO_GAME, "work_type"} and shape[1]:
         return f"none of the {workers} registered workers offers {shape[0]} for game {game_name(shape[1])}"
-    told = ", ".join(f"{count} by {why}" for why, count in sorted(reasons.items()))
+    message = ", ".join(f"{count} by {why}" for why, count in sorted(reasons.items()))
     if fitting:
-        refused = f" (refused {told})" if told else ""
+        refused = f" (refused {message})" if message else ""
         return f"it needs {needed} workers at once, and {fitting} of the {workers} registered can run it{refused}"
-    return f"none of the {workers} registered workers can run it (refused {told})"
+    return f"none of the {workers} registered workers can run it (refused {message})"
 
 
-def strength(tables: Tables, shape: ShapeKey) -> int:
+def eligible_workers(tables: Tables, shape: ShapeKey) -> int:
     """The number of registered workers that are up, not drained and able to run this shape."""
-    memo = tables.strength
+    memo = tables.worker_counts
     if shape not in memo:
         memo[shape] = sum(
             1
@@ -147,31 +147,31 @@ def gathering(tables: Tables) -> tuple[GatheringRecord, Item] | None:
     return None
 
 
-def rests_until(tables: Tables) -> int:
+def cooldown_until(tables: Tables) -> int:
     """The log time at which the gang cooldown ends."""
     return max((record.until_log_ms for record in tables.rests.values()), default=0)
 
 
-def is_firm(tables: Tables, shape: ShapeKey) -> bool:
+def is_binding(tables: Tables, shape: ShapeKey) -> bool:
     """Whether a gathering for this shape reserves its workers: the gang can form, is past any cooldown and need not
     yield.
     """
-    if rests_until(tables) > tables.log_ms or not can_come(tables, shape):
+    if cooldown_until(tables) > tables.log_ms or not can_form(tables, shape):
         return False
-    return not lets_others_first(tables, shape)
+    return not yields_to_others(tables, shape)
 
 
-def vain_of(tables: Tables, shape: ShapeKey) -> Vain | None:
+def last_timeout_of(tables: Tables, shape: ShapeKey) -> GangTimeout | None:
     """The last timeout of this shape, unless one of its gangs has formed since."""
     return next((one for rest in tables.rests.values() for one in rest.vain if one[0] == shape), None)
 
 
-def lets_others_first(tables: Tables, shape: ShapeKey) -> bool:
+def yields_to_others(tables: Tables, shape: ShapeKey) -> bool:
     """Whether this shape timed out and must yield to a gang that can form and has waited longer.
 
     The shape yields only for a limited time, because the other gang's workers might never claim.
     """
-    vain = vain_of(tables, shape)
+    vain = last_timeout_of(tables, shape)
     if vain is None or all(rest.others_until_log_ms <= tables.log_ms for rest in tables.rests.values()):
         return False
     for record in tables.gatherings.values():
@@ -183,21 +183,21 @@ def lets_others_first(tables: Tables, shape: ShapeKey) -> bool:
         and _waits_since(tables, key, other) < vain[1]
         and key[0] not in tables.paused
         and not is_quarantined(tables, key)
-        and can_come(tables, key)
+        and can_form(tables, key)
         for key, other in tables.indexes.gangs.items()
     )
 
 
 def _waits_since(tables: Tables, key: ShapeKey, shape: Shape) -> int:
     """The index of the entry since which a shape's ready gangs have waited for a gathering."""
-    vain, first = vain_of(tables, key), shape.ready.top()
+    vain, first = last_timeout_of(tables, key), shape.ready.top()
     assert first is not None
-    return seq_at(first[0]) // BIRTHS_PER_ENTRY if vain is None else vain[1]
+    return seq_at(first[0]) // SEQS_PER_ENTRY if vain is None else vain[1]
 
 
-def can_come(tables: Tables, shape: ShapeKey) -> bool:
+def can_form(tables: Tables, shape: ShapeKey) -> bool:
     """Whether there are enough workers, and a large enough lease quota, for a gang of this shape."""
-    return strength(tables, shape) >= shape[5] and is_allowed(tables, shape)
+    return eligible_workers(tables, shape) >= shape[5] and is_allowed(tables, shape)
 
 
 def is_allowed(tables: Tables, shape: ShapeKey) -> bool:
@@ -207,7 +207,7 @@ def is_allowed(tables: Tables, shape: ShapeKey) -> bool:
 
 
 def offered_classes(tables: Tables, work_types: tuple[str, ...] | None) -> Iterator[tuple[ClassKey, ClassIndex]]:
-    """The classes of these work types that have ready items and are not paused, quarantined or over their lease quota."""
+    """The classes of these work types with ready items that are not paused, quarantined or over quota."""
     paused, faults, shares = tables.paused, tables.faults, tables.shares
     for key, of_class in tables.indexes.classes.items():
         if of_class.ready and (work_types is None or key[0] in work_types) and key[0] not in paused:
@@ -239,7 +239,7 @@ def has_room(tables: Tables, node_id: str, work_type: str) -> bool:
     return limit is None or tables.indexes.held_types.get((node_id, work_type), 0) < limit
 
 
-class Spare:
+class FreeCapacity:
     """The free capacity of a node (lower-case id), after its leases and the grants of the current claim."""
 
     __slots__ = ("_does_count", "_games", "_load", "_tables", "capabilities", "has_shrunk", "node_id")
@@ -302,7 +302,7 @@ class Spare:
 
 
 def share_of(tables: Tables, submitter: str, name: str) -> int | None:
-    """A submitter's ``weight``, ``items`` or ``leases``, falling back to the value for ``*``; None if neither is set."""
+    """A submitter's ``weight``, ``items`` or ``leases``, or else the value for ``*``; None if neither is set."""
     for key in (submitter, EVERYBODY):
         value: int | None = getattr(tables.shares.get(key), name, None)
         if value is not None:
@@ -322,7 +322,7 @@ def leases_left(tables: Tables, submitter: str, gang: ShapeKey | None = None) ->
     found = gathering(tables)
     if found is not None:
         shape = found[1].spec.shape
-        if shape[6] == submitter and shape != gang and is_firm(tables, shape):
+        if shape[6] == submitter and shape != gang and is_binding(tables, shape):
             left -= shape[5]
     return left
 

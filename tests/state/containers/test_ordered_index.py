@@ -51,7 +51,7 @@ def test_no_block_grows_beyond_its_bound() -> None:
     kept: OrderedIndex[int] = OrderedIndex()
     for number in (*range(0, 4000, 2), *range(3999, 0, -2)):
         kept.put(number, number)
-    blocks = kept.holders()
+    blocks = kept.containers()
     assert sum(map(len, blocks)) == 4000
     assert max(map(len, blocks)) <= ordered_index.BLOCK_MAX
     assert not kept and not list(kept), "whoever takes it apart leaves an empty one"

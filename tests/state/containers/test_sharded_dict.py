@@ -37,5 +37,5 @@ def test_no_part_holds_more_than_its_share() -> None:
     spread: ShardedDict[str, int] = ShardedDict()
     for number in range(64_000):
         spread.swap(f"w{number:x}-{number % 1000:x}", number)
-    assert len(spread.holders()) == PARTS
-    assert max(len(part) for part in spread.holders()) < 1300
+    assert len(spread.containers()) == PARTS
+    assert max(len(part) for part in spread.containers()) < 1300

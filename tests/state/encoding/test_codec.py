@@ -288,7 +288,7 @@ def test_archived_items_of_version_4_are_read(request: pytest.FixtureRequest) ->
 
 
 def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, monkeypatch):
-    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record(5, STORY_SINCE_5)
     kept = golden("snapshot_v5.msgpack", b"".join(machine.snapshot()), request)
     restored = StateMachine.restore([kept])
@@ -300,7 +300,7 @@ def test_snapshot_and_archived_items_of_version_5_are_read_and_written(request, 
 
 
 def test_a_snapshot_has_every_kind_of_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     machine = every_record(
         COMMAND_VERSION, (*STORY_SINCE_5, NIM, ops.Add(NewItem("selfplay", b"\x80", class_key="nim_2p")))
     )
@@ -323,7 +323,7 @@ def test_a_snapshot_that_is_not_known_is_named() -> None:
         (b"\xaeringraft state\x04", b"\xaeringraft state\x63", "version 99, and this program knows"),
         (b"\xaeringraft state\x04", b"\xaeringraft state\x03", "version 3; this program reads 4"),
         (b"\xa5class", b"\xa5klass", "unknown kind 'klass'"),
-        (b"COMPLETED", b"COMPLETEE", "no WorkState"),
+        (b"COMPLETED", b"COMPLETEE", "not a WorkState"),
         (b"it broke", b"it brake", "digest"),
     ):
         assert old in image

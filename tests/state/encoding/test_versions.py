@@ -11,7 +11,8 @@ from ringraft.state.encoding import versions
 from ringraft.state.encoding.versions import SINCE, fitted
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry, Epoch, Key, Rejected, Since, record
-from ringraft.state.records import VoterRecord, VoterTable
+from ringraft.state.records import VoterTable
+from tests.state.support import row
 
 OLD = COMMAND_VERSION - 1
 KEY = Key("p", "k", b"")
@@ -29,10 +30,6 @@ class Lane:
 @record
 class Lay:
     lanes: tuple[Lane, ...]
-
-
-def row(name: str, version: int, data_id: str = "d", is_voter: bool = True) -> VoterRecord:
-    return VoterRecord(name, f"{name}:1", data_id, 1, is_voter, version)
 
 
 def table(version: int) -> VoterTable:

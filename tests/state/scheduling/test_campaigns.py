@@ -11,37 +11,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state import invariants
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, Done, Limits
-from ringraft.state.records import CampaignOrder
 from ringraft.state.scheduling.campaigns import idle_because
 from ringraft.state.scheduling.explain import pending_by_reason
 from ringraft.state.scheduling.unmet_demand import unmet_demands
 from tests.state.newest import newest
-from tests.state.test_model_properties import LEASE_MS, PROFILE, Queue, code, new_item
+from tests.state.support import LEASE_MS, PROFILE, Queue, code, create, new_item, order, played, restored
 
 SELFPLAY = ("selfplay", "hex8_2p")
 LIMITS = Limits(
     retention_ms=20_000, key_grace_ms=8_000, lease_default_ms=LEASE_MS, campaign_first_units=3, campaign_failures_max=4
 )
-BASE = msgpack.packb({"board_type": "hex8"})
-
-
-def order(**fields: Any) -> CampaignOrder:
-    return CampaignOrder(**{"work_type": "selfplay", "config": BASE, "class_key": "hex8_2p", **fields})
-
-
-def create(queue: Queue, name: str = "k", **fields: Any) -> dict[str, Any]:
-    return queue.done(ops.CreateCampaign(order(**fields), name))
-
-
-def restored(queue: Queue) -> None:
-    """Go on from an image, as a node that was restarted does."""
-    before = queue.machine.digest()
-    queue.machine = StateMachine.restore(queue.machine.snapshot(), strict=True)
-    assert queue.machine.digest() == before
-    invariants.check(queue.machine)
 
 
 steps = st.lists(
@@ -277,14 +258,6 @@ def test_while_campaigns_are_held_what_waits_goes_first_and_nobody_is_idle() -> 
     assert [item["work_id"] for item in queue.claim(max_items=2)] == ["w2"]
     assert queue.machine.could_claim(ops.Claim("n1", None, 1, None, None))
     assert len(queue.claim(max_items=2)) == 2, "for n1 nothing else waits"
-
-
-def played(queue: Queue, number: int, games: int) -> None:
-    """Self-play that somebody added, completed with its file."""
-    queue.done(ops.Add(new_item(f"g{number}", class_key="hex8_2p")))
-    [item] = queue.done(ops.Claim("p", ("selfplay",), 1, None, None))["claimed"]
-    result = msgpack.packb({"games": games, "sha256": f"{number:064x}"})
-    queue.done(ops.Complete(item, queue.item(item)["lease"]["token"], result))
 
 
 def test_a_training_comes_by_rule_with_its_set_frozen() -> None:

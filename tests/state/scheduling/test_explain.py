@@ -13,7 +13,7 @@ from ringraft.state.model import Command, Done, Entry, NewItem, WorkState
 from ringraft.state.scheduling.explain import pending_by_reason
 from tests.state.drive import WALL_START_MS, capabilities, entries_of, held_tokens, items, steps
 from tests.state.newest import newest
-from tests.state.test_model_properties import PROFILE
+from tests.state.support import PROFILE
 
 ORDER = {"FairShare", "LowerPriority"}
 """Reasons that others go first; without them it is next."""
@@ -181,5 +181,5 @@ def test_a_worker_whose_machine_is_not_well_is_no_reason_to_say_that_an_item_is_
     assert told is not None
     [reason] = told["reasons"]
     assert reason["code"] == "WorkersUnhealthy"
-    assert "not well: W1 (the disk is full), w2 (a GPU is gone): mend one" in reason["detail"]
+    assert "unhealthy: W1 (the disk is full), w2 (a GPU is gone): repair one" in reason["detail"]
     assert pending_by_reason(machine.tables, {"w1": "", "w2": ""})["WorkersUnhealthy"] == 1

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state.model import Limits
 from ringraft.state.scheduling.policy import cost_of
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 OTHERS = ("a", "b", "y", "z")
 LONG = Limits(lease_default_ms=3_600_000)

@@ -16,8 +16,7 @@ from ringraft.state.model import Command, NewItem
 from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord, VoterTable
 from ringraft.training import gauntlet
 from tests.breadth import by_tier
-from tests.state.scheduling.test_campaigns import restored
-from tests.state.test_model_properties import LIMITS, Queue, code
+from tests.state.support import LIMITS, Queue, code, restored
 
 pack = msgpack.packb
 STAGES = ("selfplay", "training", "evaluation")

@@ -18,7 +18,7 @@ from ringraft.state.decide.gang import GATHER_MS_MAX
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from tests.breadth import examples
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
 GATHER_MS = 10_000
@@ -67,7 +67,7 @@ class Naive:
     def free_leases(self) -> int:
         return self.most - sum(len(item.workers) for item in self.items)
 
-    def can_come(self, item: Item) -> bool:
+    def can_form(self, item: Item) -> bool:
         return item.size <= min(self.most, len(NODES))
 
     def waits_since(self, item: Item) -> int:
@@ -75,14 +75,14 @@ class Naive:
         first = next(one for one in self.ready() if one.size == item.size)
         return self.vain.get(item.size, (first.entry, 0))[0]
 
-    def lets_others_first(self, item: Item) -> bool:
-        others = [one for one in self.ready() if one.size not in (0, item.size) and self.can_come(one)]
+    def yields_to_others(self, item: Item) -> bool:
+        others = [one for one in self.ready() if one.size not in (0, item.size) and self.can_form(one)]
         is_behind = any(self.waits_since(one) < self.vain.get(item.size, (0, 0))[0] for one in others)
         return is_behind and self.now_ms < self.others_until_ms
 
-    def is_firm(self, item: Item | None) -> bool:
+    def is_binding(self, item: Item | None) -> bool:
         has_rested = self.now_ms >= self.rest_until_ms
-        return item is not None and has_rested and self.can_come(item) and not self.lets_others_first(item)
+        return item is not None and has_rested and self.can_form(item) and not self.yields_to_others(item)
 
     def gather_ms(self, item: Item) -> int:
         return min(2 * self.vain[item.size][1], GATHER_MS_MAX) if item.size in self.vain else GATHER_MS
@@ -92,7 +92,7 @@ class Naive:
         item = self.gathered
         if item is None or self.until_ms > self.now_ms:
             return
-        if self.can_come(item) and not self.lets_others_first(item):
+        if self.can_form(item) and not self.yields_to_others(item):
             lasted_ms = self.gather_ms(item)
             item.back_ms = self.rest_until_ms = self.now_ms + lasted_ms
             self.others_until_ms = self.now_ms + 3 * lasted_ms
@@ -106,16 +106,16 @@ class Naive:
             if node_id in item.untold:
                 item.untold.remove(node_id)
                 return [item.name]
-        if self.is_firm(self.gathered) and self.is_wanted(node_id):
+        if self.is_binding(self.gathered) and self.is_wanted(node_id):
             return self.offer(node_id, self.gathered)
-        kept = self.gathered.size if self.gathered is not None and self.is_firm(self.gathered) else 0
+        kept = self.gathered.size if self.gathered is not None and self.is_binding(self.gathered) else 0
         open_items = self.ready() if self.free_leases() - kept > 0 else []
         for item in open_items:
             if not item.size:
                 self.withdraw(node_id)
                 item.workers, item.leader = [node_id], node_id
                 return [item.name]
-            if self.is_firm(item) and not self.is_firm(self.gathered):
+            if self.is_binding(item) and not self.is_binding(self.gathered):
                 return self.offer(node_id, item)
         if self.gathered is not None:
             return self.offer(node_id, self.gathered) if self.is_wanted(node_id) else []

@@ -7,11 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.preempt import PATIENCE_MS
+from ringraft.state.decide.preempt import PREEMPT_AFTER_MS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from tests.breadth import examples
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3")
 GPU = msgpack.packb({"gpu": {}})
@@ -68,9 +68,9 @@ def test_lower_work_makes_room_for_a_gang_once_all_its_workers_are_there() -> No
     cluster = Cluster()
     cluster.begin("a", "b", "c", priority=30)
     cluster.done(ops.Add(new_item("g", gang_size=3, gang_timeout_ms=60_000, priority=50, requirements=GPU)))
-    assert cluster.go_on(PATIENCE_MS) == {"c": "preempted"}, "the last to promise knows that all are there"
+    assert cluster.go_on(PREEMPT_AFTER_MS) == {"c": "preempted"}, "the last to promise knows that all are there"
     told = cluster.machine.why("g")
-    assert told is not None and "2 would end lower work for it" in told["reasons"][-1]["detail"]
+    assert told is not None and "2 would preempt lower-priority work for it" in told["reasons"][-1]["detail"]
     assert cluster.go_on() == {"a": "preempted", "b": "preempted"}
     assert cluster.go_on() == {}
     assert {run and run[0] for run in cluster.runs.values()} == {"g"}
@@ -109,7 +109,7 @@ def test_a_gang_makes_room_as_a_whole_and_goes_on_from_its_checkpoint() -> None:
         cluster.ask(node_id)
     cluster.done(ops.Renew("n1", (ops.LeaseRef(*cluster.held("n1"), CHECKPOINT),)))
     cluster.done(ops.Add(new_item("high", priority=50, requirements=GPU, target_node="n2")))
-    assert cluster.go_on(PATIENCE_MS) == {"g": "preempted"}
+    assert cluster.go_on(PREEMPT_AFTER_MS) == {"g": "preempted"}
     assert cluster.item("g")["state"] == "PENDING" and cluster.item("g")["attempt"] == 0
     cluster.go_on()
     assert cluster.held("n2")[0] == "high"

@@ -14,9 +14,9 @@ from ringraft.state import invariants
 from ringraft.state.decide.gang import GATHER_MS_MAX
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, TOKENS_PER_ENTRY, Limits
-from ringraft.state.scheduling.policy import rests_until
+from ringraft.state.scheduling.policy import cooldown_until
 from tests.breadth import by_tier, sampled
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2", "n3", "n4")
 GATHER_MS = 10_000
@@ -176,7 +176,7 @@ def test_gangs_that_never_come_together_leave_the_others_half_of_the_time(gangs:
     hall.done(ops.AddBatch(tuple(gang(f"g{n}", 4, work_type="training", class_key=f"{n}") for n in range(gangs))))
     ends_ms = dict.fromkeys(NODES[:3], 0)
     # Each time in vain is followed by a rest as long.
-    while hall.count("GANG_TIMED_OUT") < gangs + 2 or hall.log_ms < rests_until(hall.machine.tables):
+    while hall.count("GANG_TIMED_OUT") < gangs + 2 or hall.log_ms < cooldown_until(hall.machine.tables):
         hall.do(ops.Add(new_item(f"a{now_ms}")), step_ms)
         hall.do(ops.Add(new_item(f"b{now_ms}")))
         for node_id in ends_ms:

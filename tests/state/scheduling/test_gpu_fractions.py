@@ -19,8 +19,7 @@ from ringraft.state.model import Command, Rejected
 from ringraft.state.records import VoterTable
 from ringraft.worker.gpus import Gpus
 from tests.breadth import examples
-from tests.state.encoding.test_versions import row
-from tests.state.test_model_properties import Queue, new_item
+from tests.state.support import Queue, new_item, row
 
 H100 = {"name": "NVIDIA H100 80GB HBM3", "vram_gb": 80}
 RTX = {"name": "NVIDIA GeForce RTX 4090", "vram_gb": 24}

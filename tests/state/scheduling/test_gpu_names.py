@@ -9,8 +9,7 @@ from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.matching import fits_gpu
 from ringraft.state.scheduling.policy import unsatisfiable_because
-from tests.state.encoding.test_versions import row
-from tests.state.test_model_properties import Queue, new_item
+from tests.state.support import Queue, new_item, row
 
 MODELS = {
     "A100|nvidia-tesla-a100|NVIDIA A100 Tensor Core GPU": (

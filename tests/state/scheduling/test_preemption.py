@@ -7,11 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
-from ringraft.state.decide.preempt import PATIENCE_MS, PLACE_MS
+from ringraft.state.decide.preempt import PREEMPT_AFTER_MS, RESERVATION_MS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Limits
 from tests.breadth import examples
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 NODES = ("n1", "n2")
 GPU = msgpack.packb({"gpu": {}})
@@ -56,7 +56,7 @@ def test_preemption_is_off_unless_it_is_asked_for() -> None:
     floor.done(ops.Add(new_item("low", priority=0, requirements=GPU)))
     floor.ask("n1")
     floor.done(ops.Add(new_item("high", priority=100, requirements=GPU)))
-    assert floor.renew("n1", PATIENCE_MS) == {}
+    assert floor.renew("n1", PREEMPT_AFTER_MS) == {}
 
 
 def test_room_is_kept_for_a_time_only_and_not_made_twice_for_one_item() -> None:
@@ -64,11 +64,11 @@ def test_room_is_kept_for_a_time_only_and_not_made_twice_for_one_item() -> None:
     floor.done(ops.AddBatch(tuple(new_item(name, requirements=GPU) for name in ("a", "b"))))
     assert floor.ask("n1") + floor.ask("n2") == ["a", "b"]
     floor.done(ops.Add(new_item("high", priority=60, requirements=GPU, work_type="training")))
-    assert floor.renew("n1", PATIENCE_MS) == {"a": "preempted"}
+    assert floor.renew("n1", PREEMPT_AFTER_MS) == {"a": "preempted"}
     assert floor.renew("n2") == {}, "the room that is made is enough"
-    assert floor.renew("n2", PLACE_MS // 4) == {}
+    assert floor.renew("n2", RESERVATION_MS // 4) == {}
     for _ in range(3):
-        floor.renew("n2", PLACE_MS // 4)
+        floor.renew("n2", RESERVATION_MS // 4)
     assert not floor.runs["n2"], "n1 has not come for it"
     assert floor.ask("n2") == ["high"]
 
@@ -80,7 +80,7 @@ def test_what_was_done_when_it_was_taken_back_counts_until_somebody_else_has_it(
     floor.ask("n2")
     tokens = {**floor.runs["n1"], **floor.runs["n2"]}
     floor.done(ops.AddBatch(tuple(new_item(name, priority=60, requirements=GPU) for name in ("c", "d"))))
-    assert floor.renew("n1", PATIENCE_MS) | floor.renew("n2") == {"a": "preempted"}
+    assert floor.renew("n1", PREEMPT_AFTER_MS) | floor.renew("n2") == {"a": "preempted"}
     floor.done(ops.Complete("a", tokens["a"]))
     assert floor.item("a")["state"] == "COMPLETED"
 
@@ -89,7 +89,7 @@ steps = st.lists(
     st.tuples(
         st.sampled_from(["ask", "renew", "renew", "complete", "add", "add"]),
         st.sampled_from(NODES),
-        st.sampled_from([0, 1_000, PATIENCE_MS, PATIENCE_MS]),
+        st.sampled_from([0, 1_000, PREEMPT_AFTER_MS, PREEMPT_AFTER_MS]),
         st.sampled_from([10, 50, 60, 90]),
     ),
     min_size=10,

@@ -18,7 +18,7 @@ from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Limits, Rej
 from ringraft.state.records import VoterRecord
 from tests.breadth import examples
 from tests.state.drive import entries_of, held_tokens, steps
-from tests.state.test_model_properties import PROFILE, Queue, new_item
+from tests.state.support import PROFILE, Queue, new_item
 
 LONG = Limits(lease_default_ms=3_600_000)
 
@@ -91,7 +91,7 @@ def test_a_quota_bounds_what_is_live_and_what_is_leased() -> None:
     told = queue.machine.why("b1")
     assert told is not None and told["reasons"][0] == {
         "code": "QuotaExceeded",
-        "detail": "b may have 1 leases at once, and has them: wait for one to end, or raise it",
+        "detail": "b has a quota of 1 leases, all in use: wait for one to end, or raise the quota",
     }
     queue.done(ops.SetShares((("b", "leases", None), ("a", "items", None))))
     assert [item["work_id"] for item in queue.claim(max_items=9)] == ["b1"]
