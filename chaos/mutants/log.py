@@ -64,7 +64,7 @@ LOG = (
         "every log has the same entry at each committed index",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendHandler.take",
+                "ringraft.consensus.core.follower:AppendReceiver.take",
                 "min(message.commit_index, placement.matched)",
                 "min(message.commit_index, log.last_index())",
             ),
@@ -112,7 +112,7 @@ LOG = (
         "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendHandler.take",
+                "ringraft.consensus.core.follower:AppendReceiver.take",
                 "log.send_when_durable(leader_id, answer)",
                 "self._host.send(leader_id, encode(answer))",
             ),
@@ -124,7 +124,7 @@ LOG = (
         "an acknowledged write survives any crash",
         (
             Edit(
-                "ringraft.consensus.core.follower:AppendHandler.take",
+                "ringraft.consensus.core.follower:AppendReceiver.take",
                 "durable = min(placement.matched, log.durable_index())",
                 "durable = placement.matched",
             ),
@@ -245,7 +245,7 @@ LOG = (
         "log and snapshot are consistent after any crash",
         (
             Edit(
-                "ringraft.consensus.snapshot.coordinator:SnapshotCoordinator.make",
+                "ringraft.consensus.snapshot.coordinator:Snapshots.make",
                 "snapshot = await in_thread(writer.commit)\n",
                 "self._log.compact_before(base.index)\n    self._log.compact_before(base.index)\n"
                 "    self._log._wal._note(__import__('ringraft.consensus.storage.wal', "
@@ -260,7 +260,7 @@ LOG = (
         "log and snapshot are consistent after any crash",
         (
             Edit(
-                "ringraft.consensus.snapshot.coordinator:SnapshotCoordinator.make",
+                "ringraft.consensus.snapshot.coordinator:Snapshots.make",
                 "await self._wait_log_durable()",
                 "pass",
             ),

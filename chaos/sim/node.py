@@ -67,26 +67,26 @@ class StrictMachine(StateMachine):
         super().__init__(strict=True)
 
 
+class WatchedNode(node.RaftNode):
+    """Reports each entry before it is applied."""
+
+    watcher: Callable[[int, int, bytes], None]
+
+    def apply(self, index: int, term: int, command: bytes) -> None:
+        self.watcher(index, term, command)
+        super().apply(index, term, command)
+
+
 class WatchedConsensus(RaftConsensus):
-    """Reports each entry before it is applied, and the index of each linearizable read."""
+    """Opens a watched node, and reports the index of each linearizable read."""
 
     monitors: Monitors
+    watcher: Callable[[int, int, bytes], None]
 
-    def watch_applies(self, watcher: Callable[[int, int, bytes], None]) -> None:
-        open_node = self._open
-
-        def open_watched() -> node.RaftNode:
-            opened = open_node()
-            apply = opened.apply
-
-            def watched(index: int, term: int, command: bytes) -> None:
-                watcher(index, term, command)
-                apply(index, term, command)
-
-            opened.apply = watched  # type: ignore[method-assign]
-            return opened
-
-        self._open = open_watched
+    def _open(self) -> node.RaftNode:
+        opened = WatchedNode(self._context)
+        opened.watcher = self.watcher
+        return opened
 
     async def read_barrier(self, *, deadline_s: float) -> int:
         applied = self.monitors.frontier
@@ -349,7 +349,7 @@ class Process:
             links=self.links,
             disk=self.disk,
         )
-        self.consensus.watch_applies(self._applies)
+        self.consensus.watcher = self._applies
         self.consensus.monitors = world.monitors
         self.replica.attach(self.consensus)
         self.door = Door(self.node_id, loop, self.replica, world.calls, rng)

@@ -26,7 +26,7 @@ from ringraft.consensus.core.messages import (
 )
 from ringraft.consensus.leader_probe import LeaderProbe
 from ringraft.consensus.read_index import Reads
-from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.snapshot.coordinator import Snapshots
 from ringraft.consensus.status import StatusView
 from ringraft.consensus.tail_recovery import TailRecovery
 from ringraft.consensus.transfer import LeadershipTransfer
@@ -42,7 +42,7 @@ class Inbox:
         log: RaftLog,
         membership: MembershipDriver,
         transfers: LeadershipTransfer,
-        snapshots: SnapshotCoordinator,
+        snapshots: Snapshots,
         reads: Reads,
         leader_probe: LeaderProbe,
         tail_recovery: TailRecovery,

@@ -11,6 +11,7 @@ import logging
 import random
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 from ringraft.base.clock import Clock
@@ -25,7 +26,7 @@ from ringraft.consensus.modes.switch import Modes, ModeSwitch
 from ringraft.consensus.opening import LOG_DIRECTORY, open_log, open_voter_set
 from ringraft.consensus.proposals import EntryBatcher, Proposals
 from ringraft.consensus.read_index import Reads
-from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.snapshot.coordinator import Snapshots
 from ringraft.consensus.snapshot.policy import SnapshotScheduler
 from ringraft.consensus.status import StatusView
 from ringraft.consensus.step_timer import StepTimer
@@ -58,109 +59,117 @@ def _not_running() -> Unavailable:
     return Unavailable("shutting_down", "this node's Raft log is not running")
 
 
+@dataclass(frozen=True, slots=True)
+class NodeContext:
+    """The inputs of a ``RaftNode``. ``RaftConsensus`` describes them."""
+
+    own: LocalNode
+    voters: Mapping[str, str]
+    contacts: Mapping[str, str]
+    data_dir: Path
+    replicated: Replicated
+    config: RaftConfig
+    modes: Modes
+    clock: Clock
+    rng: random.Random
+    links: Links
+    disk: Disk
+    meter: Meter
+    on_leadership: Callable[[Leadership], None]
+    on_failure: Callable[[BaseException], None]
+    on_removed: Callable[[], None]
+
+
 class RaftNode:
     """A voter with an open data directory. It is also the log's ``LogHost``."""
 
-    def __init__(
-        self,
-        *,
-        own: LocalNode,
-        voters: Mapping[str, str],
-        contacts: Mapping[str, str],
-        data_dir: Path,
-        replicated: Replicated,
-        config: RaftConfig,
-        modes: Modes,
-        clock: Clock,
-        rng: random.Random,
-        links: Links,
-        disk: Disk,
-        meter: Meter,
-        on_leadership: Callable[[Leadership], None],
-        on_failure: Callable[[BaseException], None],
-        on_removed: Callable[[], None],
-    ) -> None:
-        """Open the data directory and restore its latest snapshot. See ``RaftConsensus`` for arguments and errors."""
+    def __init__(self, context: NodeContext) -> None:
+        """Open the data directory and restore its latest snapshot. Raises as ``RaftConsensus.start`` does."""
         loop = asyncio.get_running_loop()
+        own, config, clock, replicated = context.own, context.config, context.clock, context.replicated
         heartbeat_s, election_s = config.heartbeat_ms / 1000, config.election_max_ms / 1000
-        self.node_id = own.node_id
-        self.links = links
-        self.is_running = False
-        self._replicated = replicated
-        self._config = config
-        self._clock = clock
-        self._meter = meter
-        self._on_failure = on_failure
-        self._is_closed = False
+        self.node_id, self.links = own.node_id, context.links
+        self._context, self._replicated, self._clock, self._meter = context, replicated, clock, context.meter
+        self.is_running = self._is_closed = False
         self._closing_links: asyncio.Task[None] | None = None
         self._leadership = Leadership(None, Epoch(0, 0))
-        """The Raft leader and term as of the last step."""
         self._timer = StepTimer(loop, clock, self._step)
 
-        # Storage
         self.voter_set = voter_set = open_voter_set(
-            own=own, configured=voters, contacts=contacts, data_dir=data_dir, disk=disk, clock=clock,
-            formation_wait_s=config.formation_wait_ms / 1000,
+            own=own, configured=context.voters, contacts=context.contacts, data_dir=context.data_dir,
+            disk=context.disk, clock=clock, formation_wait_s=config.formation_wait_ms / 1000,
         )  # fmt: skip
         opened = open_log(
-            node_id=own.node_id, configuration=voter_set, data_dir=data_dir, replicated=replicated, config=config,
-            clock=clock, rng=rng, host=self, disk=disk,
+            node_id=own.node_id, configuration=voter_set, data_dir=context.data_dir, replicated=replicated,
+            config=config, clock=clock, rng=context.rng, host=self, disk=context.disk,
         )  # fmt: skip
         self.log = log = opened.log
-        self._syncer = Syncer(loop=loop, store=opened.wal, on_synced=self._on_synced, on_failed=self.fail, clock=clock)
+        self._syncer = Syncer(loop=loop, store=opened.wal, on_synced=self._on_synced, on_failed=self._fail, clock=clock)
         # Snapshots have their own thread, so that writing a large one does not delay the log's syncs.
         self._snapshot_thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="raft-snapshot")
-        self._snapshots = snapshots = SnapshotCoordinator(
+        self._snapshots = snapshots = Snapshots(
             store=opened.store, newest=opened.snapshot, log=log, replicated=replicated,
             entries_between=config.snapshot_entries, heartbeat_s=heartbeat_s, clock=clock, thread=self._snapshot_thread,
-            send=self.send, on_installed=self._on_installed, on_failure=self.fail,
+            send=self.send, on_installed=self._on_installed, on_failure=self._fail,
         )  # fmt: skip
         self._scheduler = SnapshotScheduler(
-            log=log, snapshots=snapshots, clock=clock, on_created=meter.made_snapshot, on_failure=self.fail
+            log=log, snapshots=snapshots, clock=clock, on_created=self._meter.made_snapshot, on_failure=self._fail
         )
         self._tail_recovery = TailRecovery(log=log, voter_set=voter_set, ask_every_s=heartbeat_s, send=self.send)
 
-        # Writes and reads
         self._proposals = Proposals(loop)
         self.entries: EntryBatcher = EntryBatcher(
             log=log, proposals=self._proposals, replicated=replicated, clock=clock,
-            commands_max=config.entry_commands_max, bytes_max=config.entry_bytes_max, meter=meter,
+            commands_max=config.entry_commands_max, bytes_max=config.entry_bytes_max, meter=self._meter,
             refusal=lambda command: self._membership.refusal(command),
             number=lambda term: self.modes.policy.number(term),
         )  # fmt: skip
         self._reads = Reads(
-            log=log, clock=clock, first_number=rng.getrandbits(40), patience_s=2 * heartbeat_s, send=self.send,
+            log=log, clock=clock, first_number=context.rng.getrandbits(40), patience_s=2 * heartbeat_s, send=self.send,
             may_read=lambda: self.modes.policy.may_read(),
         )  # fmt: skip
 
-        # Membership and leadership
         self._membership: MembershipDriver = MembershipDriver(
-            voter_set=voter_set, log=log, clock=clock, rng=rng, election_s=election_s, send=self.send,
+            voter_set=voter_set, log=log, clock=clock, rng=context.rng, election_s=election_s, send=self.send,
             propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
-            has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=on_removed,
+            has_begun=self.entries.has_begun, stop_sending=snapshots.stop_sending, on_removed=context.on_removed,
         )  # fmt: skip
         self._transfers = LeadershipTransfer(
             log=log, voter_set=voter_set, patience_s=election_s, is_drained=replicated.is_drained
         )
-        self._leader_probe = LeaderProbe(own.node_id, voter_set.voters, rng)
-        self.access = LogAccess(
-            node_id=own.node_id, incarnation=own.incarnation, configuration=voter_set, log=log, replicated=replicated,
-            clock=clock, disk=disk, directory=data_dir / LOG_DIRECTORY, live_s=election_s,
-            has_begun=self.entries.has_begun, refuse_waiting=self._proposals.refuse_waiting, send=self.send,
-            propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
-            transfer=lambda to, deadline_s: self.transfer(to, deadline_s=deadline_s), fail=self.fail, soon=self.soon,
-        )  # fmt: skip
-        self.modes: ModeSwitch = ModeSwitch(self.access, modes, on_leadership)
-
+        self._leader_probe = LeaderProbe(own.node_id, voter_set.voters, context.rng)
+        self.access = self._log_access()
+        self.modes: ModeSwitch = ModeSwitch(self.access, context.modes, context.on_leadership)
         self._view = StatusView(
             voter_set=voter_set, log=log, snapshots=snapshots, replicated=replicated, config=config, clock=clock
         )
         self.inbox = Inbox(
             log=log, membership=self._membership, transfers=self._transfers, snapshots=snapshots, reads=self._reads,
             leader_probe=self._leader_probe, tail_recovery=self._tail_recovery, view=self._view,
-            to_policy=self.modes.take, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self.fail,
+            to_policy=self.modes.take, soon=self._timer.soon, sync=self._syncer.soon, on_failure=self._fail,
         )  # fmt: skip
         self._adopt_voter_table(log.applied_index())
+
+    def _log_access(self) -> LogAccess:
+        context = self._context
+        return LogAccess(
+            node_id=self.node_id,
+            incarnation=context.own.incarnation,
+            configuration=self.voter_set,
+            log=self.log,
+            replicated=self._replicated,
+            clock=self._clock,
+            disk=context.disk,
+            directory=context.data_dir / LOG_DIRECTORY,
+            live_s=context.config.election_max_ms / 1000,
+            has_begun=self.entries.has_begun,
+            propose=lambda command, deadline_s: self.propose(command, deadline_s=deadline_s),
+            refuse_waiting=self._proposals.refuse_waiting,
+            send=self.send,
+            fail=self._fail,
+            soon=self.soon,
+            transfer=lambda to, deadline_s: self.transfer(to, deadline_s=deadline_s),
+        )
 
     # Starting and stopping
 
@@ -204,7 +213,7 @@ class RaftNode:
         self._transfers.give_up(stopping)
         self._reads.give_up(stopping)
 
-    def fail(self, error: BaseException) -> None:
+    def _fail(self, error: BaseException) -> None:
         """Stop after a fatal error. The other voters continue without this node."""
         if not self.is_running:
             return
@@ -213,7 +222,7 @@ class RaftNode:
         )
         self._halt()
         self._closing_links = asyncio.get_running_loop().create_task(self.links.stop())
-        self._on_failure(error)
+        self._context.on_failure(error)
 
     # Requests
 
@@ -276,7 +285,7 @@ class RaftNode:
             return
         heard_s = self.log.last_heard_leader_s
         if self.log.leader_id() is not None and heard_s is not None:
-            if (self._clock.monotonic_s() - heard_s) * 1000 < self._config.election_min_ms:
+            if (self._clock.monotonic_s() - heard_s) * 1000 < self._context.config.election_min_ms:
                 return
         logger.info("starting an election action=campaign node=%s reason=%s", self.node_id, reason)
         self.log.campaign_within(0)
@@ -354,7 +363,7 @@ class RaftNode:
         try:
             self._advance()
         except Exception as error:  # noqa: BLE001  # top-level handler: the node logs the error and stops
-            self.fail(error)
+            self._fail(error)
 
     def _advance(self) -> None:
         log = self.log

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
-from functools import partial
 from pathlib import Path
 
 from aiohttp import web
@@ -20,7 +19,7 @@ from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.meter import Meter
 from ringraft.consensus.modes.policy import LeadershipPolicy
 from ringraft.consensus.modes.switch import RAFT_ONLY, Modes
-from ringraft.consensus.node import RaftNode, failed
+from ringraft.consensus.node import NodeContext, RaftNode, failed
 from ringraft.consensus.status import LeadershipFeed, read_log
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk
 from ringraft.consensus.transport.outgoing import Addresses
@@ -62,15 +61,14 @@ class RaftConsensus:
         """
         self.node_id = own.node_id
         self.meter = Meter(clock)
-        self._configured_mode = modes.configured
         self._feed = LeadershipFeed(Leadership(None, Epoch(0, 0)))
         self._node: RaftNode | None = None
         links = links or PeerLinks(
             node_id=own.node_id, address=own.address, cluster_id=cluster_id, secret=secret, configured=voters,
             channel=channel, addresses=addresses,
         )  # fmt: skip
-        self._open: Callable[[], RaftNode] = partial(
-            RaftNode, own=own, voters=voters, contacts=contacts or {}, data_dir=data_dir, replicated=replicated,
+        self._context = NodeContext(
+            own=own, voters=voters, contacts=contacts or {}, data_dir=data_dir, replicated=replicated,
             config=config, modes=modes, clock=clock, rng=rng, links=links, disk=disk, meter=self.meter,
             on_leadership=self._feed.publish, on_failure=on_failure, on_removed=on_removed,
         )  # fmt: skip
@@ -82,6 +80,9 @@ class RaftConsensus:
         """
         self._node = self._open()
         await self._node.start()
+
+    def _open(self) -> RaftNode:
+        return RaftNode(self._context)
 
     async def stop(self) -> None:
         """Stop without transferring leadership. Every proposal has ended when this returns."""
@@ -98,7 +99,7 @@ class RaftConsensus:
     @property
     def mode(self) -> str:
         """The consensus mode in effect."""
-        return self._configured_mode if self._node is None else self._node.modes.mode
+        return self._context.modes.configured if self._node is None else self._node.modes.mode
 
     @property
     def policy(self) -> LeadershipPolicy | None:

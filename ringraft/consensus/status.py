@@ -10,7 +10,7 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Leadership, LoggedEntry, Replicated, Status, VoterStatus
 from ringraft.consensus.config import RaftConfig
 from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
-from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.snapshot.coordinator import Snapshots
 from ringraft.consensus.voters import VoterSet
 from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.model import Epoch
@@ -24,7 +24,7 @@ class StatusView:
         *,
         voter_set: VoterSet,
         log: RaftLog,
-        snapshots: SnapshotCoordinator,
+        snapshots: Snapshots,
         replicated: Replicated,
         config: RaftConfig,
         clock: Clock,

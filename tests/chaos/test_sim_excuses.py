@@ -12,7 +12,7 @@ from chaos.sim.batch import quiet
 from chaos.sim.node import Process
 from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import Result, World
-from ringraft.consensus.core.follower import AppendHandler
+from ringraft.consensus.core.follower import AppendReceiver
 from ringraft.consensus.core.messages import Append
 from ringraft.consensus.core.safety import SafetyViolation
 from ringraft.consensus.storage.disk import DiskFailed
@@ -62,13 +62,15 @@ def test_a_full_disk_explains_the_end_of_the_process_that_met_it() -> None:
 
 def test_a_full_disk_explains_nothing_in_a_later_life() -> None:
     error = DiskFailed(Path("journal"), "sync", "out of the blue")
-    assert rule(played(FULL_DISK, then=lambda process: process.consensus.node.fail(error))) == "unexplained_failure"
+    assert (
+        rule(played(FULL_DISK, then=lambda process: process.consensus.node.access.fail(error))) == "unexplained_failure"
+    )
 
 
 def test_no_disk_explains_a_broken_rule_of_the_log() -> None:
     def fail(process: Process) -> None:
         process.disk.has_refused = True
-        process.consensus.node.fail(SafetyViolation("a commit is undone"))
+        process.consensus.node.access.fail(SafetyViolation("a commit is undone"))
 
     assert rule(played(FULL_DISK, then=fail)) == "unexplained_failure"
 
@@ -104,12 +106,12 @@ def test_no_disk_is_lost_while_a_founder_has_never_had_its_vote() -> None:
 
 
 def test_a_follower_that_is_stuck_is_found_before_a_restart_frees_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    take = AppendHandler.take
+    take = AppendReceiver.take
 
-    def deaf_for_a_life(self: AppendHandler, leader_id: str, message: Append) -> None:
+    def deaf_for_a_life(self: AppendReceiver, leader_id: str, message: Append) -> None:
         own = self._log._configuration.own
         if (own.node_id, own.incarnation) != ("n3", 2):
             take(self, leader_id, message)
 
-    monkeypatch.setattr(AppendHandler, "take", deaf_for_a_life)
+    monkeypatch.setattr(AppendReceiver, "take", deaf_for_a_life)
     assert rule(played(Fault("kill", 1.0, 0.1, nodes=(2,)), Fault("kill", 7.0, 0.1, nodes=(2,)))) == "stalled"

@@ -15,7 +15,7 @@ logger = logging.getLogger(__name__)
 
 
 class FollowerLog(Protocol):
-    """The parts of the follower's log that ``AppendHandler`` uses."""
+    """The parts of the follower's log that ``AppendReceiver`` uses."""
 
     node_id: str
 
@@ -42,7 +42,7 @@ class FollowerLog(Protocol):
         ...
 
 
-class AppendHandler:
+class AppendReceiver:
     """Handles AppendEntries messages from the leader of the current term."""
 
     def __init__(self, *, log: FollowerLog, wal: LogStore, host: LogHost) -> None:

@@ -30,7 +30,7 @@ from pysyncobj.node import Node
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import Role
 from ringraft.consensus.core.config_changes import CommitGate, ConfigChanges
-from ringraft.consensus.core.follower import AppendHandler, HeldAcks
+from ringraft.consensus.core.follower import AppendReceiver, HeldAcks
 from ringraft.consensus.core.leader import Followers
 from ringraft.consensus.core.messages import (
     Append,
@@ -98,7 +98,7 @@ class RaftLog(BareSyncObj):
         self._transfer_check = TransferCheck(
             node_id=node_id, configuration=configuration, host=host, clock=clock, patience_s=timing.election_min_s
         )
-        self._appends = AppendHandler(log=self, wal=wal, host=host)
+        self._appends = AppendReceiver(log=self, wal=wal, host=host)
         self._configuration = configuration
         self._nodes = {peer_id: Peer(peer_id) for peer_id in configuration.addresses()}
         self._held_acks = HeldAcks(wal, host)

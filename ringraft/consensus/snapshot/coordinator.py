@@ -45,7 +45,7 @@ TRAILING_BYTES_MAX = 16 * 1024 * 1024
 """The limit on the size of the entries that compaction keeps."""
 
 
-class SnapshotCoordinator:
+class Snapshots:
     """One node's snapshots. ``index`` is the index of the latest."""
 
     def __init__(

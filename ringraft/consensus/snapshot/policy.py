@@ -8,7 +8,7 @@ from collections.abc import Callable
 from ringraft.base.clock import Clock
 from ringraft.consensus.base import SnapshotInfo, Unavailable
 from ringraft.consensus.core.log import RaftLog
-from ringraft.consensus.snapshot.coordinator import SnapshotCoordinator
+from ringraft.consensus.snapshot.coordinator import Snapshots
 
 
 class SnapshotScheduler:
@@ -18,7 +18,7 @@ class SnapshotScheduler:
         self,
         *,
         log: RaftLog,
-        snapshots: SnapshotCoordinator,
+        snapshots: Snapshots,
         clock: Clock,
         on_created: Callable[[float], None],
         on_failure: Callable[[BaseException], None],
