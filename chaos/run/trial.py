@@ -33,6 +33,7 @@ from chaos.run.finals import NotSettled, drained, finals, listening, serving
 from chaos.run.outcome import Outcome, Struck
 from chaos.run.plan import RunPlan
 from chaos.run.watch import Watch, Weight
+from chaos.workloads.checkpoints import WORKER_SETTINGS, Checkpoints
 from chaos.workloads.locks import Locks
 from chaos.workloads.queue import Queue
 from chaos.workloads.scene import Record, Scene, Workload
@@ -126,9 +127,11 @@ class Trial:
             if reason := can(environment, Ability.BUILD):
                 raise CannotRun(reason)
             build = Path(self.plan.build) if self.plan.build else older_build(self._folder / "build")
-        workers = max(self.plan.workers, 2 if "selfplay" in self.plan.workloads else 0)
+        workers = max(self.plan.workers, 2 if {"selfplay", "checkpoints"} & set(self.plan.workloads) else 0)
         # Its lease is short, so that a dead worker's item is played again within the run.
         of_workers = {"worker.lease_s": "5", "worker.slots": "1", "raft.snapshot_entries": "50"}
+        if "checkpoints" in self.plan.workloads:
+            of_workers |= WORKER_SETTINGS | {"worker.slots": "2"}
         return Setup(self.plan.nodes, workers, settings, of_workers, mutant=self.plan.mutant, first_build=build)
 
     # The phases
@@ -315,6 +318,7 @@ def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
         "zombies": Zombies,
         "locks": lambda: Locks(rate_max=rate_max),
         "selfplay": SelfPlay,
+        "checkpoints": Checkpoints,
     }
     return [made[name]() for name in plan.workloads if name in made]
 

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 
 import torch
 from board import Board
@@ -11,6 +12,8 @@ from torch.nn import functional
 
 BATCH_SIZE = 128
 LEARNING_RATE = 3e-3
+METRICS_STEPS = 5
+"""The loss is reported every so many steps, because reading it makes the CPU wait for the GPU."""
 OUTCOME_SHARE = 0.5
 """Of the value target. The rest is the search's own value, which is less noisy when there are few games."""
 
@@ -29,6 +32,12 @@ def read_positions(paths: list[str]) -> tuple[Tensor, Tensor, Tensor]:
                 visits += game["visits"]
     counts = torch.tensor(visits, device=DEVICE)
     return encode(boards), counts / counts.sum(1, keepdim=True), torch.tensor(values, device=DEVICE)
+
+
+def write_metrics(**point: float) -> None:
+    """Add a point to the curves that `ringraft work metrics` plots."""
+    with open(os.environ.get("RINGRAFT_METRICS_FILE", os.devnull), "a") as file:
+        print(json.dumps(point), file=file)
 
 
 def main() -> None:
@@ -63,6 +72,9 @@ def main() -> None:
             optimizer.step()
             schedule.step()
             sums += losses.detach()
+            if (step := schedule.last_epoch) % METRICS_STEPS == 1:
+                policy_loss, value_loss = losses.tolist()
+                write_metrics(step=step, loss=policy_loss + value_loss, policy_loss=policy_loss, value_loss=value_loss)
         policy_loss, value_loss = (round(total / batches, 4) for total in sums.tolist())
         report = {"epoch": epoch, "positions": len(values), "policy_loss": policy_loss, "value_loss": value_loss}
         print(json.dumps(report | {"device": DEVICE.type}))
