@@ -15,12 +15,13 @@ node:
   log_level: INFO          # DEBUG, INFO, WARNING or ERROR
   log_dir: null            # directory for NODE_ID.log; null: stderr only
   work_poll_interval_s: 5  # delay before a worker claims again after its long poll was interrupted
+  cost_per_hour: null      # price of this machine in dollars per hour; the dashboard then shows spend and idle spend
 
 cluster:
   cluster_id: null         # nodes with different ids refuse each other; null: generated at the first start and stored
   voters: {}               # id: host:port of each voter; empty: a single-node cluster
   join: []                 # host:port of the nodes that a worker contacts first; empty: the voters
-  nodes: {}                # the host list: host, port (SSH), provider, gpu, cpus, memory_gb, labels
+  nodes: {}                # the host list: host, port (SSH), provider, gpu, cpus, memory_gb, labels, cost_per_hour
 
 auth:
   secret: null             # the cluster secret, better set by secret_file; without one a node binds only to loopback

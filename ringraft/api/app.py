@@ -9,7 +9,19 @@ from aiohttp import web
 from ringraft.api.admin import archive_sync, audit, backup, config, tokens
 from ringraft.api.admin import node as admin
 from ringraft.api.admin.archive_sync import ARCHIVE_SYNC_DEADLINE_S, ARCHIVE_SYNC_S, ArchiveSync
-from ringraft.api.cluster import dashboard, election, events, gossip, health, members, metrics, nodes, raft, relay
+from ringraft.api.cluster import (
+    dashboard,
+    election,
+    events,
+    gossip,
+    health,
+    machines,
+    members,
+    metrics,
+    nodes,
+    raft,
+    relay,
+)
 from ringraft.api.files import routes as data
 from ringraft.api.files import sync
 from ringraft.api.server import openapi
@@ -20,9 +32,9 @@ from ringraft.api.server.responses import MAP
 from ringraft.api.server.route import JSON_TYPE, Answer, Call, Reply, Route
 from ringraft.api.server.service import Service
 from ringraft.api.server.verbs import Submission
-from ringraft.api.training import elo, games, models, plans, priorities
+from ringraft.api.training import elo, games, models, plans, priorities, progress
 from ringraft.api.training.elo_sync import ELO_SYNC, ELO_SYNC_DEADLINE_S, ELO_SYNC_S, EloSync
-from ringraft.api.work import campaigns, groups, locks, offline, output, output_sync, policy, schedules
+from ringraft.api.work import campaigns, groups, locks, offline, output, output_sync, policy, schedules, search
 from ringraft.api.work import routes as work
 from ringraft.api.work.dispatch import DISPATCHER, Dispatcher
 from ringraft.api.work.offline import OFFLINE_ADDS, OfflineAdds
@@ -73,6 +85,9 @@ def route_table(submission: Submission, *, timeout_s_max: float) -> list[Route]:
         *sync.routes(),
         *relay.routes(),
         *metrics.routes(),
+        *search.routes(),
+        *machines.routes(),
+        *progress.routes(),
         *dashboard.routes(),
     ]
     described = Answer(200, "The OpenAPI 3.1 document.", MAP, {"openapi": "3.1.0"})

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from ringraft.archive.row import ArchiveRow
-from ringraft.archive.store import Archive, parse_cursor
+from ringraft.archive.store import Archive, backfill, parse_cursor
 from ringraft.training.ladder import Ladder
 from ringraft.training.ratings import ANCHORS, Rating, Result, ratings
 from ringraft.training.results import WORK_TYPES, GameResult, result_of
@@ -47,8 +47,6 @@ CREATE INDEX IF NOT EXISTS result_by_bucket ON result (bucket, key);
 CREATE TABLE IF NOT EXISTS result_bucket (bucket INTEGER PRIMARY KEY, count INTEGER NOT NULL, digest TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS result_config (config TEXT PRIMARY KEY, rated INTEGER NOT NULL, replaced INTEGER NOT NULL);
 """
-READ_ROWS: Final = 1000
-"""Items read per statement during a rebuild."""
 MATCHES_AT_ONCE: Final = 5000
 CONFIGS_KEPT: Final = 64
 """Number of configs whose ratings are cached."""
@@ -71,31 +69,8 @@ class ResultTable:
 
     def opened(self, connection: sqlite3.Connection) -> None:
         connection.executescript(SCHEMA)
-        found = connection.execute("SELECT value FROM meta WHERE name = 'results_version'").fetchone()
-        if found is not None and found[0] == VERSION:
-            return
-        connection.execute("BEGIN IMMEDIATE")
-        try:
-            self._fill(connection)
-            connection.execute("INSERT OR REPLACE INTO meta VALUES ('results_version', ?)", (VERSION,))
-            connection.execute("COMMIT")
-        finally:
-            if connection.in_transaction:
-                connection.execute("ROLLBACK")
-
-    def _fill(self, connection: sqlite3.Connection) -> None:
-        """Derive results from all archived items. Rows that were copied from other voters are kept."""
-        after = 0
-        while True:
-            rows = connection.execute(
-                "SELECT rowid, key, state, work_type, grp, node_id, finished_wall_ms, body FROM item "
-                "WHERE rowid > ? ORDER BY rowid LIMIT ?",
-                (after, READ_ROWS),
-            ).fetchall()
-            if not rows:
-                return
-            after = rows[-1][0]
-            self.stored(connection, [ArchiveRow(*row[1:]) for row in rows])
+        # Rows that were copied from other voters are kept.
+        backfill(connection, self, "results_version", version=VERSION)
 
     def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
         found = [

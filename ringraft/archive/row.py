@@ -34,6 +34,12 @@ def seal(item: Item, body: bytes) -> ArchiveRow:
     return ArchiveRow(item.spec.id, item.state, new.work_type, new.group, node_id, end.wall_ms, body)
 
 
+def item_of(body: bytes) -> Item:
+    """Unpack a row's body."""
+    item: Item = snapshot.unpack_one(body)
+    return item
+
+
 def unseal(body: bytes) -> dict[str, Any]:
     """Render a row's body in the API's format."""
-    return view.item(snapshot.unpack_one(body))
+    return view.item(item_of(body))

@@ -60,6 +60,7 @@ READS_MAX = 64
 """Maximum number of reads that wait for the archive's thread. Further reads are refused."""
 
 HISTORY_LIMIT_MAX = 1000
+BACKFILL_ROWS = 1000
 
 log = logging.getLogger(__name__)
 
@@ -292,6 +293,24 @@ class Archive:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
         return done
+
+
+def backfill(
+    connection: sqlite3.Connection, table: DerivedTables, marker: str, where: str = "1", version: int = 1
+) -> None:
+    """Pass the archived rows that match ``where`` to ``table``, unless ``marker`` records that this version did."""
+    if connection.execute("SELECT value FROM meta WHERE name = ?", (marker,)).fetchone() == (version,):
+        return
+    connection.execute("BEGIN IMMEDIATE")
+    try:
+        rows = connection.execute(f"SELECT * FROM item WHERE {where}")
+        while batch := rows.fetchmany(BACKFILL_ROWS):
+            table.stored(connection, [ArchiveRow(*row) for row in batch])
+        _set_meta(connection, ((marker, version),))
+        connection.execute("COMMIT")
+    finally:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
 
 
 def fill(path: Path, rows: Iterable[ArchiveRow]) -> int:

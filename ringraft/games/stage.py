@@ -163,7 +163,7 @@ def _training(item: _Item) -> dict[str, Any]:
         _link_all(files, files_dir)
     run = item.call({"model": item.model(), "files": [str(path) for path in files], "files_dir": str(files_dir)})
     missing = [sha256 for sha256 in wanted if sha256 not in item.task.inputs]
-    return run.model() | {"files_missing": missing[:MISSING_SHOWN]}
+    return run.model() | {"files_missing": missing[:MISSING_SHOWN], "from_model": item.config.get("model")}
 
 
 def _evaluation(item: _Item) -> dict[str, Any]:

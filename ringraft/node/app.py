@@ -17,6 +17,8 @@ from ringraft.api.app import SERVICE, begin_loops, build_app
 from ringraft.api.server.context import LeaderLease
 from ringraft.archive.results import Results
 from ringraft.archive.store import Archive
+from ringraft.archive.usage import SAMPLE_S as USAGE_SAMPLE_S
+from ringraft.archive.usage import Usage
 from ringraft.base.address import split_address
 from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import DataDirectory, Identity, StartRefused, propose_cluster_id
@@ -32,6 +34,7 @@ from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
+from ringraft.membership.machines import Machine, machines
 from ringraft.membership.table import Report
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.certificate import follow_files, open_channel
@@ -107,6 +110,7 @@ class Node:
         self._rates = Rates(self.clock)
         self.history = History(settings.node.data_dir / HISTORY_FILE, self.metrics_snapshot, self.rates, self.clock)
         self.voter: Voter | None = None
+        self.usage: Usage | None = None
         self._own_client: Client | None = None
         self._app: web.Application
         self._server: HttpServer | None = None
@@ -347,7 +351,9 @@ class Node:
         self.identity = directory.identify(
             node_id=settings.node.node_id, cluster_id=settings.cluster.cluster_id, proposed=proposed
         )
-        self._load = Load(directory.path, settings.worker.capabilities, all_gpus=settings.worker.all_gpus)
+        self._load = Load(
+            directory.path, settings.worker.capabilities, all_gpus=settings.worker.all_gpus, holders=self._gpu_holders
+        )
         data = settings.data
         store = Store(directory.path / "files", file_bytes_max=data.file_bytes_max, free_bytes_min=data.free_bytes_min)
         self._files = Files(store)
@@ -360,6 +366,8 @@ class Node:
         directory.save(self.identity)
         self._client = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=CONNECTIONS_MAX))
         self._begin_membership(peers)
+        if self.voter is not None:
+            self.usage = Usage(self.voter.archive, self._machines, self.clock)
         self.metrics = Metrics(self, version=__version__, node_id=self.identity.node_id)
         self._app = build_app(self)
         self._own_client = open_client(self._network)
@@ -412,9 +420,18 @@ class Node:
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
         self.loops.standing("suspicions", lambda: count_suspicions(self.membership, self.metrics))
+        if self.usage is not None:
+            self.loops.every("usage", USAGE_SAMPLE_S, self.usage.sample)
         self.loops.every("load", SAMPLE_S, self.load.sample)
         self.loops.every("history", HISTORY_SAMPLE_S, self.history.sample)
         self.loops.standing("loop_lag", self.load.watch_lag)
+
+    def _machines(self) -> list[Machine]:
+        assert self.voter is not None
+        return machines(self.membership.members().values(), self.voter.replica.machine.tables.indexes.leases)
+
+    def _gpu_holders(self) -> Mapping[str, list[str]]:
+        return {} if self.worker is None else self.worker.gpu_holders()
 
     def _removed(self) -> None:
         """The node was removed from the cluster. Exit with code 0, so that a supervisor does not restart it."""
@@ -467,7 +484,7 @@ class Node:
             book=self.book,
             join=bootstrap_addresses(self.settings.cluster.join, peers.kept),
             clock=self.clock,
-            resources=lambda: machine_report(self.load, self.worker),
+            resources=lambda: machine_report(self.load, self.worker, self.settings.node.cost_per_hour),
             leader=self.leader,
             raise_incarnation=self._raise_incarnation,
             learn_cluster=self._learn_cluster,

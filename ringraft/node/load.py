@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any
 import psutil
 
 from ringraft.base.gpu_models import with_memory
+from ringraft.membership.machines import WORK_IDS_MAX, is_idle
 from ringraft.worker import container
 from ringraft.worker.gpu_detection import detect
 from ringraft.worker.nvml import Gpu
@@ -28,10 +30,17 @@ LAG_KEPT = 0.9
 class Load:
     """Holds the latest sample, so reading it costs nothing."""
 
-    def __init__(self, data_dir: Path, capabilities: Mapping[str, Any], *, all_gpus: bool = False) -> None:
+    def __init__(
+        self,
+        data_dir: Path,
+        capabilities: Mapping[str, Any],
+        *,
+        all_gpus: bool = False,
+        holders: Callable[[], Mapping[str, list[str]]] = dict,
+    ) -> None:
         """``capabilities`` and ``all_gpus`` are the worker's settings.
 
-        Only the GPUs that the worker offers are shown.
+        Only the GPUs that the worker offers are shown. ``holders`` returns the ids of the items on each GPU.
         """
         self._data_dir = data_dir
         self._capabilities = capabilities
@@ -41,6 +50,11 @@ class Load:
         # Until the first sample, the GPUs are shown as they are declared.
         gpus = [asdict(Gpu(gpu["name"])) | with_memory(gpu) for gpu in capabilities.get("gpus") or ()]
         self._resources: dict[str, Any] = {"cpu_percent": 0.0, "memory_percent": 0.0, "disk_percent": 0.0, "gpus": gpus}
+        self._holders = holders
+        self._busy_s: dict[str, float] = {}
+        """When each GPU was last busy, or first seen."""
+        self.gpu_use: list[dict[str, Any]] = gpus
+        """The GPUs of ``resources``, each with its ``work_ids`` and ``idle_s``."""
         self.lag_s = 0.0
         """The recent peak lag of the event loop, decaying over time."""
 
@@ -50,15 +64,26 @@ class Load:
 
     async def sample(self) -> None:
         """Take a sample in a separate thread, because a GPU driver can block."""
-        self._resources = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure)
+        figures, gpus = await asyncio.get_running_loop().run_in_executor(self._thread, self._measure)
+        self._resources = {**figures, "gpus": [asdict(gpu) for gpu in gpus.values()]}
+        now_s, holders = time.monotonic(), self._holders()
+        self._busy_s = {
+            name: self._busy_s.get(name, now_s) if is_idle(gpu.percent, is_held=name in holders) else now_s
+            for name, gpu in gpus.items()
+        }
+        self.gpu_use = [
+            asdict(gpu)
+            | {"work_ids": holders.get(name, [])[:WORK_IDS_MAX], "idle_s": round(now_s - self._busy_s[name])}
+            for name, gpu in gpus.items()
+        ]
 
-    def _measure(self) -> dict[str, Any]:
-        return {
+    def _measure(self) -> tuple[dict[str, float], dict[str, Gpu]]:
+        figures = {
             "cpu_percent": self._cpu.percent(),
             "memory_percent": container.memory().percent,
             "disk_percent": psutil.disk_usage(str(self._data_dir)).percent,
-            "gpus": [asdict(gpu) for gpu in detect(self._capabilities, all_gpus=self._all_gpus).gpus.values()],
         }
+        return figures, detect(self._capabilities, all_gpus=self._all_gpus).gpus
 
     async def watch_lag(self) -> None:
         """Measure the event loop's lag until cancelled."""

@@ -44,10 +44,13 @@ class NodeParts:
     connections: Callable[[], int]
 
 
-def machine_report(load: Load, worker: Worker | None) -> dict[str, Any]:
+def machine_report(load: Load, worker: Worker | None, cost_per_hour: float | None) -> dict[str, Any]:
     """Return the machine's load for a heartbeat, with the health faults that stop the worker from claiming."""
     faults = [] if worker is None else worker.faults
-    return {**load.resources(), **({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})}
+    report = {**load.resources(), "gpus": load.gpu_use}
+    if cost_per_hour is not None:
+        report["cost_per_hour"] = cost_per_hour
+    return report | ({UNWELL: "; ".join(faults)[:FAULT_CHARS_MAX]} if faults else {})
 
 
 def status_fields(node: NodeParts) -> dict[str, Any]:

@@ -8,8 +8,9 @@ import random
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from ringraft.archive import derived
 from ringraft.archive.backlog import Backlog
-from ringraft.archive.results import Results, ResultTable
+from ringraft.archive.results import Results
 from ringraft.archive.row import seal, unseal
 from ringraft.archive.store import ARCHIVE_FILE, Archive, ArchiveDamaged
 from ringraft.base.clock import Clock
@@ -119,7 +120,7 @@ class Voter:
         self._on_refused = on_refused
         self._limits = settings.limits()
         self._campaign = settings.campaign
-        self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, derived=(ResultTable(unseal),))
+        self.archive = Archive(data_dir / ARCHIVE_FILE, unseal=unseal, derived=derived.TABLES)
         self.results = Results(self.archive, lambda config: anchor_of(self.replica.machine.tables, config))
         self.backlog = Backlog(
             self.archive,

@@ -322,7 +322,9 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
 
     An unknown field is the user's own and ignored, unless it looks like a typo for a field that the entry lacks.
     """
-    hints = {name: hint for name, hint in get_type_hints(NodeEntry).items() if name != "is_port_given"}
+    hints = {
+        name: hint for name, hint in get_type_hints(NodeEntry, include_extras=True).items() if name != "is_port_given"
+    }
     values: dict[str, Any] = {}
     try:
         given = _mapping(raw)
@@ -330,7 +332,8 @@ def node_entry(name: str, raw: Any) -> NodeEntry:
         raise Fault(f"entry {name} {fault}") from None
     for field, value in given.items():
         if field not in hints:
-            absent = [one for one in hints if one not in given]
+            # Users keep notes such as cost_per_day, which are no typos.
+            absent = [one for one in hints if one not in given and one != "cost_per_hour"]
             if meant := get_close_matches(str(field).lower(), absent, n=1, cutoff=TYPO_SIMILARITY):
                 advice = f"(did you mean {meant[0]}?); start the name with x- if it is a note of your own"
                 if not is_note(field):

@@ -194,6 +194,8 @@ def _derive_from_entry(values: Values) -> None:
             values.derive("worker.all_gpus", True, "its entry in cluster.nodes")
     if values.is_default("node.priority") and entry.priority:
         values.derive("node.priority", entry.priority, "its entry in cluster.nodes")
+    if values.is_default("node.cost_per_hour") and entry.cost_per_hour is not None:
+        values.derive("node.cost_per_hour", entry.cost_per_hour, "its entry in cluster.nodes")
     # The provider's mapping leads to api_port, so it says nothing about a node that listens elsewhere.
     if split_address(values.by_key["node.bind"])[1] != entry.api_port:
         return

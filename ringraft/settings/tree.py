@@ -43,6 +43,7 @@ class Shape(StrEnum):
 Address = Annotated[str, Shape.ADDRESS]
 NodeId = Annotated[str, Shape.NODE_ID]
 Count = Annotated[int, Range(1, 2**31)]
+Cost = Annotated[float, Range(0, 1_000_000)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,7 @@ class NodeSettings:
     log_level: LogLevel
     log_dir: Path | None
     work_poll_interval_s: Annotated[float, Range(0.05, 3600)]
+    cost_per_hour: Cost | None
 
     @property
     def is_voter(self) -> bool:
@@ -98,6 +100,7 @@ class NodeEntry:
     priority: int = 0
     public_port: int | None = None
     public_swim_port: int | None = None
+    cost_per_hour: Cost | None = None
     is_port_given: bool = field(default=False, compare=False, repr=False)
     """True if the file sets ``port``. This is not a field of the file."""
 

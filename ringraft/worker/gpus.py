@@ -112,6 +112,12 @@ class Gpus:
             await self._freed.wait()
         return self._holds[token].ids
 
+    def cards_of(self, token: int) -> tuple[str, ...]:
+        """The ids of the cards that a lease holds or has borrowed."""
+        if token in self._lent:
+            return (self._lent[token],)
+        return self._holds[token].ids if token in self._holds else ()
+
     def end_loan(self, token: int) -> None:
         """Return a borrowed card when the item's process has exited. Storing its files needs no GPU."""
         if self._lent.pop(token, None):

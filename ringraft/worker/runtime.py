@@ -261,6 +261,14 @@ class Worker:
             "last_contact_s": round(now_s - self._last_contact_s, 3),
         }
 
+    def gpu_holders(self) -> dict[str, list[str]]:
+        """The ids of the running items, by the id of each GPU that they hold."""
+        holders: dict[str, list[str]] = {}
+        for token, run in self._runs.items():
+            for card in self._gpus.cards_of(token):
+                holders.setdefault(card, []).append(run.work_id)
+        return holders
+
     def speeds(self) -> Mapping[str, float]:
         """The measured items per hour of one slot, by work type."""
         return self._speeds.per_hour()

@@ -22,9 +22,11 @@ from aiohttp.test_utils import TestServer
 
 from ringraft.api.app import SERVICE, build_app
 from ringraft.api.server.service import Service
-from ringraft.archive.results import Results, ResultTable
+from ringraft.archive import derived
+from ringraft.archive.results import Results
 from ringraft.archive.row import unseal
 from ringraft.archive.store import Archive
+from ringraft.archive.usage import Usage
 from ringraft.auth.principals import Credentials
 from ringraft.base.clock import ManualClock
 from ringraft.base.datadir import Identity
@@ -48,6 +50,7 @@ from ringraft.gossip.core import Gossip
 from ringraft.gossip.driver import Gossiper, NoResponse, SavedPeers
 from ringraft.membership.base import Member, MemberState
 from ringraft.membership.heartbeat import Leader
+from ringraft.membership.machines import machines
 from ringraft.membership.wire import parse_heartbeat
 from ringraft.reach.address_book import AddressBook
 from ringraft.relay.route import NodeRoute
@@ -256,7 +259,7 @@ def fake_gossip(node: FakeNode) -> Gossiper:
         clock=node.cluster.clock,
         members=lambda: node.membership.members(),
         voters=dict,
-        say=dict,
+        publish=dict,
         cluster_id=lambda: "c-test",
         keep=keep,
     )
@@ -276,6 +279,7 @@ class FakeNode:
     archive: Any = None
     results: Results | None = None
     replicator: FileReplicator | None = None
+    usage: Usage | None = None
     shelf: Archive | None = None
     """Where the results lie; the tests put items there."""
     worker: Any = None
@@ -451,10 +455,14 @@ class FakeCluster:
                 clock=self.clock,
                 leads=lambda: self.leader == node_id,
             )
-            node.shelf = Archive(
-                Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=(ResultTable(unseal),)
-            )
+            node.shelf = Archive(Path(self.folder.name) / f"{node_id}.db", unseal=unseal, derived=derived.TABLES)
             await node.shelf.open()
+            node.archive.read = node.shelf.read
+            node.usage = Usage(
+                node.shelf,
+                lambda: machines(node.membership.members().values(), replica.machine.tables.indexes.leases),
+                self.clock,
+            )
             node.results = Results(node.shelf)
         node.files = Files(Store(Path(self.folder.name) / node_id, free_bytes_min=0))
         node.client = aiohttp.ClientSession()

@@ -20,6 +20,7 @@ class Card:
     slices: list[Card | None] | None = None
     raises: dict[str, int] = field(default_factory=dict)
     """NVML's return code by query; ``*`` stands for all."""
+    percent: int = 40
 
 
 class Nvml:
@@ -40,7 +41,7 @@ class Nvml:
             "UUID": lambda card: card.uuid.encode(),
             "MemoryInfo": lambda card: SimpleNamespace(total=(card.mib or MIB[card.name]) << 20, used=1 << 30),
             "PciInfo": lambda card: SimpleNamespace(domain=0, bus=card.bus, device=0),
-            "UtilizationRates": lambda card: SimpleNamespace(gpu=40),
+            "UtilizationRates": lambda card: SimpleNamespace(gpu=card.percent),
             "Temperature": lambda card, sensor: 71,
             "TotalEccErrors": lambda card, kind, counter: _check(pynvml.NVML_ERROR_NOT_SUPPORTED),
             "MigMode": lambda card: _check(pynvml.NVML_ERROR_NOT_SUPPORTED) if card.slices is None else [1, 1],

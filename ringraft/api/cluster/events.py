@@ -46,7 +46,7 @@ async def events(call: Call) -> Reply | web.StreamResponse:
 
 def _wanted(call: Call, found: EventPage) -> list[Event]:
     left_out = tuple(f"{word}_" for word in call.query.get("without", ()))
-    return [event for event in found.events if not event.type.startswith(left_out)]
+    return [event for event in found.events if not f"{event.type}_".startswith(left_out)]
 
 
 def event_view(event: Event) -> dict[str, Any]:
@@ -126,7 +126,7 @@ def routes() -> list[Route]:
                 "newest": Field(Boolean(), "Return the last page instead of the first."),
                 "without": Field(
                     Array(ID, WITHOUT_MAX, 1),
-                    "Omit event types with one of these prefixes (`WORK,LOCK`). `next` still counts them.",
+                    "Omit these event types, and those with these prefixes (`WORK,LOCK`). `next` still counts them.",
                 ),
                 "wait_s": Field(Number(0, WAIT_S_MAX), "Seconds to wait for an event.", refers=True),
             },

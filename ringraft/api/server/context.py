@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import aiohttp
 
 from ringraft.archive.results import Results
+from ringraft.archive.usage import Usage
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity
 from ringraft.data.files import Files
@@ -98,6 +99,11 @@ class ServedNode(Protocol):
     @property
     def results(self) -> Results | None:
         """The log of game results; None on a node without a log."""
+        ...
+
+    @property
+    def usage(self) -> Usage | None:
+        """The record of GPU use and cost; None on a node without a log."""
         ...
 
     @property

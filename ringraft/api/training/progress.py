@@ -1,0 +1,185 @@
+"""Routes that show how a game's training is going: its models with lineage, ratings and losses, and its games."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ringraft.api.server.responses import (
+    AT,
+    COUNT,
+    COUNT_OR_NULL,
+    NUMBER,
+    NUMBER_OR_NULL,
+    TEXT,
+    TEXT_OR_NULL,
+    TIME,
+    TIME_OR_NULL,
+    WORK_ID,
+    listed,
+    shape,
+)
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.archive.progress import SPAN_MAX_S, games_by_minute, last_activity, trained_models
+from ringraft.archive.store import ArchiveBusy
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import NAME, Field, Integer
+from ringraft.state.view import rfc3339
+from ringraft.training.ratings import Rating
+from ringraft.training.results import model_of
+
+MODELS_MAX = 1000
+BASELINES_MAX = 16
+SPAN_S = 86_400
+BARS_MAX = 48
+BAR_MINUTES = (1, 2, 5, 10, 15, 30, 60, 120, 240)
+RATINGS_WAIT_S = 15.0
+"""The ratings are computed to the end even when the request gives up."""
+UNTRAINED: dict[str, Any] = {"work_id": None, "parent": None, "name": None, "bytes": None, "losses": {}}
+"""The details of a model that was rated or promoted here, but trained elsewhere."""
+
+
+async def configs(call: Call) -> Reply:
+    await call.node.replica.wait_archived()
+    try:
+        times = await call.node.archive.read(last_activity)
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    for name, record in call.node.replica.machine.tables.configs.items():
+        times[name] = max(times.get(name, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
+    names = sorted((name for name in times if name), key=lambda name: (-times[name], name))
+    return Reply({"items": [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]})
+
+
+async def progress(call: Call) -> Reply:
+    config, node = call.query["config"], call.node
+    assert node.results is not None, "only voters serve this route"
+    now_ms = node.clock.wall_ms()
+    since_ms = now_ms - 1000 * call.query.get("span_s", SPAN_S)
+    await node.replica.wait_archived()
+    try:
+        trained, older = await node.archive.read(lambda connection: trained_models(connection, config, MODELS_MAX))
+        played = await node.archive.read(lambda connection: games_by_minute(connection, config, since_ms))
+        async with asyncio.timeout(RATINGS_WAIT_S):
+            ratings = await node.results.leaderboard(config)
+        first_rated = await node.results.first_seen(config)
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+    except TimeoutError:
+        raise Problem("rate_limited", "the ratings are still being computed; try again shortly") from None
+    record = node.replica.machine.tables.configs.get(config)
+    best, promoted_ms = (record.model.hex(), record.promoted_wall_ms) if record and record.model else (None, None)
+    simulations, rated = _comparable(ratings, best)
+    known = {model: first_rated.get(rating.model, now_ms) for model, rating in rated.items() if model not in older}
+    if best is not None and best not in older:
+        known.setdefault(best, promoted_ms or now_ms)
+    baselines = [rating for rating in ratings if model_of(rating.model)[0] is None][:BASELINES_MAX]
+    return Reply(
+        {
+            "config": config,
+            "best": best,
+            "promoted_at": rfc3339(promoted_ms),
+            "simulations": simulations,
+            "models": _models(trained, known, rated, len(older)),
+            "baselines": [{"agent": rating.model, "elo": rating.elo, "error": rating.error} for rating in baselines],
+            "games": _games(played, now_ms),
+        }
+    )
+
+
+def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None, dict[str, Rating]]:
+    """The ratings by model at one number of simulations, since strengths with different searches make no curve."""
+    by_simulations: dict[int | None, dict[str, Rating]] = {}
+    for rating in ratings:
+        model, simulations = model_of(rating.model)
+        if model is not None:
+            by_simulations.setdefault(simulations, {})[model] = rating
+    return max(by_simulations.items(), key=lambda pair: (best in pair[1], len(pair[1])), default=(None, {}))
+
+
+def _models(
+    trained: list[dict[str, Any]], known: Mapping[str, int], rated: Mapping[str, Rating], older: int
+) -> list[dict[str, Any]]:
+    """The trained models and the other ``known`` ones, numbered in the order of their time."""
+    by_model: dict[str, dict[str, Any]] = {
+        model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED} for model, at_ms in known.items()
+    }
+    by_model |= {row["model"]: row for row in trained}
+    # The two models of a first match have the same time; the weaker one is taken to be the older.
+    elos = {model: rating.elo for model, rating in rated.items()}
+    ordered = sorted(by_model.values(), key=lambda row: (row["at_wall_ms"], elos.get(row["model"], 0)))
+    rows = []
+    for generation, row in list(enumerate(ordered, older))[-MODELS_MAX:]:
+        rating, created_at = rated.get(row["model"]), rfc3339(row.pop("at_wall_ms"))
+        elo, error, games = (rating.elo, rating.error, rating.games) if rating else (None, None, 0)
+        rows.append(
+            {"generation": generation, **row, "created_at": created_at, "elo": elo, "error": error, "games": games}
+        )
+    return rows
+
+
+def _games(by_minute: Mapping[int, int], now_ms: int) -> dict[str, Any]:
+    """Games in equal intervals from the first one until now."""
+    now = max(now_ms // 60_000, *by_minute, 0)
+    first = min(by_minute, default=now)
+    step = next((minutes for minutes in BAR_MINUTES if now - first < BARS_MAX * minutes), BAR_MINUTES[-1])
+    bars: Counter[int] = Counter()
+    for minute, games in by_minute.items():
+        bars[minute // step] += games
+    shown = range(first // step, now // step + 1)[-BARS_MAX - 1 :] if by_minute else range(0)
+    last_hour = sum(games for minute, games in by_minute.items() if minute > now - 60)
+    return {
+        "total": sum(by_minute.values()),
+        "per_hour": round(last_hour * 60 / min(60, now - first + 1)),
+        "every_s": 60 * step,
+        "series": [{"at_s": 60 * step * bar, "games": bars[bar]} for bar in shown],
+    }
+
+
+MODEL = shape(
+    {
+        "generation": COUNT, "model": TEXT, "parent": TEXT_OR_NULL, "work_id": TEXT_OR_NULL, "created_at": TIME,
+        "name": TEXT_OR_NULL, "bytes": COUNT_OR_NULL, "losses": {"type": "object", "additionalProperties": NUMBER},
+        "elo": NUMBER_OR_NULL, "error": NUMBER_OR_NULL, "games": COUNT,
+    }
+)  # fmt: skip
+GAMES = shape(
+    {"total": COUNT, "per_hour": COUNT, "every_s": COUNT, "series": listed(shape({"at_s": COUNT, "games": COUNT}))}
+)
+PROGRESS = shape(
+    {
+        "config": TEXT, "best": TEXT_OR_NULL, "promoted_at": TIME_OR_NULL, "simulations": COUNT_OR_NULL,
+        "models": listed(MODEL), "baselines": listed(shape({"agent": TEXT, "elo": NUMBER, "error": NUMBER})),
+        "games": GAMES,
+    }
+)  # fmt: skip
+
+
+def routes() -> list[Route]:
+    model = {
+        "generation": 0, "model": "0f" * 32, "parent": None, "work_id": WORK_ID, "created_at": AT, "name": "model.pt",
+        "bytes": 181_000, "losses": {"policy_loss": 1.72}, "elo": 1204.5, "error": 61.2, "games": 80,
+    }  # fmt: skip
+    example = {
+        "config": "hex8_2p", "best": "0f" * 32, "promoted_at": AT, "simulations": 50, "models": [model],
+        "baselines": [{"agent": "random", "elo": 400, "error": 0}],
+        "games": {"total": 20, "per_hour": 1200, "every_s": 60, "series": [{"at_s": 1767225600, "games": 20}]},
+    }  # fmt: skip
+    return [
+        Route("GET", "/training/configs", configs, (Role.READER,), "The configs that have games, models or ratings",
+              "training", problems=("rate_limited",), consistency=Consistency.STALE,
+              answers=[Answer(200, "The most recently active first.",
+                              shape({"items": listed(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
+                              {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
+        Route("GET", "/training/progress", progress, (Role.READER,), "A config's models, ratings and games",
+              "training", problems=("rate_limited",), consistency=Consistency.STALE,
+              doc=f"`models` are the newest {MODELS_MAX}, oldest first. `parent` is the model that a training started "
+                  "from, and `losses` are the numbers in its result whose names contain `loss`. `elo` is the rating "
+                  "at `simulations`, and `error` is half of its 95 % interval. `games` counts self-play.",
+              query={"config": Field(NAME, "A game and its players, such as `hex8_2p`.", required=True),
+                     "span_s": Field(Integer(3600, SPAN_MAX_S), f"Count games this far back. Default: {SPAN_S}.")},
+              answers=[Answer(200, "Empty lists for a config that is not known.", PROGRESS, example)]),
+    ]  # fmt: skip

@@ -1,0 +1,217 @@
+"""Routes that search live and finished items, and group failures by error."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from typing import Any
+
+from ringraft.api.server.bodies import WORK_TYPE_ALIASES
+from ringraft.api.server.query import PAGE_DEFAULT, PAGING
+from ringraft.api.server.responses import (
+    ANY,
+    AT,
+    COUNT,
+    COUNTS,
+    FLAG,
+    TEXT,
+    TEXT_OR_NULL,
+    TIME,
+    TIME_OR_NULL,
+    WORK_ID,
+    listed,
+    shape,
+    word,
+)
+from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
+from ringraft.api.work.routes import FILTERS
+from ringraft.archive.failures import FAILURES_MAX, SIGNATURE_CHARS, failure_groups
+from ringraft.archive.search import FINISHED_MAX, Group, Query, Search, archived_item
+from ringraft.archive.store import ArchiveBusy
+from ringraft.auth.principals import Role
+from ringraft.auth.problems import Problem
+from ringraft.base.schema import Boolean, Field, Integer, String
+from ringraft.base.timeslice import in_slices
+from ringraft.state import view
+from ringraft.state.model import WorkState
+from ringraft.state.records import Item
+
+SLICE_MS = 4
+SEARCHES_MAX = 8
+"""Searches that run at once on one node. Each holds a reference to every live item that matches."""
+TEXT_CHARS_MAX = 200
+SPAN_MAX_S = 10 * 365 * 86_400
+NAMES_MAX = 10
+"""Types, nodes and groups named for one row."""
+ROW_FIELDS = (
+    "work_id", "work_type", "state", "group", "priority", "attempt", "max_attempts", "created_at", "started_at",
+    "finished_at", "progress", "error",
+)  # fmt: skip
+
+
+class Searches:
+    """The handler of ``/work/search``, which bounds the number of running searches."""
+
+    def __init__(self) -> None:
+        self._running = 0
+
+    async def __call__(self, call: Call) -> Reply:
+        if self._running >= SEARCHES_MAX:
+            raise Problem("rate_limited", f"{SEARCHES_MAX} searches are running on this node; try again shortly")
+        self._running += 1
+        try:
+            return await _search(call)
+        except ArchiveBusy as error:
+            raise Problem("rate_limited", str(error)) from None
+        finally:
+            self._running -= 1
+
+
+async def _search(call: Call) -> Reply:
+    asked, replica = call.query, call.node.replica
+    query = Query(
+        text=asked.get("q"),
+        state=asked.get("state"),
+        work_type=WORK_TYPE_ALIASES.get(asked.get("work_type", ""), asked.get("work_type")),
+        group=asked.get("group"),
+        node_id=asked.get("node_id"),
+        signature=asked.get("error"),
+        since_wall_ms=_since(call),
+        folds_groups=asked.get("fold", False),
+    )
+    search, offset, limit = Search(query), int(asked.get("cursor", 0)), asked.get("limit", PAGE_DEFAULT)
+    await in_slices(search.scan_live(lambda: replica.machine.tables), call.node.clock, SLICE_MS)
+    await replica.wait_archived()
+    page = await call.node.archive.read(lambda connection: search.page(connection, offset, limit))
+    return Reply(
+        {
+            "items": [_group_row(row) if isinstance(row, Group) else _item_row(call, row) for row in page.rows],
+            "next_cursor": str(offset + limit) if offset + limit < page.total else None,
+            "total": page.total,
+            "by_state": _by_state(page.by_state),
+            "searched_since": view.rfc3339(page.cut_wall_ms),
+        }
+    )
+
+
+def _since(call: Call) -> int | None:
+    return call.node.clock.wall_ms() - 1000 * call.query["span_s"] if "span_s" in call.query else None
+
+
+def _by_state(counts: Counter[str]) -> dict[str, int]:
+    return {state.value: counts[state] for state in WorkState if counts[state]}
+
+
+def _item_row(call: Call, item: Item) -> dict[str, Any]:
+    shown = view.item(item)
+    has_node = item.grant is not None and (item.is_leased or item.is_final)
+    return {
+        "kind": "item",
+        **{name: shown[name] for name in ROW_FIELDS},
+        "node_id": item.grant.node_id if item.grant is not None and has_node else None,
+        "is_retired": item.spec.id not in call.node.replica.machine.tables.items,
+    }
+
+
+def _group_row(group: Group) -> dict[str, Any]:
+    return {
+        "kind": "group",
+        "group": group.name,
+        "work_types": sorted(group.work_types)[:NAMES_MAX],
+        "by_state": _by_state(group.by_state),
+        "updated_at": view.rfc3339(group.updated_wall_ms),
+    }
+
+
+async def failures(call: Call) -> Reply:
+    since_wall_ms, limit = _since(call) or 0, call.query.get("limit", PAGE_DEFAULT)
+
+    def read(connection: sqlite3.Connection) -> dict[str, Any]:
+        groups = failure_groups(connection, since_wall_ms)
+        rows = []
+        for group in groups[:limit]:
+            newest = archived_item(connection, group.newest_key)
+            rows.append(
+                {
+                    "signature": group.signature,
+                    "count": group.count,
+                    "error": newest.error or "",
+                    "work_id": newest.spec.work_id,
+                    "last_at": view.rfc3339(group.last_wall_ms),
+                    "work_types": dict(group.work_types.most_common(NAMES_MAX)),
+                    "nodes": dict(group.nodes.most_common(NAMES_MAX)),
+                    "groups": dict(group.groups.most_common(NAMES_MAX)),
+                }
+            )
+        return {"items": rows, "errors": len(groups), "failed": sum(group.count for group in groups)}
+
+    await call.node.replica.wait_archived()
+    try:
+        return Reply(await call.node.archive.read(read))
+    except ArchiveBusy as error:
+        raise Problem("rate_limited", str(error)) from None
+
+
+SPAN = Field(Integer(1, SPAN_MAX_S), "Leave out items that finished more than this many seconds ago.")
+SEARCH_QUERY = {
+    "q": Field(String(TEXT_CHARS_MAX, 1), "Part of an id, type, group, node or error, in any case."),
+    **FILTERS,
+    "error": Field(
+        String(SIGNATURE_CHARS, SIGNATURE_CHARS, "^[0-9a-f]+$", what="a signature from /work/failures"),
+        "A `signature` from `/work/failures`.",
+    ),
+    "span_s": SPAN,
+    "fold": Field(Boolean(), "Show each group as one row."),
+    "limit": PAGING["limit"],
+    "cursor": Field(String(9, 1, "^[0-9]+$", what="a number of rows"), "The number of rows to skip: `next_cursor`."),
+}
+ITEM_ROW = shape(
+    {
+        "kind": word("item"), "work_id": TEXT, "work_type": TEXT, "state": word(*WorkState), "group": TEXT_OR_NULL,
+        "priority": COUNT, "attempt": COUNT, "max_attempts": COUNT, "created_at": TIME, "started_at": TIME_OR_NULL,
+        "finished_at": TIME_OR_NULL, "progress": ANY, "error": TEXT_OR_NULL, "node_id": TEXT_OR_NULL,
+        "is_retired": FLAG,
+    }
+)  # fmt: skip
+GROUP_ROW = shape(
+    {"kind": word("group"), "group": TEXT, "work_types": listed(TEXT), "by_state": COUNTS, "updated_at": TIME}
+)
+FOUND = shape(
+    {
+        "items": listed({"anyOf": [ITEM_ROW, GROUP_ROW]}), "next_cursor": TEXT_OR_NULL, "total": COUNT,
+        "by_state": COUNTS, "searched_since": TIME_OR_NULL,
+    }
+)  # fmt: skip
+FAILURE = shape(
+    {
+        "signature": TEXT, "count": COUNT, "error": TEXT, "work_id": TEXT, "last_at": TIME, "work_types": COUNTS,
+        "nodes": COUNTS, "groups": COUNTS,
+    }
+)  # fmt: skip
+FAILURES = shape({"items": listed(FAILURE), "errors": COUNT, "failed": COUNT})
+
+
+def routes() -> list[Route]:
+    counts = {"RUNNING": 4, "FAILED": 2}
+    group = {"kind": "group", "group": "sweep", "work_types": ["training"], "by_state": counts, "updated_at": AT}
+    found = {"items": [group], "next_cursor": None, "total": 1, "by_state": counts, "searched_since": None}
+    failure = {
+        "signature": "5d41402abc4b", "count": 2, "error": "exit code 1: CUDA out of memory", "work_id": WORK_ID,
+        "last_at": AT, "work_types": {"training": 2}, "nodes": {"w1": 2}, "groups": {"sweep": 2},
+    }  # fmt: skip
+    return [
+        Route("GET", "/work/search", Searches(), (Role.READER,), "Search live and finished items", "work",
+              doc="The order is: groups with live items, leased items, waiting items, finished work; each newest "
+                  "first. `total` counts rows. `by_state` counts the items that match all filters but `state`. "
+                  f"Without `group` or `error`, the newest {FINISHED_MAX:,} finished items are searched, and "
+                  "`searched_since` is set if there are older ones. A retired item cannot be retried.",
+              answers=[Answer(200, "A page of rows.", FOUND, found)], query=SEARCH_QUERY, problems=("rate_limited",),
+              consistency=Consistency.STALE),
+        Route("GET", "/work/failures", failures, (Role.READER,), "Failed items, grouped by error", "work",
+              doc="Errors that differ only in numbers, hashes or ids are one group; exit codes are kept apart. "
+                  "`error` and `work_id` are those of the group's newest item. `errors` is the number of groups and "
+                  f"`failed` the number of items, of which the newest {FAILURES_MAX:,} are counted.",
+              answers=[Answer(200, "The largest groups.", FAILURES, {"items": [failure], "errors": 1, "failed": 2})],
+              query={"span_s": SPAN, "limit": PAGING["limit"]}, problems=("rate_limited",),
+              consistency=Consistency.STALE),
+    ]  # fmt: skip

@@ -1,0 +1,12 @@
+"""The tables that a voter keeps in the archive's database besides the items."""
+
+from __future__ import annotations
+
+from ringraft.archive.failures import FailureTable
+from ringraft.archive.progress import ProgressTables
+from ringraft.archive.results import ResultTable
+from ringraft.archive.row import unseal
+from ringraft.archive.store import DerivedTables
+from ringraft.archive.usage import UsageTables
+
+TABLES: tuple[DerivedTables, ...] = (ResultTable(unseal), FailureTable(), ProgressTables(), UsageTables())

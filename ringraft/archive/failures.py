@@ -1,0 +1,99 @@
+"""Groups the archive's failed items by error.
+
+Errors that differ only in numbers, hashes or the item's own ids have the same signature.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import sqlite3
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from ringraft.archive.row import ArchiveRow, item_of
+from ringraft.archive.store import backfill
+
+SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS failure (key TEXT PRIMARY KEY, at_wall_ms INTEGER NOT NULL, signature TEXT, error TEXT);
+CREATE INDEX IF NOT EXISTS failure_by_time ON failure (at_wall_ms);
+CREATE INDEX IF NOT EXISTS failure_by_signature ON failure (signature);
+"""
+SIGNATURE_CHARS: Final = 12
+ERROR_CHARS_MAX: Final = 2000
+FAILURES_MAX: Final = 100_000
+"""One query counts at most this many failures, the newest."""
+
+VARIABLE: Final = re.compile(
+    r"(?P<kept>(?:exit code|signal|status) \d+)"
+    r"|/tmp/[^\s/'\"]+|0x[0-9a-f]+|\b(?=[a-f]*\d)[0-9a-f]{8,}\b"
+    r"|(?:(?<!\w)-)?\d+(?:[.,]\d+)*(?:e[-+]?\d+)?(?: ?(?:[kmgt]i?b|bytes)\b)?"
+)
+"""The parts of an error that vary between occurrences. Exit codes and signals tell causes apart, so they stay."""
+
+
+def signature(error: str, *ids: str | None) -> str:
+    """``ids`` are the item's id and its node's."""
+    text = error.lower()
+    for name in filter(None, ids):
+        text = _without_word(text, name.lower())
+    pattern = VARIABLE.sub(lambda match: match["kept"] or "#", text)
+    return hashlib.sha256(pattern.encode(errors="replace")).hexdigest()[:SIGNATURE_CHARS]
+
+
+def _without_word(text: str, word: str) -> str:
+    # A short id such as "a" is also an ordinary word; most short ids differ in digits only.
+    return text.replace(word, "#") if len(word) > 3 and not word.isalpha() else text
+
+
+class FailureTable:
+    """The error of each failed item. A row stays when its item is retried, so queries join it with ``item``."""
+
+    def opened(self, connection: sqlite3.Connection) -> None:
+        connection.executescript(SCHEMA)
+        backfill(connection, self, "failures_filled", "state = 'FAILED'")
+
+    def stored(self, connection: sqlite3.Connection, rows: Sequence[ArchiveRow]) -> None:
+        for row in rows:
+            if row.state == "FAILED":
+                error = (item_of(row.body).error or "")[:ERROR_CHARS_MAX]
+                values = (row.key, row.finished_wall_ms, signature(error, row.key, row.node_id), error)
+                connection.execute("INSERT OR REPLACE INTO failure VALUES (?, ?, ?, ?)", values)
+
+
+@dataclass(slots=True)
+class FailureGroup:
+    """The failed items that have one signature."""
+
+    signature: str
+    newest_key: str
+    last_wall_ms: int
+    count: int = 0
+    work_types: Counter[str] = field(default_factory=Counter)
+    nodes: Counter[str] = field(default_factory=Counter)
+    groups: Counter[str] = field(default_factory=Counter)
+
+
+def failure_groups(connection: sqlite3.Connection, since_wall_ms: int) -> list[FailureGroup]:
+    """The items that failed since that time and have not been retried. The largest group is first."""
+    rows = connection.execute(
+        # The key is selected from the row with the maximum of the only min() or max() in the statement.
+        "SELECT signature, work_type, node_id, grp, COUNT(*), MAX(at_wall_ms), key FROM "
+        "(SELECT * FROM failure WHERE at_wall_ms >= ? ORDER BY at_wall_ms DESC LIMIT ?) CROSS JOIN item USING (key) "
+        "WHERE state = 'FAILED' GROUP BY 1, 2, 3, 4 ORDER BY 6 DESC",
+        (since_wall_ms, FAILURES_MAX),
+    )
+    groups: dict[str, FailureGroup] = {}
+    for name, work_type, node_id, item_group, count, last_wall_ms, key in rows:
+        if name not in groups:
+            groups[name] = FailureGroup(name, key, last_wall_ms)
+        group = groups[name]
+        group.count += count
+        group.work_types[work_type] += count
+        if node_id is not None:
+            group.nodes[node_id] += count
+        if item_group is not None:
+            group.groups[item_group] += count
+    return sorted(groups.values(), key=lambda group: -group.count)

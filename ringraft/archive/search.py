@@ -1,0 +1,207 @@
+"""Searches live and finished items as one list, in which a group can be one row.
+
+Live items are scanned in the state, in small steps. Finished items are counted and paged by SQLite, on the archive's
+thread. The order is: groups with live items, leased items, waiting items, then finished work, each newest first.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final
+
+from ringraft.archive.row import item_of
+from ringraft.state.model import FINAL
+from ringraft.state.records import Item
+from ringraft.state.tables import Tables
+
+STEP_ITEMS: Final = 500
+"""Items scanned between two looks at the clock."""
+FINISHED_MAX: Final = 250_000
+"""A search covers this many finished items, the newest. A group, an error or an exact id is found at any age."""
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """The filters of a search. None matches everything."""
+
+    text: str | None = None
+    """Part of the id, type, group, node or error, in any case."""
+    state: str | None = None
+    work_type: str | None = None
+    group: str | None = None
+    node_id: str | None = None
+    signature: str | None = None
+    since_wall_ms: int | None = None
+    """Applies to finished items only."""
+    folds_groups: bool = False
+
+
+@dataclass(slots=True)
+class Group:
+    """The items of a group that match all filters but the state."""
+
+    name: str
+    example: Item | str
+    """One of them, or its key in the archive."""
+    by_state: Counter[str] = field(default_factory=Counter)
+    work_types: set[str] = field(default_factory=set)
+    updated_wall_ms: int = 0
+    is_live: bool = False
+
+
+@dataclass(slots=True)
+class Page:
+    rows: list[Item | Group]
+    total: int
+    by_state: Counter[str]
+    """Items that match all filters but the state."""
+    cut_wall_ms: int | None
+    """Items that finished before this time were not searched."""
+
+
+class Search:
+    """One search: run ``scan_live`` to its end on the event loop, then ``page`` on the archive's thread."""
+
+    def __init__(self, query: Query) -> None:
+        self._query = query
+        self._text = (query.text or "").lower()
+        self._by_state: Counter[str] = Counter()
+        self._groups: dict[str, Group] = {}
+        self._leased: list[Item] = []
+        self._waiting: list[Item] = []
+
+    def scan_live(self, tables: Callable[[], Tables]) -> Iterator[None]:
+        """The state may change, or be replaced by a snapshot, between two steps."""
+        if self._query.signature is not None:
+            return
+        seq, last_seq = -1, tables().items.newest_seq
+        while seq < last_seq and (step := list(islice(tables().items.after(seq), STEP_ITEMS))):
+            seq = step[-1].spec.seq
+            for item in step:
+                if item.end is None and self._matches(item):
+                    self._add_live(item)
+            yield
+
+    def _matches(self, item: Item) -> bool:
+        query, new = self._query, item.spec.new
+        if query.work_type not in (None, new.work_type) or query.group not in (None, new.group):
+            return False
+        if query.node_id is not None and query.node_id.lower() not in item.holders():
+            return False
+        if not self._text:
+            return True
+        fields = (item.spec.id, new.work_type, new.group or "", item.error or "", *item.holders())
+        return self._text in "\n".join(fields).lower()
+
+    def _add_live(self, item: Item) -> None:
+        new = item.spec.new
+        self._by_state[item.state] += 1
+        if self._query.folds_groups and new.group is not None:
+            self._add_to_group(new.group, item, item.state, new.work_type, 1, item.spec.created_wall_ms).is_live = True
+        elif self._query.state in (None, item.state):
+            (self._leased if item.is_leased else self._waiting).append(item)
+
+    def _add_to_group(
+        self, name: str, example: Item | str, state: str, work_type: str, count: int, at_ms: int
+    ) -> Group:
+        group = self._groups.get(name) or self._groups.setdefault(name, Group(name, example))
+        group.by_state[state] += count
+        group.work_types.add(work_type)
+        group.updated_wall_ms = max(group.updated_wall_ms, at_ms)
+        return group
+
+    def page(self, connection: sqlite3.Connection, offset: int, limit: int) -> Page:
+        """The rows from ``offset`` on."""
+        cut_wall_ms = self._cut(connection)
+        where, values = self._conditions(cut_wall_ms)
+        single_count = self._count_finished(connection, where, values)
+        state = self._query.state
+        groups = [group for group in self._groups.values() if state is None or state in group.by_state]
+        live_groups = [group for group in reversed(groups) if group.is_live]
+        live: list[Item | Group] = [*live_groups, *reversed(self._leased), *reversed(self._waiting)]
+        done_groups = [(group.updated_wall_ms, group.name, group) for group in groups if not group.is_live]
+        start, end = max(0, offset - len(live)), max(0, offset + limit - len(live))
+        # At most one row for each finished group comes between single items, so SQLite can skip all before these.
+        skipped = min(max(0, start - len(done_groups)), single_count)
+        singles = self._singles(connection, where, values, skipped, min(end, single_count) - skipped)
+        done: list[tuple[int, str, Group | str]] = [*done_groups, *singles]
+        done.sort(key=lambda row: row[:2], reverse=True)
+        rows: list[Item | Group | str] = [
+            *live[offset : offset + limit],
+            *(row for _, _, row in done[start - skipped : end - skipped]),
+        ]
+        total = len(live) + len(done_groups) + single_count
+        return Page(_resolved(connection, rows), total, self._by_state, cut_wall_ms)
+
+    def _cut(self, connection: sqlite3.Connection) -> int | None:
+        if self._query.group is not None or self._query.signature is not None:
+            return None
+        sql = "SELECT finished_wall_ms FROM item ORDER BY finished_wall_ms DESC LIMIT 1 OFFSET ?"
+        found = connection.execute(sql, (FINISHED_MAX,)).fetchone()
+        return found[0] if found is not None and found[0] > (self._query.since_wall_ms or 0) else None
+
+    def _conditions(self, cut_wall_ms: int | None) -> tuple[str, dict[str, Any]]:
+        """SQL for all filters but the state, and its parameters."""
+        query = self._query
+        # SQLite's lower() knows ASCII only, so other letters must match in their case.
+        has_text = "(instr(lower({0}), :lower) OR instr({0}, :text))".format
+        failed_with = "(state = 'FAILED' AND key IN (SELECT key FROM failure WHERE {}))".format
+        in_columns = " OR ".join(map(has_text, ("key", "work_type", "grp", "node_id")))
+        conditions = {
+            "work_type": (query.work_type, "work_type = :work_type"),
+            "grp": (query.group, "grp = :grp"),
+            "node_id": (query.node_id, "node_id = :node_id COLLATE NOCASE"),
+            "signature": (query.signature, failed_with("signature = :signature")),
+            "since": (query.since_wall_ms, "finished_wall_ms >= :since"),
+            "cut": (cut_wall_ms, "(finished_wall_ms >= :cut OR key = :lower)"),
+            "text": (query.text, f"({in_columns} OR {failed_with(has_text('error'))})"),
+        }
+        where = " AND ".join(sql for value, sql in conditions.values() if value is not None) or "1"
+        return where, {"lower": self._text, **{name: value for name, (value, _) in conditions.items()}}
+
+    def _count_finished(self, connection: sqlite3.Connection, where: str, values: dict[str, Any]) -> int:
+        """Add the finished items to the counts and groups. Return how many are rows of their own."""
+        columns = "grp, work_type" if self._query.folds_groups else "NULL, ''"
+        sql = f"SELECT {columns}, state, COUNT(*), MAX(finished_wall_ms), key FROM item WHERE {where} GROUP BY 1, 2, 3"
+        singles = 0
+        for name, work_type, state, count, at_ms, key in connection.execute(sql, values):
+            self._by_state[state] += count
+            if name is not None:
+                self._add_to_group(name, key, state, work_type, count, at_ms)
+            elif self._query.state in (None, state):
+                singles += count
+        return singles
+
+    def _singles(
+        self, connection: sqlite3.Connection, where: str, values: dict[str, Any], offset: int, limit: int
+    ) -> list[tuple[int, str, str]]:
+        """(end, key, key) of finished items that are rows of their own."""
+        if limit <= 0:
+            return []
+        where += " AND grp IS NULL" if self._query.folds_groups else ""
+        where += " AND state = :state" if self._query.state in FINAL else ""
+        order = "ORDER BY finished_wall_ms DESC, key DESC LIMIT :limit OFFSET :offset"
+        more = {"state": self._query.state, "limit": limit, "offset": offset}
+        return connection.execute(
+            f"SELECT finished_wall_ms, key, key FROM item WHERE {where} {order}", values | more
+        ).fetchall()
+
+
+def _resolved(connection: sqlite3.Connection, rows: Sequence[Item | Group | str]) -> list[Item | Group]:
+    """Read archived items, and show a group of one as its item. An item that ended during the search appears once."""
+    found: dict[tuple[bool, str], Item | Group] = {}
+    for row in rows:
+        row = row.example if isinstance(row, Group) and row.by_state.total() == 1 else row
+        row = archived_item(connection, row) if isinstance(row, str) else row
+        found[(True, row.name) if isinstance(row, Group) else (False, row.spec.id)] = row
+    return list(found.values())
+
+
+def archived_item(connection: sqlite3.Connection, key: str) -> Item:
+    """The item of a key that was read from the archive in the same call on its thread."""
+    (body,) = connection.execute("SELECT body FROM item WHERE key = ?", (key,)).fetchone()
+    return item_of(body)

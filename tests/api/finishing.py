@@ -1,0 +1,35 @@
+"""Finishes items on an in-process node and copies them into its real archive."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.archive.row import seal
+from tests.api.fake_node import Asker, FakeNode
+
+
+async def ok(request: Any) -> Any:
+    status, body, _ = await request
+    assert status == 200, body
+    return body
+
+
+async def finish(ask: Asker, item: dict[str, Any], *, node_id: str = "w1", **ending: Any) -> None:
+    """Add an item and end it a second later: ``error`` fails it, ``result`` and ``artifacts`` complete it."""
+    work_id = (await ok(ask.post("/work/add", {"priority": 100, **item})))["work_id"]
+    claimed = (await ok(ask.post("/work/claim", {"node_id": node_id, "work_types": [item["work_type"]]})))["work"]
+    assert claimed["work_id"] == work_id
+    ask.node.clock.advance_ms(1000)
+    body = {"work_id": work_id, "token": claimed["lease"]["token"], **ending}
+    await ok(
+        ask.post("/work/fail", body | {"retryable": False}) if "error" in ending else ask.post("/work/complete", body)
+    )
+    await archive(ask.node)
+
+
+async def archive(node: FakeNode) -> None:
+    """Do what a voter's backlog does."""
+    machine = node.replica.machine
+    items = list(machine.tables.items.values())
+    final = [seal(item, machine.pack(item)) for item in items if item.is_final]
+    await node.shelf.store(final, [item.spec.work_id for item in items if not item.is_final], machine.index)
