@@ -1,14 +1,13 @@
-"""The lifecycles of ``bench.lifecycle`` on replicated peers, in turns with ringraft on the same machine.
+"""Runs the lifecycles of ``bench.lifecycle`` on ringraft, NATS JetStream and etcd, alternating on one machine.
 
-    python -m bench.peers --peer nats                      ringraft's stream and NATS JetStream in turns
-    python -m bench.peers --peer nats-durable             the same with a sync for every write (from version 2.10 on)
-    python -m bench.peers --peer nats --peer etcd --rounds 9 --json
+    python -m bench.peers                                  ringraft's stream, nats-durable and etcd; about 2 minutes
+    python -m bench.peers --peer nats --rounds 9 --json    NATS with its default of one sync every two minutes
+    python -m bench.peers --peer nats-durable --row 8x100  one row: 8 in flight, 100 items per call
 
-Three replicas of each on loopback, all up at the same time; each round drives one after the other, so
-that a slow minute of the machine hits all of them. The figure is the median of the rounds, and the
-ratio the median of each round's own ratio. A peer's server comes from the system's packages
-(``nats-server``, ``etcd-server``) and is ended with this program; ``pip install 'ringraft[bench]'`` has
-the client for NATS.
+Each system has three replicas on loopback, and all are up at the same time. A round drives one after the other, so a
+slow minute of the machine affects them all. A figure is the median of the rounds, and a ratio is the median of each
+round's own ratio. ``nats-server`` (2.10 or later for ``nats-durable``) and ``etcd`` must be on the PATH, and
+``pip install 'ringraft[bench]'`` installs the NATS client.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,41 +33,44 @@ import psutil
 from bench.cluster import Cluster
 from bench.lifecycle import CONFIG, batch_lifecycle, one_lifecycle
 from bench.machine import machine_line
+from ringraft import __version__
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 from ringraft.client import Client
 
 REPLICAS = 3
 START_S = 30.0
 STOP_S = 5.0
-WARM_UP_S = 1.0
+WARM_UP_S = 0.5
 PAYLOAD = json.dumps(CONFIG).encode()
-SCENARIOS = ((16, 1), (16, 100))
+SCENARIOS = ((1, 1), (16, 1), (64, 1), (8, 100))
 """(in flight, items per call)."""
 
 Lifecycle = Callable[[int, int], Awaitable[int]]
-"""(worker, items per call) to how many lifecycles it was."""
+"""Takes the worker's number and the items per call, and returns the number of lifecycles done."""
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """Something that keeps a replicated queue, up and ready."""
+    """A running replicated queue."""
 
     name: str
+    version: str
     lifecycle: Lifecycle
     pids: Callable[[], list[int]]
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
-    """What one contender did in one round."""
+class Round:
+    """One contender's figures in one round."""
 
     lifecycles_per_s: float
-    server_cpu_s_per_1000: float
+    server_cpu_ms: float
+    client_cpu_ms: float
 
 
 @asynccontextmanager
 async def replicas(commands: list[list[str]], folder: Path) -> AsyncIterator[list[int]]:
-    """Server processes with a log file each; ended with the block."""
+    """Run server processes, each with a log file, until the block ends."""
     processes = []
     try:
         for number, command in enumerate(commands):
@@ -89,7 +91,7 @@ async def replicas(commands: list[list[str]], folder: Path) -> AsyncIterator[lis
 
 
 def installed(program: str, package: str) -> str:
-    """Where a server's program is, or the end of this run with what to install."""
+    """The path of a server's program. Exits with an install hint if it is missing."""
     found = shutil.which(program)
     if found is None:
         sys.exit(f"{program} is not installed: apt-get install {package}")
@@ -110,7 +112,7 @@ async def ringraft(folder: Path) -> AsyncIterator[Contender]:
                     return await one_lifecycle(stream.call, f"bench{worker}")
                 return await batch_lifecycle(stream.call, f"bench{worker}", per_call)
 
-            yield Contender("ringraft", lifecycle, cluster.pids)
+            yield Contender("ringraft", __version__, lifecycle, cluster.pids)
 
 
 # -- NATS JetStream ------------------------------------------------------------------------------------------------
@@ -118,8 +120,11 @@ async def ringraft(folder: Path) -> AsyncIterator[Contender]:
 
 @asynccontextmanager
 async def nats(folder: Path, name: str = "nats", more: str = "") -> AsyncIterator[Contender]:
-    """A work-queue stream on three file stores and a pull consumer; acknowledged puts, fetches, and
-    completions that the server confirms. By default it syncs every two minutes; ``more`` is for its settings."""
+    """A work-queue stream with three file replicas and a pull consumer. ``more`` adds JetStream settings.
+
+    A batch is published asynchronously and all confirmations are awaited together. Its acknowledgements are
+    pipelined too, and only the last one waits for the server.
+    """
     program = installed("nats-server", "nats-server")
     try:
         import nats as client
@@ -152,10 +157,11 @@ async def nats(folder: Path, name: str = "nats", more: str = "") -> AsyncIterato
                 storage=StorageType.FILE, retention=RetentionPolicy.WORK_QUEUE,
             )  # fmt: skip
 
-        made = await patiently(stream_made)
-        # As ringraft's client talks to the leader, so does this one.
+        made = await retried(stream_made)
+        # Like ringraft's client, this one connects to the leader.
         leader = int(made.cluster.leader.removeprefix("n"))
-        jetstream = (await connected(urls[leader])).jetstream(timeout=START_S)
+        connection = await connected(urls[leader])
+        jetstream = connection.jetstream(timeout=START_S)
         await jetstream.add_consumer(
             "work", ConsumerConfig(durable_name="workers", ack_policy=AckPolicy.EXPLICIT, max_ack_pending=100_000)
         )
@@ -165,24 +171,27 @@ async def nats(folder: Path, name: str = "nats", more: str = "") -> AsyncIterato
             pull = pulls.get(worker)
             if pull is None:
                 pull = pulls[worker] = await jetstream.pull_subscribe_bind("workers", stream="work")
-            await asyncio.gather(*(jetstream.publish("work", PAYLOAD) for _ in range(per_call)))
+            await asyncio.gather(*[await jetstream.publish_async("work", PAYLOAD) for _ in range(per_call)])
             left = per_call
             while left:
-                messages = await pull.fetch(left, timeout=5)
-                await asyncio.gather(*(message.ack_sync(timeout=5) for message in messages))
+                messages = await pull.fetch(left, timeout=START_S)
+                for message in messages[:-1]:
+                    await message.ack()
+                await messages[-1].ack_sync(timeout=START_S)
                 left -= len(messages)
             return per_call
 
-        yield Contender(name, lifecycle, lambda: pids)
+        version = connection.connected_server_version
+        yield Contender(name, f"{version.major}.{version.minor}.{version.patch}", lifecycle, lambda: pids)
 
 
 def nats_durable(folder: Path) -> AbstractAsyncContextManager[Contender]:
-    """The same, and every write is synced before it is acknowledged."""
+    """NATS with ``sync_interval: always``."""
     return nats(folder, "nats-durable", ", sync_interval: always")
 
 
 async def quiet(error: Exception) -> None:
-    """While the peer starts its client's errors are expected; ``patiently`` tries again."""
+    """Ignore the client's errors while the servers start; ``retried`` tries again."""
 
 
 # -- etcd ------------------------------------------------------------------------------------------------------
@@ -190,10 +199,10 @@ async def quiet(error: Exception) -> None:
 
 @asynccontextmanager
 async def etcd(folder: Path) -> AsyncIterator[Contender]:
-    """Keys in transactions, over its JSON gateway; it syncs every write.
+    """Items as keys, moved by transactions over etcd's JSON gateway. etcd syncs every write.
 
-    It has no claim, so each worker takes what it has put itself and never meets another: that is kind to it.
-    Its gateway costs it more than its own protocol would.
+    etcd has no claim, so each worker takes its own items and never conflicts with another, which favours etcd. The
+    gateway costs etcd more than gRPC would.
     """
     program = installed("etcd", "etcd-server")
     ports = free_ports(2 * REPLICAS)
@@ -219,18 +228,18 @@ async def etcd(folder: Path) -> AsyncIterator[Contender]:
         async def leader_url() -> str:
             for url in urls:
                 status = await call(url, "maintenance/status", {})
-                if status["leader"] == status["header"]["member_id"]:
+                if status.get("leader") == status["header"]["member_id"]:
                     return url
             raise ConnectionError("no member leads yet")
 
-        leader = await patiently(leader_url)
+        leader = await retried(leader_url)
         numbers = iter(range(1 << 62))
 
         async def lifecycle(worker: int, per_call: int) -> int:
             await etcd_lifecycle(lambda path, body: call(leader, path, body), worker, per_call, numbers)
             return per_call
 
-        yield Contender("etcd", lifecycle, lambda: pids)
+        yield Contender("etcd", (await call(leader, "maintenance/status", {}))["version"], lifecycle, lambda: pids)
 
 
 async def etcd_lifecycle(call: Any, worker: int, per_call: int, numbers: Any) -> None:
@@ -264,17 +273,17 @@ def key(name: str) -> str:
     return base64.b64encode(name.encode()).decode()
 
 
-# -- the race ----------------------------------------------------------------------------------------------------
+# -- the comparison ----------------------------------------------------------------------------------------------------
 
 
-async def patiently(attempt: Callable[[], Awaitable[Any]]) -> Any:
-    """The result of ``attempt``, tried again until a cluster that starts is ready."""
+async def retried(attempt: Callable[[], Awaitable[Any]]) -> Any:
+    """Retry ``attempt`` until the starting cluster is ready, and return its result."""
     stop_at = time.monotonic() + START_S
     while True:
         try:
             return await attempt()
         except Exception as error:
-            # Each client has errors of its own while its servers come up; the last one is told at the end.
+            # Each client raises its own exception types while its servers start.
             if time.monotonic() > stop_at:
                 raise TimeoutError(f"the peer was not ready in {START_S:g} s") from error
             await asyncio.sleep(0.2)
@@ -285,10 +294,10 @@ def cpu_s(pids: list[int]) -> float:
     return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
 
 
-async def drive(contender: Contender, in_flight: int, per_call: int, seconds: float) -> Turn:
+async def drive(contender: Contender, in_flight: int, per_call: int, seconds: float) -> Round:
     """Lifecycles with ``in_flight`` workers for ``seconds``."""
     finished = 0
-    began, before = time.monotonic(), cpu_s(contender.pids())
+    began, server_s, client_s = time.monotonic(), cpu_s(contender.pids()), time.process_time()
     stop_at = began + seconds
 
     async def work(worker: int) -> None:
@@ -299,13 +308,16 @@ async def drive(contender: Contender, in_flight: int, per_call: int, seconds: fl
 
     await asyncio.gather(*(work(worker) for worker in range(in_flight)))
     took = time.monotonic() - began
-    return Turn(finished / took, (cpu_s(contender.pids()) - before) / finished * 1000)
+    server_s, client_s = cpu_s(contender.pids()) - server_s, time.process_time() - client_s
+    return Round(finished / took, server_s / finished * 1000, client_s / finished * 1000)
 
 
 CONTENDERS = {"nats": nats, "nats-durable": nats_durable, "etcd": etcd}
 
 
-async def race(peers: list[str], rounds: int, seconds: float) -> list[dict[str, object]]:
+async def race(
+    peers: list[str], scenarios: Sequence[tuple[int, int]], rounds: int, seconds: float
+) -> list[dict[str, object]]:
     """One row per contender and scenario."""
     rows: list[dict[str, object]] = []
     async with AsyncExitStack() as stack:
@@ -315,40 +327,46 @@ async def race(peers: list[str], rounds: int, seconds: float) -> list[dict[str, 
                 tempfile.TemporaryDirectory(prefix="ringraft-peer-", ignore_cleanup_errors=True)
             )
             contenders.append(await stack.enter_async_context(entry(Path(folder))))
-        for in_flight, per_call in SCENARIOS:
-            turns: dict[str, list[Turn]] = {contender.name: [] for contender in contenders}
+        for in_flight, per_call in scenarios:
+            results: dict[str, list[Round]] = {contender.name: [] for contender in contenders}
             for contender in contenders:
                 await drive(contender, in_flight, per_call, WARM_UP_S)
             for number in range(rounds):
                 for contender in contenders:
-                    turns[contender.name].append(await drive(contender, in_flight, per_call, seconds))
-                told = ", ".join(f"{name} {done[-1].lifecycles_per_s:,.0f}/s" for name, done in turns.items())
-                print(f"{in_flight} x {per_call}, round {number + 1}/{rounds}: {told}", file=sys.stderr)
-            rows.extend(row(name, in_flight, per_call, turns) for name in turns)
+                    results[contender.name].append(await drive(contender, in_flight, per_call, seconds))
+                rates = ", ".join(f"{name} {done[-1].lifecycles_per_s:,.0f}/s" for name, done in results.items())
+                print(f"{in_flight} x {per_call}, round {number + 1}/{rounds}: {rates}", file=sys.stderr)
+            rows.extend(row(one, in_flight, per_call, results) for one in contenders)
     return rows
 
 
-def row(name: str, in_flight: int, per_call: int, turns: dict[str, list[Turn]]) -> dict[str, object]:
-    own = turns[name]
-    ratios = [ours.lifecycles_per_s / turn.lifecycles_per_s for ours, turn in zip(turns["ringraft"], own, strict=True)]
+def row(contender: Contender, in_flight: int, per_call: int, results: dict[str, list[Round]]) -> dict[str, object]:
+    own = results[contender.name]
+    ratios = [
+        ours.lifecycles_per_s / result.lifecycles_per_s for ours, result in zip(results["ringraft"], own, strict=True)
+    ]
     return {
-        "contender": name,
+        "contender": f"{contender.name} {contender.version}",
         "in_flight": in_flight,
         "per_call": per_call,
-        "lifecycles_per_s": round(statistics.median(turn.lifecycles_per_s for turn in own)),
-        "server_cpu_s_per_1000": round(statistics.median(turn.server_cpu_s_per_1000 for turn in own), 3),
+        "lifecycles_per_s": round(statistics.median(result.lifecycles_per_s for result in own)),
+        "server_cpu_ms_per_lifecycle": round(statistics.median(result.server_cpu_ms for result in own), 3),
+        "client_cpu_ms_per_lifecycle": round(statistics.median(result.client_cpu_ms for result in own), 3),
         "ringraft_is_times": round(statistics.median(ratios), 2),
     }
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--peer", action="append", choices=sorted(CONTENDERS), required=True)
-    parser.add_argument("--rounds", type=int, default=5, help="turns of each (5)")
-    parser.add_argument("--seconds", type=float, default=4.0, help="length of one turn (4)")
+    rows_by_name = {f"{in_flight}x{per_call}": (in_flight, per_call) for in_flight, per_call in SCENARIOS}
+    parser.add_argument("--peer", action="append", choices=sorted(CONTENDERS), help="default: nats-durable and etcd")
+    parser.add_argument("--row", action="append", choices=rows_by_name, help="in flight x items per call; default: all")
+    parser.add_argument("--rounds", type=int, default=4, help="rounds per row (4)")
+    parser.add_argument("--seconds", type=float, default=2.0, help="time for one contender in one round (2)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    rows = asyncio.run(race(options.peer, options.rounds, options.seconds))
+    scenarios = [rows_by_name[name] for name in options.row or rows_by_name]
+    rows = asyncio.run(race(options.peer or ["nats-durable", "etcd"], scenarios, options.rounds, options.seconds))
     if options.json:
         print(json.dumps({"machine": machine_line(), "rows": rows}, indent=2))
     else:
