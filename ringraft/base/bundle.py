@@ -16,7 +16,7 @@ import shutil
 import stat
 import tarfile
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
@@ -57,13 +57,13 @@ class Bundle:
     """The number of files and links in it."""
 
 
-def pack(directory: Path, to: Path) -> Bundle:
-    """Write the archive of ``directory`` to the file ``to``. Raises BundleError."""
+def pack(directory: Path, to: Path, *, left_out: Iterable[str] = ()) -> Bundle:
+    """Write the archive of ``directory``, without the relative paths ``left_out``, to ``to``. Raises BundleError."""
     root = Path(os.path.realpath(directory))
     if not root.is_dir():
         raise BundleError(f"{directory} is not a directory")
     try:
-        members = _collect(root, Path(os.path.realpath(to)))
+        members = _collect(root, {Path(os.path.realpath(to)), *(root / name for name in left_out)})
         with tarfile.open(to, "w", format=tarfile.GNU_FORMAT, encoding="utf-8") as archive:
             for member in members:
                 if member.isreg():
@@ -84,10 +84,10 @@ def _add_file(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> 
         archive.addfile(member, file)
 
 
-def _collect(root: Path, archive: Path) -> list[tarfile.TarInfo]:
+def _collect(root: Path, left_out: set[Path]) -> list[tarfile.TarInfo]:
     """The members of the bundle, the top-level ones first. Checks limits and links before any content is read."""
     members: list[tarfile.TarInfo] = []
-    for member in _walk(root, "", (), archive):
+    for member in _walk(root, "", (), left_out):
         members.append(member)
         if len(members) > BUNDLE_FILES_MAX:
             raise BundleError(f"{root} has more than {BUNDLE_FILES_MAX} files, the limit of a bundle. {_hint(members)}")
@@ -106,7 +106,7 @@ def _collect(root: Path, archive: Path) -> list[tarfile.TarInfo]:
     return sorted(members, key=lambda member: (member.name.count("/"), os.fsencode(member.name)))
 
 
-def _walk(root: Path, prefix: str, rules: _Rules, archive: Path) -> Iterator[tarfile.TarInfo]:
+def _walk(root: Path, prefix: str, rules: _Rules, left_out: set[Path]) -> Iterator[tarfile.TarInfo]:
     """The members below ``prefix``. A directory that holds only ignored files is left out with them."""
     if prefix.count("/") > DEPTH_MAX:
         raise BundleError(f"{prefix} is more than {DEPTH_MAX} directories deep; list it in .ringraftignore")
@@ -118,14 +118,14 @@ def _walk(root: Path, prefix: str, rules: _Rules, archive: Path) -> Iterator[tar
         path, relative = directory / name, prefix + name
         found = path.lstat()
         is_directory = stat.S_ISDIR(found.st_mode)
-        if name in ALWAYS_LEFT_OUT or path == archive or _is_ignored(relative + "/" * is_directory, rules):
+        if name in ALWAYS_LEFT_OUT or path in left_out or _is_ignored(relative + "/" * is_directory, rules):
             continue
         if any(os.path.exists(path / marker) for marker in ENVIRONMENT_MARKERS):
             continue
         if name in IGNORE_FILES:
             is_kept = True  # The usual way to keep an otherwise empty directory in git.
             continue
-        for member in _walk(root, relative + "/", rules, archive) if is_directory else _leaf(path, relative, found):
+        for member in _walk(root, relative + "/", rules, left_out) if is_directory else _leaf(path, relative, found):
             is_kept = True
             yield member
     if prefix and is_kept:

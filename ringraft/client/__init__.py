@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from ringraft.client.errors import ApiError, ClientError, TransferError, Unreachable
     from ringraft.client.lock import Lock, LockLost
     from ringraft.client.queue import Queue
-    from ringraft.client.records import Added, Event, Lease, WorkItem
+    from ringraft.client.records import Added, Event, Job, Lease, WorkItem
     from ringraft.client.router import Router
     from ringraft.client.stream import Stream
     from ringraft.client.work import LeaseGone, Work
     from ringraft.client.worker import Worker
 
 __all__ = [
-    "Added", "Answer", "ApiError", "Client", "ClientError", "Event", "Lease", "LeaseGone", "Lock", "LockLost", "Queue",
-    "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
+    "Added", "Answer", "ApiError", "Client", "ClientError", "Event", "Job", "Lease", "LeaseGone", "Lock", "LockLost",
+    "Queue", "Router", "Stream", "SyncQueue", "TransferError", "Unreachable", "Work", "WorkItem", "Worker", "base_url",
 ]  # fmt: skip
 
 _MODULES = ("errors", "records", "cluster", "transfer", "artifacts", "work", "queue", "stream", "lock", "router",

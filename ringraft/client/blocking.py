@@ -41,6 +41,9 @@ class SyncQueue:
 
     add = _blocking(Queue.add)
     add_many = _blocking(Queue.add_many)
+    run = _blocking(Queue.run)
+    wait_all = _blocking(Queue.wait_all)
+    group_counts = _blocking(Queue.group_counts)
     item = _blocking(Queue.item)
     items = _blocking(Queue.items)
     wait = _blocking(Queue.wait)

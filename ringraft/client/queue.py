@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Unpack
 
 from ringraft.client import artifacts, output, transfer
+from ringraft.client import artifacts, batches, runs, transfer
 from ringraft.client.cluster import Client
-from ringraft.client.records import Added, Event, ItemFields, WorkItem
+from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
 from ringraft.client.transfer import Progress
 from ringraft.client.work import LEASE_S, Work
 
@@ -46,11 +47,41 @@ class Queue:
     ) -> list[Added]:
         """Add one item for each config, in atomic batches of 1,000."""
         items = [_item(work_type, config, fields) for config in configs]
-        added: list[Added] = []
-        for first in range(0, len(items), PAGE_MAX):
-            answer = await self.client.post("/work/add_batch", {"items": items[first : first + PAGE_MAX]})
-            added += map(Added.of, answer["items"])
-        return added
+        return [Added.of(answer) for answer in await batches.add_items(self.client, items, None)]
+
+    async def run(
+        self, command: Sequence[str], *, workdir: str | Path | None = None, setup: str | None = None,
+        inputs: Iterable[str | Path] = (), env: Mapping[str, Any] | None = None, secrets: Iterable[str] = (),
+        array: str | Iterable[int] | None = None, each: runs.Each | None = None, gpus: float | None = None,
+        cpus: float | None = None, memory_gb: float | None = None, nodes: int = 1,
+        progress: runs.StepProgress | None = None, **fields: Unpack[ItemFields],
+    ) -> Job:  # fmt: skip
+        """Run a command on the workers, as ``ringraft run`` does with the options of the same names.
+
+        ``array`` is a text such as ``"1-100"`` or the indexes themselves. ``each`` is a CSV or JSON Lines file, or the
+        rows as mappings. A wrong argument raises ValueError before any item is added.
+        """
+        submission = await asyncio.to_thread(
+            runs.Submission.of, command, workdir, setup, inputs, env or {}, secrets, array, each
+        )
+        scheduling = runs.with_resources(_item("", None, fields), gpus, cpus, memory_gb, nodes)
+        return await runs.submit(self.client, submission, scheduling, progress)
+
+    async def wait_all(
+        self, job: Job, *, wait_s: float | None = None, progress: Progress | None = None
+    ) -> list[WorkItem]:
+        """Wait until all items of a job are final and return them in order. Raises TimeoutError after ``wait_s``.
+
+        ``progress`` is called with the number of final items and the total.
+        """
+        async with asyncio.timeout(wait_s):
+            return [
+                WorkItem.of(item) for item in await batches.wait_all(self.client, job.group, job.work_ids, progress)
+            ]
+
+    async def group_counts(self, group: str) -> dict[str, int]:
+        """The number of a group's items in each state. Retired items are not counted."""
+        return await batches.group_counts(self.client, group)
 
     async def item(self, work_id: str) -> WorkItem:
         """The item's current state."""

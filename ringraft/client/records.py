@@ -80,6 +80,16 @@ class Added:
 
 
 @dataclass(frozen=True, slots=True)
+class Job:
+    """The items that one ``Queue.run`` has added, in the order of their indexes or rows."""
+
+    group: str
+    work_ids: tuple[str, ...]
+    is_array: bool = False
+    warnings: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Event:
     """An event derived from the Raft log, and therefore the same on every node.
 

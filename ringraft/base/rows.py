@@ -1,0 +1,317 @@
+"""Reads a table from CSV or JSON Lines, as spreadsheets and people save them. ``--each`` and ``--from`` use it.
+
+``csv.Sniffer`` is not used: it guesses from letter frequencies, and splits a file of one column at any character.
+"""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import json
+import re
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from ringraft.base.schema import shown
+
+Commas = Literal["decimal", "text"]
+Record = tuple[int, list[str]]
+"""The number of a CSV row's first line, and its cells."""
+
+FILE_BYTES_MAX: Final = 64 << 20
+ROWS_MAX: Final = 100_000
+DELIMITERS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
+SAMPLE_ROWS: Final = 50
+"""The rows that decide the delimiter."""
+BINARY: Final = {
+    b"PK\x03\x04": "a workbook or a zip archive",
+    b"\xd0\xcf\x11\xe0": "an Excel workbook",
+    b"\x1f\x8b": "compressed with gzip",
+    b"{\\rtf": "rich text",
+}
+_SEPARATOR_LINE: Final = re.compile(r'"?sep=([,;\t|])"?[,;\t|]*\n', re.IGNORECASE)
+_NUMBER: Final = re.compile(r"[-+]?(\d+([.,]\d*)?|[.,]\d+)([eE][-+]?\d+)?")
+_BETWEEN_VALUES: Final = re.compile(r"(?:[\s,\ufeff\x1e]+|(?:#|//)[^\n]*)*")
+
+
+class RowsError(ValueError):
+    """A file cannot be read as a table. The message names the file, the line and the fix."""
+
+
+@dataclass(slots=True)
+class Rows:
+    """The rows of a file. The values of a CSV file are strings."""
+
+    name: str
+    is_csv: bool = False
+    rows: list[dict[str, Any]] = field(default_factory=list)
+    lines: list[int] = field(default_factory=list)
+    """The line on which each row starts."""
+    warnings: list[str] = field(default_factory=list)
+
+
+class _Spelled(float):
+    """A JSON number that remembers its spelling, so that ``1e-3`` stays that in a command."""
+
+    text: str
+
+    @classmethod
+    def of(cls, text: str) -> _Spelled:
+        number = cls(text)
+        number.text = text
+        return number
+
+
+def as_argument(value: Any) -> str:
+    """A value as a command-line argument: a string as it is, null as an empty argument, anything else as JSON."""
+    if isinstance(value, _Spelled):
+        return value.text
+    if isinstance(value, str | Path):
+        return str(value)
+    return "" if value is None else json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+
+
+def read_rows(path: str | Path, *, commas: Commas | None = None) -> Rows:
+    """Read a file, or standard input for ``-``. Raises RowsError.
+
+    ``commas`` says what a cell such as ``0,5`` means: the number 0.5, or that text. Without it, a file that is
+    separated by semicolons or tabs and has such a column is refused.
+    """
+    table = Rows("standard input" if str(path) == "-" else str(path))
+    try:
+        if str(path) == "-":
+            data = sys.stdin.buffer.read(FILE_BYTES_MAX + 1)
+        else:
+            with Path(path).open("rb") as file:
+                data = file.read(FILE_BYTES_MAX + 1)
+        text, suffix = _decode(data, table), Path(path).suffix.lower()
+        start = text[_skip(text, 0) :]
+        is_json = suffix in (".jsonl", ".ndjson", ".json") or re.match(r'(\[\s*)?\{\s*["}]', start) is not None
+        table.is_csv = not is_json
+        for line, row in _json_rows(text) if is_json else _csv_rows(text, commas, table):
+            if len(table.rows) == ROWS_MAX:
+                raise RowsError(f"has more than {ROWS_MAX} rows; split it")
+            table.rows.append(row)
+            table.lines.append(line)
+        if not table.rows:
+            raise RowsError("has no rows" + ("; a CSV file needs a header and a row below it" if table.is_csv else ""))
+    except OSError as error:
+        raise RowsError(f"{table.name}: cannot be read: {error.strerror}") from None
+    except RowsError as error:
+        raise RowsError(f"{table.name}: {error}") from None
+    table.warnings = [f"{table.name}: {warning}" for warning in table.warnings]
+    return table
+
+
+def _decode(data: bytes, table: Rows) -> str:
+    if len(data) > FILE_BYTES_MAX:
+        raise RowsError(f"is larger than {FILE_BYTES_MAX >> 20} MiB; split it")
+    for signature, kind in BINARY.items():
+        if data.startswith(signature):
+            raise RowsError(f"is {kind}; save it as CSV or JSON Lines")
+    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        encoding = "utf-32"
+    elif data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    elif b"\0" in data[:2]:
+        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
+    else:
+        encoding = "utf-8-sig"
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        text = data.decode("cp1252", "replace")
+        # Excel's plain "CSV" is Windows-1252. A file that also has UTF-8 in it is a mixture, and cannot be read right.
+        if encoding != "utf-8-sig" or "\ufffd" in text or not data.decode("utf-8", "ignore").isascii():
+            raise RowsError(f"line {line} is not valid text; save the file as UTF-8") from None
+        table.warnings.append(f"line {line} is not UTF-8, so the file was read as Windows-1252")
+    text = re.sub(r"\r+\n|\r", "\n", text.rstrip("\x1a\0")).replace("\n\ufeff", "\n").lstrip("\ufeff")
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise RowsError(f"line {line} has a NUL character; save the file as UTF-8 text")
+    return text
+
+
+def _skip(text: str, position: int) -> int:
+    """The position after white space, commas and comments."""
+    found = _BETWEEN_VALUES.match(text, position)
+    assert found is not None
+    return found.end()
+
+
+def _json_rows(text: str) -> Iterator[tuple[int, dict[str, Any]]]:
+    """One object per line. Objects that span lines, and one array of objects, are accepted too."""
+    decoder = json.JSONDecoder(parse_float=_Spelled.of, parse_constant=_refuse_constant, object_pairs_hook=_unique)
+    position, counted, line = _skip(text, 0), 0, 1
+    is_array = text.startswith("[", position) and text.rstrip().endswith("]")
+    if is_array and text.startswith(("{", "]"), _skip(text, position + 1)):
+        text, position = text.rstrip()[:-1], _skip(text, position + 1)
+    while position < len(text):
+        line, counted = line + text.count("\n", counted, position), position
+        try:
+            value, end = decoder.raw_decode(text, position)
+        except json.JSONDecodeError as error:
+            example = 'write one object per line, such as {"lr": 0.1}'
+            raise RowsError(f"line {line} is not JSON ({error.msg}, column {error.colno}); {example}") from None
+        except RecursionError:
+            raise RowsError(f"line {line} is nested too deeply") from None
+        except ValueError as error:
+            raise RowsError(f"line {line}: {error}") from None
+        if not isinstance(value, dict):
+            raise RowsError(f'line {line} is {shown(value)}; write one object per line, such as {{"lr": 0.1}}')
+        yield line, value
+        position = _skip(text, end)
+
+
+def _refuse_constant(name: str) -> None:
+    raise ValueError(f"{name} is not JSON; put it in quotes")
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError(f"the key {shown(_repeated([name for name, _ in pairs]))} appears twice; keep one")
+    return found
+
+
+def _repeated(names: list[str]) -> str | None:
+    seen: set[str] = set()
+    for name in filter(None, names):
+        if name in seen:
+            return name
+        seen.add(name)
+    return None
+
+
+def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[int, dict[str, str]]]:
+    declared = _SEPARATOR_LINE.match(text)
+    text = text if declared is None else "\n" + text[declared.end() :]
+    # Blanked instead of removed, so that line numbers stay. "# of games,seed" is a header and no comment.
+    comments = re.match(r"(?:[ \t]*\n|#[^\n]*\n)*", text)
+    if comments and not _is_header(comments[0].strip().rpartition("\n")[2], text[comments.end() :]):
+        text = "\n" * comments[0].count("\n") + text[comments.end() :]
+    delimiter = declared[1] if declared else _delimiter(text)
+    records = _without_title(_records(text, delimiter), table)
+    if not records:
+        return
+    (header_line, header), body = records[0], records[1:]
+    is_spaced = any(cell.startswith(" ") for cell in header[1:])
+    if is_spaced:
+        body = [record for record in _records(text, delimiter, is_spaced=True) if record[0] > header_line]
+        header = next(csv.reader([delimiter.join(header)], delimiter=delimiter, skipinitialspace=True))
+    is_padded = any(cell.endswith(" ") for cell in header[:-1])
+    names = _names(header_line, header)
+    rows = []
+    for line, cells in body:
+        is_comment = cells[0].startswith("#") and len(cells) < len(names)
+        if not is_comment and [cell.strip() for cell in cells] != names:  # Joined files repeat their header.
+            row = _row(line, cells, names, delimiter, header_line)
+            rows.append((line, {name: cell.strip() for name, cell in row.items()} if is_padded else row))
+    _read_commas(rows, delimiter, commas)
+    yield from rows
+
+
+def _is_header(comment: str, rest: str) -> bool:
+    """Whether a last leading ``#`` line names the columns, because it is followed by a row of numbers."""
+    cells = re.split(r"[,;\t|]", rest.partition("\n")[0])
+    return bool(comment) and any(_NUMBER.fullmatch(cell.strip()) for cell in cells)
+
+
+def _records(
+    text: str, delimiter: str, *, is_spaced: bool = False, limit: int = ROWS_MAX + SAMPLE_ROWS
+) -> list[Record]:
+    """The first rows that are not empty."""
+    reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=is_spaced, strict=True)
+    found: list[Record] = []
+    line = 1
+    try:
+        for cells in reader:
+            if any(cell.strip() for cell in cells):
+                found.append((line, cells))
+            if len(found) >= limit:
+                break
+            line = reader.line_num + 1
+    except csv.Error as error:
+        fix = 'close each quoted cell, and write a quote inside one as ""'
+        raise RowsError(f"line {line} is not valid CSV ({error}); {fix}") from None
+    return found
+
+
+def _delimiter(text: str) -> str:
+    """The delimiter that splits the header, and of several the one that gives every row the header's width."""
+    splits, fits, errors = [], [], []
+    for delimiter in DELIMITERS:
+        try:
+            records = _without_title(_records(text, delimiter, is_spaced=True, limit=SAMPLE_ROWS), Rows(""))
+        except RowsError:
+            if delimiter in text.lstrip().partition("\n")[0]:
+                errors.append(delimiter)
+            continue
+        if records and len(records[0][1]) > 1:
+            splits.append(delimiter)
+            if len({len(cells) for _, cells in records}) == 1:
+                fits.append(delimiter)
+    if len(fits) > 1:
+        both = " or by ".join(DELIMITERS[delimiter] for delimiter in fits)
+        raise RowsError(f"its columns may be separated by {both}; add a first line that says which: sep={fits[0]}")
+    return (*fits, *splits, *errors, ",")[0]
+
+
+def _without_title(records: list[Record], table: Rows) -> list[Record]:
+    """Drop rows of one cell above a wider header, where an empty row or a spreadsheet's empty cells mark them."""
+    filled = [[cell for cell in cells if cell.strip()] for _, cells in records[:SAMPLE_ROWS]]
+    first = next((number for number, cells in enumerate(filled) if len(cells) > 1), 0)
+    if not first or first == len(filled) - 1 or any(_NUMBER.fullmatch(cell.strip()) for cell in filled[first]):
+        return records
+    is_set_apart = records[first][0] > records[first - 1][0] + 1
+    is_spreadsheet = all(len(cells) == len(records[first][1]) and cells[0].strip() for _, cells in records[:first])
+    if not is_set_apart and not is_spreadsheet:
+        return records
+    table.warnings.append(f"the header is in line {records[first][0]}; the text above it is ignored")
+    return records[first:]
+
+
+def _names(line: int, header: list[str]) -> list[str]:
+    names = [cell.strip() for cell in header]
+    names[0] = names[0].removeprefix("#").strip() or names[0]
+    if number := next((name for name in names if _NUMBER.fullmatch(name)), None):
+        raise RowsError(f"line {line} has the number {number} where a column's name should be; add a header line")
+    if (twice := _repeated(names)) is not None:
+        raise RowsError(f"line {line} names the column {shown(twice)} twice; rename one")
+    return names
+
+
+def _row(line: int, cells: list[str], names: list[str], delimiter: str, header_line: int) -> dict[str, str]:
+    width = max(number for number, name in enumerate(names, 1) if name)
+    header = f"the header in line {header_line} has {width}"
+    if len(cells) < width:
+        raise RowsError(f"line {line} has {len(cells)} of the columns, but {header}; fill the row in, or delete it")
+    if any(cell.strip() for cell in cells[width:]):
+        fix = f"put a cell that contains {DELIMITERS[delimiter]} in quotes, and delete any title above the header"
+        raise RowsError(f"line {line} has {len(cells)} columns, but {header}; {fix}")
+    # pandas and R write their row numbers into a first column without a name.
+    for number, (name, cell) in enumerate(zip(names[1:], cells[1:], strict=False), 2):
+        if not name and cell.strip():
+            raise RowsError(f"line {line} has {shown(cell)} in column {number}, which has no name in the header")
+    return {name: cell for name, cell in zip(names, cells, strict=False) if name}
+
+
+def _read_commas(rows: list[tuple[int, dict[str, str]]], delimiter: str, commas: Commas | None) -> None:
+    """Convert or refuse the columns of numbers with a comma, which a spreadsheet writes in many locales."""
+    if not rows or commas == "text" or (commas is None and delimiter not in ";\t"):
+        return
+    for name in rows[0][1]:
+        if not all(_NUMBER.fullmatch(row[name].strip()) for _, row in rows if row[name].strip()):
+            continue
+        for line, row in rows:
+            if "," in row[name] and commas is None:
+                raise RowsError(
+                    f"line {line} has {shown(row[name])} in the column {shown(name)}, which may be a decimal comma or "
+                    f"a list; pass --commas decimal to read it as {row[name].replace(',', '.')}, or --commas text"
+                )
+            row[name] = row[name].replace(",", ".")

@@ -1,0 +1,78 @@
+"""Adds and awaits many items with few requests."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from ringraft.client.artifacts import group_items
+from ringraft.client.cluster import Client
+from ringraft.client.records import FINAL
+
+BATCH_ITEMS_MAX: Final = 1000
+BATCH_BYTES_MAX: Final = 2 << 20
+"""Well below the 8 MiB that a node accepts, so that one batch does not hold up the leader."""
+POLL_S: Final = 1.0
+"""How often the counts of a group are read during a wait."""
+SINGLE_READS_MAX: Final = 20
+"""More remaining items than this are read in pages."""
+
+Item = Mapping[str, Any]
+
+
+async def add_items(client: Client, items: Sequence[Item], progress: Callable[[int, int], None] | None) -> list[Item]:
+    """Add the items in order, in atomic batches. ``progress`` gets the number added and the total after each batch."""
+    answers: list[Item] = []
+    for batch in _batches(items):
+        answers += (await client.post("/work/add_batch", {"items": batch}))["items"]
+        if progress is not None:
+            progress(len(answers), len(items))
+    return answers
+
+
+def _batches(items: Sequence[Item]) -> Iterator[list[Item]]:
+    batch: list[Item] = []
+    batch_bytes = 0
+    for item in items:
+        size = len(json.dumps(item))
+        if batch and (len(batch) == BATCH_ITEMS_MAX or batch_bytes + size > BATCH_BYTES_MAX):
+            yield batch
+            batch, batch_bytes = [], 0
+        batch.append(item)
+        batch_bytes += size
+    if batch:
+        yield batch
+
+
+async def group_counts(client: Client, group: str) -> dict[str, int]:
+    """The number of a group's items in each state, without those that are retired."""
+    page = await client.get("/work/groups", params={"group": group, "consistency": "leader"})
+    return dict(page["items"][0]["by_state"]) if page["items"] else {}
+
+
+async def wait_all(
+    client: Client, group: str, work_ids: Sequence[str], progress: Callable[[int, int], None] | None
+) -> list[Item]:
+    """The items, in order, once all are final. The group may hold other items too.
+
+    ``progress`` gets the number that are final and the total.
+    """
+    final: dict[str, Item] = {}
+    waiting = deque(work_ids)
+    now_s = asyncio.get_running_loop().time
+    while waiting:
+        live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
+        if progress is not None:
+            progress(len(work_ids) - min(live, len(waiting)), len(work_ids))
+        if not live and len(waiting) > SINGLE_READS_MAX:
+            final |= {item["work_id"]: item for item in await group_items(client, group) if item["state"] in FINAL}
+            waiting = deque(work_id for work_id in waiting if work_id not in final)
+        until_s = now_s() + POLL_S
+        while waiting and now_s() < until_s:
+            item = await client.get(f"/work/item/{waiting[0]}", params={"wait_s": f"{POLL_S:g}"}, wait_s=POLL_S)
+            if item["state"] in FINAL:
+                final[waiting.popleft()] = item
+    return [final[work_id] for work_id in work_ids]

@@ -1,0 +1,295 @@
+"""Submits commands as work items: the part of ``ringraft run`` that ``Queue.run`` shares."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+import tempfile
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+
+from ringraft.base import approval, run_config
+from ringraft.base.bundle import BundleError, pack
+from ringraft.base.rows import Rows, as_argument, read_rows
+from ringraft.base.schema import ID, Checker, nearest, shown
+from ringraft.client.batches import add_items
+from ringraft.client.cluster import Client
+from ringraft.client.dev_cluster import approval_directory
+from ringraft.client.errors import ApiError
+from ringraft.client.records import Job
+from ringraft.client.transfer import put_file
+
+ARRAY_ITEMS_MAX: Final = 10_000
+"""The default of ``queue.group_items_max``, up to which a group is cancelled in one step."""
+CONFIG_BYTES_MAX: Final = 65_536
+LARGE_INPUT_BYTES: Final = 8 << 20
+CODE_SINCE: Final = 6
+"""The command version that introduced games and commands."""
+SUBMIT_STEP: Final = "items"
+_RANGE: Final = re.compile(r"([0-9]{1,15})(?:-([0-9]{1,15})(?::([1-9][0-9]{0,14}))?)?")
+
+StepProgress = Callable[[str, int, int], None]
+"""Called with the step (``bundle``, ``input NAME`` or ``items``), the bytes or items done, and their total."""
+Each = str | Path | Rows | Iterable[Mapping[str, Any]]
+
+
+@dataclass(slots=True)
+class Submission:
+    """One call of ``Queue.run``. Making it checks the arguments and reads the rows; nothing is sent yet."""
+
+    configs: list[dict[str, Any]]
+    """One for each item, without the hashes of the bundle and the inputs."""
+    workdir: Path | None
+    inputs: dict[str, Path]
+    warnings: list[str] = field(default_factory=list)
+
+    @classmethod
+    def of(
+        cls, command: Sequence[str], workdir: str | Path | None, setup: str | None, inputs: Iterable[str | Path],
+        env: Mapping[str, Any], secret_names: Iterable[str], array: str | Iterable[int] | None, each: Each | None,
+    ) -> Submission:  # fmt: skip
+        """Raises ValueError. Blocks on the disk."""
+        if isinstance(command, str) or isinstance(inputs, str | Path) or isinstance(secret_names, str):
+            raise ValueError("command, inputs and secrets are lists; for a shell command write ['sh', '-c', TEXT]")
+        if array is not None and each is not None:
+            raise ValueError("--array and --each cannot be used together; each row already has an {index}")
+        common = _common_config(command, setup, env, secret_names)
+        found = cls([common], None if workdir is None else Path(workdir), _inputs_by_name(inputs))
+        if found.workdir is not None and not found.workdir.is_dir():
+            raise ValueError(f"--workdir {workdir} is not a directory")
+        used = {
+            name
+            for text in (*common["command"], *common.get("env", {}).values())
+            for name in run_config.placeholders(text)
+        }
+        if array is not None:
+            found.configs = [common | {"index": index} for index in _indexes(array)]
+        elif each is not None:
+            rows = _rows(each)
+            found.configs = _configs_of_rows(common, rows, used, found.inputs)
+            found.warnings += rows.warnings
+        found.warnings += _placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
+        return found
+
+    def _file_warnings(self, command: list[str]) -> list[str]:
+        """Name the arguments that are files here, but will not be on the worker."""
+        return [
+            f"{argument} is a file here, but is not in the command's working directory; "
+            + (f"write {Path(argument).name}" if Path(argument).name in self.inputs else "use --workdir or --input")
+            for argument in command
+            if not argument.startswith("/")
+            and _is_file(Path(argument))
+            and argument.removeprefix("./") not in self.inputs
+            and not (self.workdir is not None and _is_file(self.workdir / argument))
+        ]
+
+
+def _is_file(path: Path) -> bool:
+    try:
+        return path.is_file()
+    except OSError:  # An argument may be too long to be a file's name.
+        return False
+
+
+def _common_config(
+    command: Sequence[str], setup: str | None, env: Mapping[str, Any], secret_names: Iterable[str]
+) -> dict[str, Any]:
+    arguments = [as_argument(argument) for argument in command]
+    if not arguments or not arguments[0]:
+        raise ValueError("name the command to run, as in: ringraft run -- python3 train.py")
+    if len(arguments) == 1 and " " in arguments[0] and not arguments[0].startswith(("/", ".")):
+        raise ValueError(f"no shell runs the command {shown(arguments[0])}; remove its quotes, or put sh -c before it")
+    variables, names = {name: as_argument(value) for name, value in env.items()}, sorted(set(secret_names))
+    if both := variables.keys() & names:
+        raise ValueError(f"{min(both)} is both a variable and a secret; keep one")
+    optional = {"setup": setup, "env": variables, "secrets": names}
+    config = {"command": arguments} | {name: value for name, value in optional.items() if value}
+    _check(config, {})
+    return config
+
+
+def _check(config: dict[str, Any], inputs: Mapping[str, Path]) -> None:
+    """Refuse what the cluster would refuse, before anything is uploaded or added."""
+    whole = config | {"bundle": "0" * 64, "inputs": dict.fromkeys(inputs, "0" * 64)}
+    if not run_config.CHECKER.accepts(whole):
+        fault = run_config.CHECKER.faults(whole)[0]
+        raise ValueError(f"{fault.pointer.strip('/').partition('/')[0]}: {fault.message}")
+    try:
+        size = len(msgpack.packb(whole))
+    except UnicodeEncodeError as error:
+        raise ValueError(f"{error.object[:80]!a} is not valid UTF-8") from None
+    if size > CONFIG_BYTES_MAX:
+        raise ValueError(f"the command and its values have {size} bytes, the limit is {CONFIG_BYTES_MAX}; use --input")
+
+
+def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
+    by_name: dict[str, Path] = {}
+    for path in map(Path, inputs):
+        if not path.is_file():
+            why = "is a directory; use --workdir, or pack it with tar" if path.is_dir() else "is not a file"
+            raise ValueError(f"--input {path} {why}")
+        if not by_name.setdefault(path.name, path).samefile(path):
+            raise ValueError(f"--input {by_name[path.name]} and {path} have the same name; rename one")
+    _check({"command": [""]}, by_name)
+    return by_name
+
+
+def _indexes(array: str | Iterable[int]) -> list[int]:
+    """The indexes of ``1-100``, ``0-90:10`` or ``1,3,5-7``, in order and without repeats."""
+    if isinstance(array, str):
+        ranges = []
+        for part in array.replace(" ", "").split(","):
+            found = _RANGE.fullmatch(part)
+            if found is None or int(found[2] or found[1]) < int(found[1]):
+                raise ValueError(f"--array {shown(array)} is not a range such as 1-100, 0-90:10 or 1,3,5-7")
+            ranges.append(range(int(found[1]), int(found[2] or found[1]) + 1, int(found[3] or 1)))
+        array = (index for indexes in ranges for index in indexes)
+    indexes = list(islice(array, ARRAY_ITEMS_MAX + 1))
+    if not 0 < len(indexes) <= ARRAY_ITEMS_MAX:
+        raise ValueError(f"an array has 1 to {ARRAY_ITEMS_MAX} items; submit a larger one in parts")
+    if wrong := [index for index in indexes if type(index) is not int or index < 0]:
+        raise ValueError(f"an array's indexes are whole numbers from 0, and {wrong[0]!r} is not")
+    return list(dict.fromkeys(indexes))
+
+
+def _rows(each: Each) -> Rows:
+    if isinstance(each, Rows):
+        return each
+    if isinstance(each, str | Path):
+        return read_rows(each)
+    rows = [dict(row) for row in islice(each, ARRAY_ITEMS_MAX + 1)]
+    return Rows("each", rows=rows, lines=list(range(1, len(rows) + 1)))
+
+
+def _configs_of_rows(
+    common: dict[str, Any], rows: Rows, used: set[str], inputs: Mapping[str, Path]
+) -> list[dict[str, Any]]:
+    if not 0 < len(rows.rows) <= ARRAY_ITEMS_MAX:
+        raise ValueError(f"{rows.name}: an array has 1 to {ARRAY_ITEMS_MAX} rows; submit a larger one in parts")
+    needed = used.intersection(name for row in rows.rows for name in row)
+    configs = []
+    for index, (line, row) in enumerate(zip(rows.lines, rows.rows, strict=True), 1):
+        if missing := needed - row.keys():
+            raise ValueError(f"{rows.name}: line {line} has no {shown(min(missing))}, which the command uses")
+        configs.append(common | {"index": index, "values": {name: as_argument(value) for name, value in row.items()}})
+        try:
+            _check(configs[-1], inputs)
+        except ValueError as error:
+            raise ValueError(f"{rows.name}: line {line}: {error}") from None
+    return configs
+
+
+def _placeholder_warnings(used: set[str], config: Mapping[str, Any]) -> list[str]:
+    """Braces that are no placeholder stay as they are, so a misspelt column would otherwise go unnoticed."""
+    known = run_config.values_of(config, "")
+    columns = {name.lower(): name for name in config.get("values", {})}
+    warnings = []
+    for name in sorted(used - known.keys()):
+        if (near := nearest(name.lower(), columns, likeness=0.75)) is not None:
+            warnings.append(f"{{{name}}} is no column and stays as it is; did you mean {{{columns[near]}}}?")
+        elif name == "index":
+            warnings.append("{index} stays as it is without --array or --each")
+    if columns and used.isdisjoint(columns.values()):
+        warnings.append(f"the command uses none of the columns {', '.join(f'{{{name}}}' for name in columns.values())}")
+    return warnings
+
+
+def with_resources(
+    fields: dict[str, Any], gpus: float | None, cpus: float | None, memory_gb: float | None, nodes: int
+) -> dict[str, Any]:
+    """An item's fields with these added to its ``requirements`` and ``gang``."""
+    needs = dict(fields.get("requirements") or {})
+    if gpus:
+        gpu = needs.get("gpu") or {}
+        needs["gpu"] = ({"names": [gpu]} if isinstance(gpu, str) else dict(gpu)) | {"count": gpus}
+    needs |= {name: amount for name, amount in (("cpus", cpus), ("memory_gb", memory_gb)) if amount is not None}
+    gang = {} if nodes == 1 else {"gang": {**(fields.get("gang") or {}), "size": nodes}}
+    return fields | ({"requirements": needs} if needs else {}) | gang
+
+
+async def check_may_ship_code(client: Client, action: str) -> None:
+    """Raise ApiError before a long upload that would be in vain. ``action`` is the subject of the message.
+
+    The check of the voters is needed too: one of the previous release would accept a command as an ordinary item.
+    """
+    role = (await client.get("/whoami"))["role"]
+    if role not in ("admin", "developer"):
+        detail = (
+            f"{action} needs the role developer or admin, and this credential has {role}; "
+            "an admin makes a token with: ringraft token create developer"
+        )
+        raise ApiError(403, {"code": "forbidden", "detail": detail, "outcome": "not_applied"})
+    old = [
+        member["node_id"]
+        for member in (await client.get("/raft/members"))["items"]
+        if member["role"] == "voter" and member["data_id"] and member["command_version"] < CODE_SINCE
+    ]
+    if old:
+        detail = f"{action} is possible once every voter is upgraded; upgrade {', '.join(old)}, then try again"
+        raise ApiError(409, {"code": "upgrading", "detail": detail, "outcome": "not_applied"})
+
+
+async def submit(client: Client, submission: Submission, fields: dict[str, Any], progress: StepProgress | None) -> Job:
+    """Upload the files once and add the items. ``fields`` are those of ``POST /work/add``."""
+    report = progress or (lambda step, done, total: None)
+    name = fields.get("work_id") or f"run-{secrets.token_hex(4)}"
+    group = fields.get("group") or name
+    suffixes = [f"-{config['index']}" if "index" in config else "" for config in submission.configs]
+    if faults := Checker(ID).faults(name + max(suffixes, key=len)):
+        raise ValueError(f"--id: {faults[0].message}")
+    await check_may_ship_code(client, "running a command")
+    files = await _upload(client, submission, report)
+    items = [
+        fields
+        | {"work_type": run_config.RUN_TYPE, "work_id": name + suffix, "group": group, "config": config | files}
+        | ({"unique_key": fields["unique_key"] + suffix} if fields.get("unique_key") else {})
+        for config, suffix in zip(submission.configs, suffixes, strict=True)
+    ]
+    await asyncio.to_thread(_approve, client, items)
+    added = 0
+
+    def on_batch(done: int, total: int) -> None:
+        nonlocal added
+        added = done
+        report(SUBMIT_STEP, done, total)
+
+    try:
+        answers = await add_items(client, items, on_batch)
+    except BaseException as error:
+        if added:
+            error.add_note(f"{added} of the {len(items)} items were added, in the group {group}")
+        raise
+    warnings = [*submission.warnings, *(warning for answer in answers for warning in answer.get("warnings") or ())]
+    work_ids = tuple(answer["work_id"] for answer in answers)
+    return Job(group, work_ids, is_array=bool(suffixes[0]), warnings=tuple(dict.fromkeys(warnings)))
+
+
+async def _upload(client: Client, submission: Submission, report: StepProgress) -> dict[str, Any]:
+    """The config's fields ``bundle`` and ``inputs``, as far as they are needed."""
+    files: dict[str, Any] = {}
+    if submission.workdir is not None or "setup" in submission.configs[0]:
+        with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
+            archive = Path(scratch) / "bundle.tar"
+            # A large input that lies in the directory is sent once. A small one stays, since the setup may read it.
+            large = [name for name, path in submission.inputs.items() if path.stat().st_size > LARGE_INPUT_BYTES]
+            try:
+                await asyncio.to_thread(pack, submission.workdir or Path(scratch), archive, left_out=large)
+            except BundleError as error:
+                raise ValueError(str(error)) from None
+            files["bundle"] = await put_file(client, archive, partial(report, "bundle"))
+    for name, path in submission.inputs.items():
+        files.setdefault("inputs", {})[name] = await put_file(client, path, partial(report, f"input {name}"))
+    return files
+
+
+def _approve(client: Client, items: list[dict[str, Any]]) -> None:
+    if (directory := approval_directory(client.addresses)) is not None:
+        for item in items:
+            approval.approve(directory, run_config.digest(item["config"], item["work_id"]))
