@@ -213,6 +213,7 @@ def _csv_rows(text: str, commas: Commas | None, table: Rows) -> Iterator[tuple[i
             row = _row(line, cells, names, delimiter, header_line)
             rows.append((line, {name: cell.strip() for name, cell in row.items()} if is_padded else row))
     _read_commas(rows, delimiter, commas)
+    table.warnings += _odd_rows(rows)
     yield from rows
 
 
@@ -299,6 +300,17 @@ def _row(line: int, cells: list[str], names: list[str], delimiter: str, header_l
         if not name and cell.strip():
             raise RowsError(f"line {line} has {shown(cell)} in column {number}, which has no name in the header")
     return {name: cell for name, cell in zip(names, cells, strict=False) if name}
+
+
+def _odd_rows(rows: list[tuple[int, dict[str, str]]]) -> Iterator[str]:
+    """Warn of a row of units below the header and a row of totals at the end. Both are read as data."""
+    if len(rows) < 3:
+        return
+    numeric = [name for name in rows[0][1] if all(_NUMBER.fullmatch(row[name]) for _, row in rows[1:])]
+    if len(numeric) > 1 and not any(_NUMBER.fullmatch(rows[0][1][name]) for name in numeric):
+        yield f"line {rows[0][0]} has no numbers where all other rows do; delete it if it holds units or a header"
+    if next(iter(rows[-1][1].values())).strip(" :").lower() in ("total", "totals", "grand total"):
+        yield f"line {rows[-1][0]} looks like a row of totals; delete it unless it is meant as an item"
 
 
 def _read_commas(rows: list[tuple[int, dict[str, str]]], delimiter: str, commas: Commas | None) -> None:

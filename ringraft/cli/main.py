@@ -22,6 +22,7 @@ SECTIONS = {
     "Everyday": {
         "dev": ("demo.dev:dev", "Run a local cluster for development."),
         "status": ("cluster.status:status", "Show the cluster's health, workers and queues."),
+        "run": ("work.run:run", "Run a command on the workers."),
         "work": ("work.commands:work", "Add, inspect and cancel work items."),
         "data": ("files.data:data", "Upload, download and manage files."),
         "doctor": ("doctor.command:doctor", "Check this machine and the cluster for problems."),

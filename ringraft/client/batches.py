@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from ringraft.client.artifacts import group_items
 from ringraft.client.cluster import Client
+from ringraft.client.errors import ApiError
 from ringraft.client.records import FINAL
 
 BATCH_ITEMS_MAX: Final = 1000
@@ -20,7 +21,7 @@ POLL_S: Final = 1.0
 SINGLE_READS_MAX: Final = 20
 """More remaining items than this are read in pages."""
 
-Item = Mapping[str, Any]
+Item = dict[str, Any]
 
 
 async def add_items(client: Client, items: Sequence[Item], progress: Callable[[int, int], None] | None) -> list[Item]:
@@ -64,11 +65,18 @@ async def wait_all(
     waiting = deque(work_ids)
     now_s = asyncio.get_running_loop().time
     while waiting:
-        live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
+        try:
+            live = sum(count for state, count in (await group_counts(client, group)).items() if state not in FINAL)
+        except ApiError as error:
+            if error.code != "not_found":
+                raise
+            live = len(waiting)  # A cluster of the previous release does not count groups.
         if progress is not None:
             progress(len(work_ids) - min(live, len(waiting)), len(work_ids))
         if not live and len(waiting) > SINGLE_READS_MAX:
-            final |= {item["work_id"]: item for item in await group_items(client, group) if item["state"] in FINAL}
+            final |= {
+                item["work_id"]: dict(item) for item in await group_items(client, group) if item["state"] in FINAL
+            }
             waiting = deque(work_id for work_id in waiting if work_id not in final)
         until_s = now_s() + POLL_S
         while waiting and now_s() < until_s:

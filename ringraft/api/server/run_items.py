@@ -9,7 +9,9 @@ from ringraft.auth.principals import Principal, Role
 from ringraft.auth.problems import Problem, of_faults
 from ringraft.base import approval, run_config
 from ringraft.base.schema import Fault
+from ringraft.state.encoding.versions import RUN_SINCE
 from ringraft.state.scheduling.run_items import run_requirements
+from ringraft.state.tables import Tables
 
 
 def admit(
@@ -18,6 +20,7 @@ def admit(
     requirements: bytes,
     principal: Principal,
     approved_dir: Path | None,
+    tables: Tables | None,
     pointer: str,
 ) -> bytes:
     """The item's packed requirements, marked as authorised. Raises Problem.
@@ -38,4 +41,7 @@ def admit(
         raise of_faults([Fault(f"{pointer}/config/setup", "needs a bundle to run in; an empty one will do")])
     if approved_dir is not None and (why := approval.refusal(approved_dir, run_config.digest(config, work_id))):
         raise Problem("forbidden", why)
+    if tables is not None and tables.version < RUN_SINCE:
+        # Refused here and not only at the leader, since a leader of the previous release would accept it unmarked.
+        raise Problem("upgrading", "commands can be run once every voter is upgraded; see ringraft node members")
     return run_requirements(requirements, config.get("secrets", ()))

@@ -256,7 +256,9 @@ class Submission:
         work_type = body["work_type"]
         packed_needs = b"" if needs is None else requirements(needs)
         if work_type == RUN_TYPE:
-            packed_needs = run_items.admit(config, find("work_id"), packed_needs, principal, self.approved_dir, pointer)
+            packed_needs = run_items.admit(
+                config, find("work_id"), packed_needs, principal, self.approved_dir, self.tables(), pointer
+            )
         return NewItem(
             work_type=WORK_TYPE_ALIASES.get(work_type, work_type),
             config=self._payload(config, f"{pointer}/config", faults) or b"\x80",

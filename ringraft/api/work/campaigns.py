@@ -156,7 +156,7 @@ class Campaigns:
         config, key = game_catalog.with_players(tables, config)
         needs = requirements(find("requirements") or {})
         if work_type == RUN_TYPE:
-            needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, "")
+            needs = run_items.admit(config, None, needs, principal, self._submission.approved_dir, tables, "")
         stop = find("stop") or {}
         faults: list[Fault] = []
         packed = self._submission.packed(config, "/config", faults)

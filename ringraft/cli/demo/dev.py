@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,16 +18,15 @@ import click
 import psutil
 
 from ringraft.base.extras import missing_extra
-from ringraft.cli.demo.local_cluster import LOCALHOST, LocalCluster, LocalNode, usable_cpus
+from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
 from ringraft.cli.demo.rundir import RunDirectory, private_directory
 from ringraft.cli.demo.selfplay import LEADER_S, first_leader, leader
 from ringraft.cli.support.connect import DEFAULT_ADDRESS
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration, plural, print_json, with_output_options
 from ringraft.client import Client, ClientError
+from ringraft.client.dev_cluster import APPROVED, DIRECTORY_NAME, STATE_FILE
 
-STATE_FILE = "dev.json"
-APPROVED = "approved-bundles"
 FIRST_PORT = 8770
 RESTART_AFTER_S = 5.0
 LOOK_S = 0.2
@@ -53,7 +52,7 @@ class Running:
 
 def state_path() -> Path:
     """Where the one dev cluster of this user is written down."""
-    return private_directory("ringraft-dev") / STATE_FILE
+    return private_directory(DIRECTORY_NAME) / STATE_FILE
 
 
 def read_running(path: Path) -> Running | None:
@@ -74,20 +73,6 @@ def running_or_fail() -> Running:
     if running is None:
         raise CommandFailed(ExitCode.NOT_FOUND, "no dev cluster runs; start one with: ringraft dev")
     return running
-
-
-def approved_bundles_of(addresses: Iterable[str]) -> Path | None:
-    """Where this user approves bundles, if one of the addresses is a node of this user's dev cluster."""
-    running = read_running(state_path())
-    if running is None:
-        return None
-    asked = {_endpoint(address) for address in addresses}
-    is_dev = any(_endpoint(node["url"]) in asked for node in running.nodes.values() if node["url"])
-    return running.directory / APPROVED if is_dev else None
-
-
-def _endpoint(address: str) -> str:
-    return address.rpartition("://")[2].rstrip("/").replace("localhost:", f"{LOCALHOST}:")
 
 
 def _is_process(pid: int, started_s: float) -> bool:

@@ -222,3 +222,14 @@ def transfer_bar(description: str) -> Iterator[Callable[[int, int], None]]:
     with byte_progress() as progress:
         task = progress.add_task(escape_controls(description), total=None)
         yield lambda done, total: progress.update(task, completed=done, total=total)
+
+
+@contextmanager
+def count_bar(description: str) -> Iterator[Callable[[int, int], None]]:
+    """Like ``transfer_bar``, for a number of items."""
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
+    with Progress(*columns, console=stderr_console(), transient=True, disable=not sys.stderr.isatty()) as progress:
+        task = progress.add_task(escape_controls(description), total=None)
+        yield lambda done, total: progress.update(task, completed=done, total=total)

@@ -11,20 +11,19 @@ import click
 
 from ringraft.base import approval
 from ringraft.base.bundle import Bundle, BundleError, pack, read_member
-from ringraft.cli.demo.dev import approved_bundles_of
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import ago, echo, echo_err, plural, print_json, transfer_bar
 from ringraft.cli.support.request import Rows, get_command, post_command, show
 from ringraft.cli.support.watch import watchable
-from ringraft.client import Client, Queue
+from ringraft.client import Queue
+from ringraft.client.dev_cluster import approval_directory
+from ringraft.client.runs import check_may_ship_code
 from ringraft.games import manifest
 
 REGISTER_S: Final = 120.0
 """How long the leader may take to fetch and copy a large bundle."""
 PAGE: Final = 1000
-GAMES_SINCE: Final = 6
-"""The command version that brought registered games."""
 GAMES: Final = Rows(
     "items",
     {
@@ -49,8 +48,8 @@ async def add(target: Target, directory: Path) -> int:
         archive = Path(scratch) / "bundle.tar"
         game, bundle = await asyncio.to_thread(_pack, directory, archive)
         async with target.client() as client:
-            await _check_allowed(client)
-            approved = await asyncio.to_thread(approved_bundles_of, target.addresses)
+            await check_may_ship_code(client, "adding a game")
+            approved = await asyncio.to_thread(approval_directory, target.addresses)
             if approved is not None:
                 approval.approve(approved, bundle.sha256)
             with transfer_bar(game.name) as progress:
@@ -80,23 +79,6 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
     except OSError as error:
         raise CommandFailed(ExitCode.ERROR, f"{directory} cannot be packed: {error}") from None
     return game, bundle
-
-
-async def _check_allowed(client: Client) -> None:
-    """Fail before a long upload that would be in vain."""
-    role = (await client.get("/whoami"))["role"]
-    if role not in ("admin", "developer"):
-        told = f"adding a game needs the role developer or admin, and this credential has {role}"
-        raise CommandFailed(ExitCode.AUTH, f"{told}; an admin makes one with: ringraft token create developer")
-    members = (await client.get("/raft/members"))["items"]
-    old = [
-        member["node_id"]
-        for member in members
-        if member["role"] == "voter" and member["data_id"] and member["command_version"] < GAMES_SINCE
-    ]
-    if old:
-        told = f"games can be added once every voter is upgraded; upgrade {', '.join(old)}, then add the game again"
-        raise CommandFailed(ExitCode.ERROR, told)
 
 
 @click.command("list")

@@ -18,10 +18,12 @@ from ringraft.cli.support.help import SectionedGroup, add_alias
 from ringraft.cli.support.output import (
     ago,
     as_text,
+    count_bar,
     echo,
     echo_err,
     format_duration,
     is_terminal,
+    output_options,
     plural,
     print_fields,
     print_json,
@@ -29,7 +31,7 @@ from ringraft.cli.support.output import (
 from ringraft.cli.support.request import ask_confirmation
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
-from ringraft.cli.work import policy
+from ringraft.cli.work import arrays, policy
 from ringraft.cli.work.add import add
 from ringraft.cli.work.output import logs, metrics
 
@@ -130,7 +132,8 @@ async def local_adds(target: Target) -> int:
 async def list_items(target: Target, limit: int, quiet: bool, history: bool, **filters: Any) -> int:
     """List work items, oldest first.
 
-    TRY shows the attempts made so far and their maximum.
+    TRY shows the attempts made so far and their maximum. An array, or any group of 50 items or more, is one row with
+    counts; --group or another filter lists its items.
 
     \b
     Examples:
@@ -142,11 +145,19 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
     params = {name: value for name, value in filters.items() if value}
     async with target.client() as client:
         path = "/work/history" if history else "/work/items"
+        is_overview = not (params or history or quiet or target.as_json) and output_options().has_headings
+        groups = await arrays.newest(client, limit) if is_overview else []
+        params |= {"arrays": "false"} if groups else {}
         found = [item async for item in items.paginate(client, params, limit, path)]
     if target.as_json:
         print_json({"items": found})
     else:
-        items.print_items(found, as_json=target.as_json, quiet=quiet)
+        if found or not groups:
+            items.print_items(found, as_json=target.as_json, quiet=quiet)
+        if groups:
+            if found:
+                echo()
+            arrays.print_arrays(groups)
         if len(found) == limit and is_terminal():
             echo_err(f"showing the first {plural(limit, 'item')}; use --limit for more")
     return ExitCode.OK
@@ -244,10 +255,15 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
       ringraft work wait 7f3a
       ringraft work wait --group night --wait-s 3600
     """
+    from ringraft.client.batches import SINGLE_READS_MAX, wait_all
+
     async with target.client() as client, items.within(wait_s):
-        found = []
-        for work_id in await _named(client, work_ids, group):
-            found.append(await items.wait_final(client, work_id))
+        named = await _named(client, work_ids, group)
+        if group is not None and len(named) > SINGLE_READS_MAX:
+            with count_bar("finished") as progress:
+                found = await wait_all(client, group, named, progress)
+        else:
+            found = [await items.wait_final(client, work_id) for work_id in named]
     items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
     return items.exit_code_of(found)
 

@@ -1,0 +1,33 @@
+"""Arrays in ``work list``: one row with counts in place of their items."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.cli.support import items
+from ringraft.cli.support.output import age
+from ringraft.cli.support.tables import print_table
+from ringraft.client import ApiError
+
+COLUMNS = ("GROUP", "TYPE", "!ITEMS#", "PENDING#", "RUNNING#", "COMPLETED#", "!FAILED#", "CANCELLED#", "?AGE#")
+COUNTED = (("PENDING", "BLOCKED"), ("ASSIGNED", "RUNNING"), ("COMPLETED",), ("FAILED",), ("CANCELLED",))
+"""The states behind each column of counts."""
+
+
+async def newest(client: items.Reader, limit: int) -> list[dict[str, Any]]:
+    """The newest arrays, oldest first. A cluster of the previous release lists none."""
+    try:
+        return [group async for group in items.paginate(client, {"arrays": "true"}, limit, "/work/groups")][::-1]
+    except ApiError as error:
+        if error.code != "not_found":
+            raise
+        return []
+
+
+def print_arrays(groups: list[dict[str, Any]]) -> None:
+    print_table(COLUMNS, map(_row, groups))
+
+
+def _row(group: dict[str, Any]) -> tuple[Any, ...]:
+    counts = (sum(group["by_state"].get(state, 0) for state in states) for states in COUNTED)
+    return (group["group"], group["work_type"], group["total"], *counts, age(group["created_at"]))

@@ -1,0 +1,114 @@
+"""``work add --from``: one item for each row of a table."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.support.exits import CommandFailed, ExitCode, exit_code
+from ringraft.cli.support.output import count_bar, echo_err
+from ringraft.cli.work.scheduling import FIELDS
+from ringraft.client import ApiError, ClientError
+
+if TYPE_CHECKING:
+    from ringraft.base.rows import Commas, Rows
+    from ringraft.client import Client
+
+COMMAS = click.option(
+    "--commas", type=click.Choice(["decimal", "text"]), help="Read a cell such as 0,5 as the number 0.5, or as text."
+)
+ITEM_FIELDS = frozenset({*FIELDS, "work_type", "config", "gang"})
+TEXT_FIELDS = frozenset({"work_id", "work_type", "group", "unique_key", "target_node"})
+"""A cell of these stays text, even when it reads as a number."""
+LIST_FIELDS = frozenset({"depends_on", "excluded_nodes"})
+FAULTS_SHOWN = 10
+ITEM_POINTER = re.compile(r"/items/(\d+)/?(.*)")
+
+
+def read(source: str, commas: Commas | None) -> Rows:
+    """The rows of a file. Raises CommandFailed."""
+    from ringraft.base.rows import RowsError, read_rows
+
+    try:
+        return read_rows(source, commas=commas)
+    except RowsError as error:
+        raise CommandFailed(ExitCode.USAGE, str(error)) from None
+
+
+async def add(client: Client, source: str, commas: Commas | None, defaults: dict[str, Any]) -> list[dict[str, Any]]:
+    """Add the items and return the cluster's answers. A refusal names the lines, and says which rows were added."""
+    from ringraft.client.batches import add_items
+
+    table = read(source, commas)
+    for warning in table.warnings:
+        echo_err(f"warning: {warning}")
+    items = [
+        _item(_typed(row) if table.is_csv else row, defaults, f"{table.name}: line {line}")
+        for line, row in zip(table.lines, table.rows, strict=True)
+    ]
+    added = 0
+    with count_bar("adding") as bar:
+
+        def progress(done: int, total: int) -> None:
+            nonlocal added
+            added = done
+            bar(done, total)
+
+        try:
+            return await add_items(client, items, progress)
+        except ClientError as error:
+            raise CommandFailed(exit_code(error), _refusal(error, table, added)) from None
+
+
+def _typed(row: dict[str, str]) -> dict[str, Any]:
+    """Decode the cells of a CSV row like KEY=VALUE. An empty cell is left out."""
+    typed: dict[str, Any] = {}
+    for column, cell in row.items():
+        name = column.lower() if column.lower() in ITEM_FIELDS else column
+        if not cell.strip():
+            continue
+        if name in LIST_FIELDS and not cell.lstrip().startswith("["):
+            typed[name] = cell.replace(",", " ").split()
+        else:
+            typed[name] = cell.strip() if name in TEXT_FIELDS else _decoded(cell)
+    return typed
+
+
+def _decoded(cell: str) -> Any:
+    """Spreadsheets write TRUE and FALSE. NaN, and a hash that reads as a huge number, stay text."""
+    try:
+        value = json.loads(cell.lower() if cell.strip().lower() in ("true", "false") else cell, parse_constant=str)
+    except (ValueError, RecursionError):
+        return cell
+    is_infinite = isinstance(value, float) and not math.isfinite(value)
+    return cell if is_infinite or (isinstance(value, int) and abs(value) >= 2**63) else value
+
+
+def _item(row: dict[str, Any], defaults: dict[str, Any], where: str) -> dict[str, Any]:
+    fields = {name: value for name, value in row.items() if name in ITEM_FIELDS and value is not None}
+    if not isinstance(fields.get("config", {}), dict):
+        raise CommandFailed(ExitCode.USAGE, f'{where}: config must be a JSON object, such as {{"lr": 0.1}}')
+    others = {name: value for name, value in row.items() if name not in ITEM_FIELDS}
+    item = defaults | fields | {"config": defaults["config"] | others | fields.get("config", {})}
+    if item["work_type"] is None:
+        raise CommandFailed(
+            ExitCode.USAGE, f"{where} has no work_type; add that column, or name the type as an argument"
+        )
+    return item
+
+
+def _refusal(error: ClientError, table: Rows, added: int) -> str:
+    """The error with line numbers in place of positions in the batch."""
+    faults = [
+        f"{table.name}: line {table.lines[added + int(found[1])]}: {found[2]} {fault['message']}"
+        for fault in (error.errors if isinstance(error, ApiError) else ())
+        if (found := ITEM_POINTER.fullmatch(fault["pointer"]))
+    ]
+    outcome = f"the {added} rows before line {table.lines[added]} were added" if added else "nothing was added"
+    if error.outcome == "unknown":
+        outcome = f"{added} rows were added, and those from line {table.lines[added]} on may have been in part"
+    return "\n".join((*(faults[:FAULTS_SHOWN] or [str(error)]), outcome))

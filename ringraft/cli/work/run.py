@@ -1,0 +1,242 @@
+"""``ringraft run``: options, progress and output around ``Queue.run``."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ringraft.cli.support import items
+from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.output import (
+    OutputFormat,
+    count_bar,
+    echo,
+    echo_err,
+    log_text,
+    output_format,
+    plural,
+    print_json,
+    transfer_bar,
+)
+from ringraft.cli.work import from_file
+from ringraft.cli.work.scheduling import with_scheduling
+
+if TYPE_CHECKING:
+    from ringraft.client import Job, Queue
+
+FOLLOWED_MAX = 32
+"""The most items whose output is followed at once. The output of the others is printed as these finish."""
+ROWS_SHOWN = 100
+"""Of a larger array, only the items that did not complete are listed after a wait."""
+FAILURES_SHOWN = 10
+LINE_CHARS_MAX = 65_536
+"""A longer line of a prefixed stream is printed in parts."""
+
+
+@click.command(context_settings={"allow_interspersed_args": False})
+@click.argument("command", nargs=-1, metavar="-- COMMAND…")
+@click.option("--workdir", type=click.Path(path_type=Path), metavar="DIR", help="Upload DIR and start in a copy of it.")
+@click.option("--setup", metavar="'COMMAND'", help="Shell command to run once per worker, such as a pip install.")
+@click.option("--input", "inputs", multiple=True, type=click.Path(path_type=Path), metavar="FILE",
+              help="Put FILE into the working directory. Repeatable.")  # fmt: skip
+@click.option("--env", multiple=True, metavar="NAME=VALUE", help="Set an environment variable. Repeatable.")
+@click.option("--secret", "secrets", multiple=True, metavar="NAME",
+              help="Set the variable NAME from the worker's worker.secrets. Repeatable.")  # fmt: skip
+@click.option("--array", metavar="1-100", help="One item per index, as {index}. Also 0-90:10 or 1,3,5-7.")
+@click.option("--each", metavar="FILE", help="One item per row of a CSV or JSON Lines file, as {COLUMN}; - for stdin.")
+@from_file.COMMAS
+@with_scheduling
+@click.option("--wait", is_flag=True, help="Wait for the items. Exit 3 unless all complete.")
+@click.option("-f", "--follow", is_flag=True, help="Like --wait, and print the output. Ctrl-C detaches.")
+@click.option("--download", type=click.Path(file_okay=False, path_type=Path), metavar="DIR",
+              help="Wait, then save the files of {out} in DIR, or for an array in DIR/WORK_ID.")  # fmt: skip
+@cluster_command
+async def run(target: Target, wait: bool, follow: bool, download: Path | None, **given: Any) -> int:
+    """Run a command on the workers.
+
+    No shell reads the command. {out} is a directory whose files are kept as the item's artifacts. {index} and {COLUMN}
+    are filled in for arrays, and other braces stay as they are. Prints the item's id, or an array's group.
+
+    Needs the role developer or admin, and workers with worker.allow_code.
+
+    \b
+    Examples:
+      ringraft run --follow -- nvidia-smi
+      ringraft run --workdir . --each sweep.csv --download results -- python3 train.py --lr {lr} --out {out}
+      ringraft run --workdir . --nodes 2 --gpus 1 --follow -- torchrun train.py
+    """
+    from ringraft.client import Queue
+
+    if download is not None:
+        with _local_errors():
+            # Fail now, not after hours of waiting.
+            await asyncio.to_thread(download.mkdir, parents=True, exist_ok=True)
+    async with target.client() as client:
+        queue = Queue(client)
+        job = await _submit(queue, **given)
+        for warning in job.warnings:
+            echo_err(f"warning: {warning}")
+        if not (wait or follow or download):
+            _print_job(target, job)
+            return ExitCode.OK
+        echo_err(f"added {_name(job)}, waiting")
+        with _detaching(target, job):
+            if follow:
+                await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1), to_stderr=target.as_json)
+            with count_bar("finished") as progress:
+                found = [dict(item.raw) for item in await queue.wait_all(job, progress=progress)]
+            files = [] if download is None else await _download(queue, job, found, download)
+    if target.as_json:
+        print_json({"group": job.group, "items": found} | ({} if download is None else {"files": files}))
+    else:
+        _print_outcome(job, found, is_followed=follow)
+    return items.exit_code_of(found)
+
+
+@contextmanager
+def _local_errors() -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:
+        raise CommandFailed(ExitCode.USAGE, str(error)) from None
+    except OSError as error:
+        raise CommandFailed(
+            ExitCode.ERROR, f"{error.filename}: {error.strerror}" if error.filename else str(error)
+        ) from None
+
+
+async def _submit(
+    queue: Queue, env: tuple[str, ...], each: str | None, commas: Any, fields: dict[str, Any], **options: Any
+) -> Job:
+    variables = {}
+    for word in env:
+        name, equals, value = word.partition("=")
+        variables[name] = value
+        if not equals:
+            raise click.UsageError(f"--env {word!r}: write it as NAME=VALUE, or use --secret for a credential")
+    rows = None if each is None else from_file.read(each, commas)
+    with _local_errors(), _step_bars() as progress:
+        try:
+            return await queue.run(env=variables, each=rows, progress=progress, **options, **fields)
+        except BaseException as error:
+            for note in getattr(error, "__notes__", ()):
+                echo_err(note)
+            raise
+
+
+@contextmanager
+def _step_bars() -> Iterator[Callable[[str, int, int], None]]:
+    """One progress bar at a time: for each upload, then for the items."""
+    from ringraft.client.runs import SUBMIT_STEP
+
+    bars: dict[str, Callable[[int, int], None]] = {}
+    with ExitStack() as shown:
+
+        def progress(step: str, done: int, total: int) -> None:
+            if step not in bars:
+                shown.close()
+                bars[step] = shown.enter_context(count_bar("adding") if step == SUBMIT_STEP else transfer_bar(step))
+            bars[step](done, total)
+
+        yield progress
+
+
+def _name(job: Job) -> str:
+    return f"{plural(len(job.work_ids), 'item')} in the group {job.group}" if job.is_array else job.work_ids[0]
+
+
+def _selector(job: Job) -> str:
+    """The arguments that name the job in ``ringraft work`` commands."""
+    return f"--group {shlex.quote(job.group)}" if job.is_array else job.work_ids[0]
+
+
+def _print_job(target: Target, job: Job) -> None:
+    if target.as_json:
+        print_json({"group": job.group, "items": [{"work_id": work_id} for work_id in job.work_ids]})
+    elif output_format() is OutputFormat.ID or not job.is_array:
+        echo("\n".join(job.work_ids))
+    else:
+        echo(job.group)
+        echo_err(f"added {_name(job)}; next: ringraft work wait {_selector(job)}")
+
+
+@contextmanager
+def _detaching(target: Target, job: Job) -> Iterator[None]:
+    """After Ctrl-C or an error, say that the job goes on and how to reach it."""
+    try:
+        yield
+    except BaseException:
+        if target.as_json:
+            _print_job(target, job)
+        resume = f"wait {_selector(job)}" if job.is_array else f"logs --follow {_selector(job)}"
+        echo_err(
+            f"\ndetached from {_name(job)}; nothing was cancelled\n"
+            f"  to attach again: ringraft work {resume}\n"
+            f"  to cancel:       ringraft work cancel {_selector(job)}"
+        )
+        raise
+
+
+async def _follow(queue: Queue, job: Job, ranks: int, *, to_stderr: bool) -> None:
+    """Print the output of every item and gang member. With several, each line starts with its source."""
+    stream = sys.stderr if to_stderr else sys.stdout
+
+    def write(text: str) -> None:
+        stream.write(log_text(text) if stream.isatty() else text)
+        stream.flush()
+
+    sources = ((work_id, rank) for work_id in job.work_ids for rank in range(ranks))
+
+    async def follow_next() -> None:
+        for work_id, rank in sources:
+            labels = [work_id] * job.is_array + [f"rank {rank}"] * (ranks > 1)
+            rest = ""
+            async for text in queue.follow_logs(work_id, rank=rank):
+                if not labels:
+                    write(text)
+                    continue
+                *lines, rest = (rest + text).split("\n")
+                if len(rest) > LINE_CHARS_MAX:
+                    lines, rest = [*lines, rest], ""
+                write("".join(f"[{' '.join(labels)}] {line}\n" for line in lines))
+            if rest:
+                write(f"[{' '.join(labels)}] {rest}\n")
+
+    followers = [asyncio.create_task(follow_next()) for _ in range(FOLLOWED_MAX)]
+    try:
+        await asyncio.gather(*followers)
+    finally:
+        for follower in followers:
+            follower.cancel()
+        await asyncio.gather(*followers, return_exceptions=True)
+
+
+async def _download(queue: Queue, job: Job, found: list[items.Item], to: Path) -> list[str]:
+    from ringraft.client import artifacts
+
+    with _local_errors(), transfer_bar("downloading") as progress:
+        saved = await artifacts.download(queue.client, artifacts.plan(found, to, by_item=job.is_array), to, progress)
+    echo_err(f"{plural(len(saved), 'file')} in {to}")
+    return [str(artifact.path) for artifact in saved]
+
+
+def _print_outcome(job: Job, found: list[items.Item], *, is_followed: bool) -> None:
+    """After --follow, standard output holds only the programs' own output."""
+    failed = [item for item in found if item["state"] != "COMPLETED"]
+    if not is_followed and len(found) <= ROWS_SHOWN:
+        items.print_outcomes(found, as_json=False)
+    else:
+        for item in failed[:FAILURES_SHOWN]:
+            echo_err(f"{item['work_id']} {item['state']}" + (f": {item['error']}" if item["error"] else ""))
+    if job.is_array:
+        counts = ", ".join(f"{count} {state}" for state, count in Counter(item["state"] for item in found).items())
+        echo_err(f"{job.group}: {counts}" + (f"; to try again: ringraft work retry {_selector(job)}" if failed else ""))

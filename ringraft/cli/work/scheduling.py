@@ -1,0 +1,83 @@
+"""The scheduling options that ``work add`` and ``run`` share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from functools import wraps
+from typing import Any
+
+import click
+
+from ringraft.cli.support import completion
+from ringraft.cli.support.output import options
+from ringraft.cli.work.requirements import with_requirements
+
+SPAN = re.compile(r"\+(\d+(?:\.\d+)?)([smhd])")
+SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+class When(click.types.StringParamType):
+    """An RFC 3339 time, or an offset from now: +90s, +10m, +2h, +1d."""
+
+    name = "when"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        found = SPAN.fullmatch(value)
+        if found is not None:
+            value = (datetime.now(UTC) + timedelta(seconds=float(found[1]) * SECONDS[found[2]])).isoformat()
+        try:
+            at = datetime.fromisoformat(value)
+        except ValueError:
+            self.fail(f"{value!r} is not a time such as 2026-01-31T12:00:00Z or +10m", param, ctx)
+        if at.tzinfo is None:
+            self.fail(f"{value!r} has no time zone; append Z for UTC", param, ctx)
+        return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+OPTIONS = (
+    click.option("--id", "work_id", help="The item's id. Default: generated."),
+    click.option("--priority", type=click.IntRange(0, 100), help="Higher runs first. Default: 50."),
+    click.option("--group", help="Group name, to list, await or cancel items together."),
+    click.option("--depends-on", multiple=True, metavar="ID", help="Run after this item has completed. Repeatable."),
+    click.option("--on-dependency-failure", type=click.Choice(["cancel", "run", "wait"]),
+                 help="What to do if a dependency fails or is cancelled. Default: cancel."),
+    click.option("--not-before", type=When(), metavar="TIME|+10m", help="Do not start before this time."),
+    click.option("--unique-key", help="Allow only one unfinished item with this key."),
+    click.option("--max-attempts", type=click.IntRange(1), help="Attempts before the item fails. Default: 3."),
+    click.option("--timeout-s", type=click.FloatRange(0, min_open=True), help="Time limit of one attempt, in seconds."),
+    click.option("--grace-s", type=click.FloatRange(0, 3600), help="Seconds from SIGTERM to SIGKILL. Default: 2."),
+    click.option("--target-node", shell_complete=completion.node_ids, help="Run only on this node."),
+    click.option("--exclude-node", "excluded_nodes", multiple=True, shell_complete=completion.node_ids,
+                 help="Never run on this node. Repeatable."),
+    click.option("--nodes", "--gang", "gang_size", type=click.IntRange(1), metavar="N",
+                 help="Run on this many workers at once, as a gang."),
+    click.option("--gang-timeout-s", type=click.FloatRange(0, min_open=True),
+                 help="Seconds allowed for assembling the gang."),
+    click.option("--strict", is_flag=True, help="Refuse the item if no registered node could run it."),
+)  # fmt: skip
+FIELDS = (
+    "work_id", "priority", "group", "depends_on", "on_dependency_failure", "not_before", "unique_key", "max_attempts",
+    "timeout_s", "grace_s", "target_node", "excluded_nodes", "requirements", "strict",
+)  # fmt: skip
+"""The options that are fields of an item under the same name."""
+
+
+def with_scheduling(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options. ``function`` receives ``fields``: the given ones, as ``POST /work/add`` takes them."""
+
+    @wraps(function)
+    def run(gang_size: int | None, gang_timeout_s: float | None, **given: Any) -> Any:
+        fields: dict[str, Any] = {}
+        for name in FIELDS:
+            value = given.pop(name)
+            if value is not None and value is not False and value not in ((), {}):
+                fields[name] = list(value) if isinstance(value, tuple) else value
+        if gang_size is not None and gang_size > 1:
+            fields["gang"] = {"size": gang_size} | ({} if gang_timeout_s is None else {"timeout_s": gang_timeout_s})
+        elif gang_timeout_s is not None:
+            raise click.UsageError("--gang-timeout-s requires --gang or --nodes of at least 2")
+        return function(fields=fields, **given)
+
+    return options(OPTIONS)(with_requirements(run))
