@@ -8,8 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Unpack
 
-from ringraft.client import artifacts, output, transfer
-from ringraft.client import artifacts, batches, runs, transfer
+from ringraft.client import artifacts, batches, output, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
 from ringraft.client.transfer import Progress

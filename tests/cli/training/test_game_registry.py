@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ringraft.cli.admin.token import token
-from ringraft.cli.support.exits import CommandFailed
-from ringraft.cli.training.game_registry import _check_allowed
+from ringraft.client import ApiError
+from ringraft.client.runs import check_may_ship_code
 
 
 class MixedCluster:
@@ -22,12 +22,12 @@ class MixedCluster:
 
 
 async def test_game_add_names_the_voters_to_upgrade_before_it_uploads():
-    with pytest.raises(CommandFailed, match="upgrade n2, then"):
-        await _check_allowed(MixedCluster("developer"))
+    with pytest.raises(ApiError, match="upgrade n2, then"):
+        await check_may_ship_code(MixedCluster("developer"), "adding a game")
 
 
 async def test_game_add_suggests_a_token_command_that_exists():
-    with pytest.raises(CommandFailed) as refused:
-        await _check_allowed(MixedCluster("submitter"))
+    with pytest.raises(ApiError) as refused:
+        await check_may_ship_code(MixedCluster("submitter"), "adding a game")
     words = str(refused.value).partition("ringraft token create ")[2].split()
     assert token.commands["create"].make_context("create", words).params["role"] == "developer"

@@ -1,0 +1,342 @@
+"""``ringraft run`` and ``Queue.run`` on a real cluster with a secret, a worker for each role, and tokens."""
+
+import json
+import signal
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+import yaml
+
+from ringraft.base.run_config import RUN_TYPE
+from ringraft.client import ApiError, Client, SyncQueue
+from tests import forking
+from tests.integration.cluster import Cluster, eventually, fresh
+from tests.node.processes import ROOT
+
+pytestmark = pytest.mark.timeout(400)
+END_S = 240
+SECRET = "s" * 32
+API_KEY = "key-5e1f0c9b77d24a38"
+ARGUMENTS = [sys.executable, "-c", "import json, sys; print(json.dumps({'argv': sys.argv[1:]}))"]
+GANG_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "NODE_RANK", "NNODES", "RANK", "WORLD_SIZE")
+
+
+class Secured(Cluster):
+    def __init__(self, directory):
+        super().__init__(directory, "--set", f"auth.secret_file={private(directory / 'secret', SECRET)}", voters=1)
+        self.headers = {"Authorization": f"Bearer {SECRET}"}
+        self.tokens = {"admin": SECRET}
+
+    def token(self, role, **fields):
+        if role not in self.tokens or fields:
+            self.tokens[role] = self.post("n1", "/admin/tokens", {"role": role, **fields}).ok()["token"]
+        return self.tokens[role]
+
+    def hire(self, name, **settings):
+        token = private(self.directory / f"{name}.token", self.token("worker", node_id=name))
+        (self.directory / f"{name}.yaml").write_text(yaml.safe_dump({"worker": {"slots": 2, "lease_s": 6, **settings}}))
+        self.worker(name, "--token-file", str(token), "--config", f"{self.directory / name}.yaml")
+
+    def environment(self, role="developer"):
+        return forking.clean_environment() | {
+            "PYTHONPATH": str(ROOT), "RINGRAFT_ADDR": self.nodes["n1"].url, "RINGRAFT_TOKEN": self.token(role),
+        }  # fmt: skip
+
+    def cli(self, *words, role="developer", code=0):
+        done = forking.run("ringraft", *map(str, words), environment=self.environment(role), timeout_s=END_S)
+        assert done.returncode == code, (done.stdout, done.stderr)
+        return done
+
+    def ask(self, role, path, body, node="n1"):
+        return self.post(node, path, body, headers={"Authorization": f"Bearer {self.token(role)}"})
+
+    def final(self, work_id):
+        return eventually(lambda: (item := self.item(work_id))["finished_at"] and item, END_S)
+
+
+def private(path, text):
+    path.write_text(text)
+    path.chmod(0o600)
+    return path
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    found = Secured(tmp_path_factory.mktemp("run"))
+    try:
+        found.start()
+        key = private(found.directory / "key", f"\ufeff{API_KEY}\r\n")
+        variables = {"command": ["sh", "-c", 'echo "$MASTER_ADDR $MASTER_PORT $NODE_RANK $NNODES $RANK $WORLD_SIZE"']}
+        found.hire(
+            "keyed", allow_code=True, secrets={"API_KEY": str(key), "LOST": "/no/such"}, executors={"g": variables}
+        )
+        found.hire("code", allow_code=True)
+        forward = ["sh", "-c", 'cat > "$RINGRAFT_RESULT_FILE"']
+        found.hire("stock", executors={"run": {"command": forward}, "g": variables})
+        eventually(lambda: len([one for one in found.get("n1", "/peers").ok() if "worker" in one["roles"]]) == 3)
+        yield found
+    finally:
+        found.close()
+
+
+@pytest.fixture
+def queue(cluster):
+    with SyncQueue([cluster.nodes["n1"].url], token=cluster.token("developer"), timeout_s=60) as found:
+        yield found
+
+
+def test_a_sweep_over_a_spreadsheet_comes_back_with_its_files(cluster, tmp_path):
+    code = tmp_path / "code"
+    code.mkdir()
+    (code / "job.py").write_text(
+        "import json, os, pathlib, sys\n"
+        "name, out = sys.argv[1], pathlib.Path(sys.argv[2])\n"
+        "(out / 'sub').mkdir(); (out / 'sub' / 'name.txt').write_text(name)\n"
+        "print(json.dumps({'argv': sys.argv[3:], 'made': open('made').read(), 'net': open('net.bin.gz').read(),\n"
+        "    'mode': os.stat('net.bin.gz').st_mode & 0o222,\n"
+        "    'env': [os.environ[n] for n in ('FIXED', 'LR', 'RINGRAFT_ARRAY_INDEX', 'CUDA_VISIBLE_DEVICES')]}))\n"
+    )
+    (tmp_path / "net.bin.gz").write_text("weights")
+    hostile = f'a b; touch {tmp_path}/x $(id) "q" {{out}} {{lr}}'
+    quoted = hostile.replace('"', '""')
+    (tmp_path / "rows.csv").write_bytes(f'\ufeffname;lr\r\n"{quoted}";1e-3\r\n;\r\n\r\né;0.10\r\nc;3\r\n'.encode())
+    done = cluster.cli(
+        "run", "--workdir", code, "--setup", f"printf $FIXED > made; echo ran >> {tmp_path}/setups", "--env", "FIXED=é=1",
+        "--env", "LR={lr}", "--input", tmp_path / "net.bin.gz", "--each", tmp_path / "rows.csv", "--target-node", "code",
+        "--download", tmp_path / "out", "--json", "--",
+        sys.executable, "job.py", "{name}", "{out}", "--lr={lr}", "{index}", "{other} {} {{x}} ${lr}",
+    )  # fmt: skip
+    answer = json.loads(done.stdout)
+    assert {item["group"] for item in answer["items"]} == {answer["group"]}
+    for index, (item, name, lr) in enumerate(
+        zip(answer["items"], (hostile, "é", "c"), ("1e-3", "0.10", "3"), strict=True), 1
+    ):
+        assert item["result"] == {
+            "argv": [f"--lr={lr}", str(index), "{other} {} {{x}} ${lr}"], "made": "é=1", "net": "weights", "mode": 0,
+            "env": ["é=1", lr, str(index), ""],
+        }  # fmt: skip
+        assert (tmp_path / "out" / item["work_id"] / "sub" / "name.txt").read_text() == name
+    assert (tmp_path / "setups").read_text() == "ran\n" and not (tmp_path / "x").exists()
+
+
+def test_another_setup_of_the_same_bundle_runs_anew_and_a_failed_one_shows_its_output(queue):
+    jobs = [queue.run(["cat", "made"], setup=f"echo '{{\"n\": {n}}}' > made", target_node="code") for n in (1, 2)]
+    assert [queue.wait_all(job, wait_s=END_S)[0].result for job in jobs] == [{"n": 1}, {"n": 2}]
+    broken = queue.run(["true"], setup="echo no compiler; exit 9", target_node="code", max_attempts=1)
+    [item] = queue.wait_all(broken, wait_s=END_S)
+    assert item.state == "FAILED" and "no compiler" in item.error
+
+
+def test_follow_prints_the_output_and_exits_with_the_outcome(cluster):
+    assert cluster.cli("run", "--follow", "--", "echo", "one  two").stdout == "one  two\n"
+    script = "echo row $1; test $1 != 4"
+    done = cluster.cli(
+        "run", "-f", "--array", "2-4:2", "--id", "f", "--max-attempts", 1, "sh", "-c", script, "sh", "{index}", code=3
+    )
+    assert {"[f-2] row 2", "[f-4] row 4"} <= set(done.stdout.splitlines())
+    assert "f-4 FAILED: " in done.stderr and "exit code 1" in done.stderr and "work retry --group f" in done.stderr
+
+
+def test_ctrl_c_detaches_and_the_printed_command_cancels_within_the_grace(cluster, tmp_path):
+    script = f"trap 'sleep 2.5; touch {tmp_path}/saved; exit' TERM; echo begun; while :; do sleep 0.1; done"
+    command = [
+        sys.executable,
+        "-m",
+        "ringraft",
+        "run",
+        "--follow",
+        "--id",
+        "long",
+        "--grace-s",
+        "60",
+        "sh",
+        "-c",
+        script,
+    ]
+    with subprocess.Popen(
+        command, env=cluster.environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
+    ) as process:  # fmt: skip
+        assert process.stdout.readline() == "begun\n"
+        process.send_signal(signal.SIGINT)
+        errors = process.communicate(timeout=END_S)[1]
+    assert process.returncode == 130 and "ringraft work cancel long" in errors
+    assert cluster.item("long")["state"] == "RUNNING"
+    cluster.cli("work", "cancel", "long")
+    eventually((tmp_path / "saved").exists, END_S)
+
+
+def test_the_scheduling_flags_reach_the_item(cluster):
+    flags = ("--gpus", 0.25, "--cpus", 2, "--memory-gb", 3, "--nodes", 2, "--priority", 70, "--timeout-s", 9)
+    done = cluster.cli("run", *flags, "--group", "flags", "--json", "--", "true")
+    answer = json.loads(done.stdout)
+    [work_id] = [item["work_id"] for item in answer["items"]]
+    assert answer == {"group": "flags", "items": [{"work_id": work_id}]} and "warning" in done.stderr
+    item = cluster.item(work_id)
+    assert item["requirements"] == {"cpus": 2, "gpu": {"count": 0.25}, "memory_gb": 3}
+    assert (item["gang"]["size"], item["priority"], item["timeout_s"]) == (2, 70, 9)
+
+
+def test_a_secret_reaches_the_program_and_nothing_that_is_stored_or_answered(cluster, queue):
+    script = """echo "key $API_KEY ${#API_KEY}"; echo "{\\"k\\": \\"$API_KEY\\"}" | tee -a "$RINGRAFT_METRICS_FILE"
+        [ $1 = 1 ] || { echo "bad $API_KEY" >&2; exit 1; }"""
+    job = queue.run(["sh", "-c", script, "sh", "{index}"], secrets=["API_KEY"], array=[1, 2], max_attempts=1)
+    good, bad = queue.wait_all(job, wait_s=END_S)
+    assert (good.result, bad.state) == ({"k": "***"}, "FAILED") and "***" in bad.error
+    assert {item.raw["history"][-1]["node_id"] for item in (good, bad)} == {"keyed"}
+    assert f"key *** {len(API_KEY)}\n" in queue.logs(good.work_id)
+    [plain] = queue.wait_all(queue.run(["sh", "-c", 'test -z "$API_KEY"'], target_node="keyed"), wait_s=END_S)
+    assert plain.is_completed
+    stored = [path for path in cluster.directory.rglob("*") if path.is_file() and "runs" not in path.parts]
+    assert [path.name for path in stored if API_KEY.encode() in path.read_bytes()] == ["key"]
+
+
+def test_why_names_the_missing_secret_and_the_workers_that_allow_no_code(cluster, queue):
+    job = queue.run(["true"], secrets=["LOST"])
+    assert "has the secret LOST in worker.secrets" in job.warnings[0]
+    why = cluster.cli("work", "why", job.work_ids[0], code=1).stdout
+    assert "has the secret LOST in worker.secrets" in why and "allow_code" in why
+    assert "worker.secrets.LOST: /no/such cannot be read" in cluster.nodes["keyed"].errors()
+    for types in (None, [RUN_TYPE]):
+        assert cluster.post("n1", "/work/claim", {"node_id": "any", "work_types": types}).ok()["items"] == []
+
+
+def test_every_member_of_a_gang_gets_the_variables_of_torch_distributed(cluster, queue):
+    script = "echo " + " ".join(f"${name}" for name in GANG_VARIABLES)
+    for work_id in (queue.run(["sh", "-c", script], nodes=2).work_ids[0], queue.add("g", gang={"size": 2}).work_id):
+        assert queue.wait(work_id, wait_s=END_S).is_completed
+        first, second = (eventually(lambda w=work_id, r=rank: queue.logs(w, rank=r)).split() for rank in (0, 1))
+        assert first == ["127.0.0.1", first[1], "0", "2", "0", "2"] and 20_000 <= int(first[1]) < 30_000
+        assert second == ["127.0.0.1", first[1], "1", "2", "1", "2"]
+
+
+@pytest.mark.parametrize("size", [1200, pytest.param(10_000, marks=pytest.mark.long)])
+def test_a_large_array_is_one_upload_and_one_row_and_is_cancelled_and_retried_as_one(cluster, queue, tmp_path, size):
+    (tmp_path / "job.py").write_text(fresh())
+    steps = []
+    job = queue.run(
+        ["true"], workdir=tmp_path, array=f"1-{size}", target_node="absent", progress=lambda *step: steps.append(step)
+    )
+    assert [step[0] for step in steps].count("bundle") == 1 and steps[-1] == ("items", size, size) and len(steps) > 2
+    assert len(job.work_ids) == size and queue.group_counts(job.group) == {"PENDING": size}
+    [row] = [line.split() for line in cluster.cli("work", "list").stdout.splitlines() if job.group in line]
+    assert row[:4] == [job.group, RUN_TYPE, str(size), str(size)]
+    assert queue.cancel(group=job.group) == size
+    assert queue.retry(group=job.group) == size and queue.group_counts(job.group) == {"PENDING": size}
+    queue.cancel(group=job.group)
+    found = queue.wait_all(job, wait_s=END_S)
+    assert [(item.config["index"], item.state) for item in found] == [(n, "CANCELLED") for n in range(1, size + 1)]
+
+
+def test_work_add_reads_rows_from_a_file_or_standard_input(cluster, tmp_path):
+    (tmp_path / "a.csv").write_text("work_id;Priority;n;fast;note\r\n007;70;1;TRUE;\r\n008;;2;FALSE;a,b\r\n")
+    assert (
+        cluster.cli("work", "add", "t", "n=9", "k=v", "--from", tmp_path / "a.csv", "--priority", 10).stdout
+        == "007\n008\n"
+    )
+    assert [(item["priority"], item["config"]) for item in map(cluster.item, ("007", "008"))] == [
+        (70, {"fast": True, "k": "v", "n": 1}), (10, {"fast": False, "k": "v", "n": 2, "note": "a,b"}),
+    ]  # fmt: skip
+    lines = '{"work_type": "t", "work_id": "j1", "lr": 0.5}\n\n{"work_type": "t", "priority": 500}\n'
+    command = [sys.executable, "-m", "ringraft", "work", "add", "--from", "-"]
+    done = subprocess.run(command, input=lines, env=cluster.environment(), capture_output=True, text=True, check=False)
+    assert (
+        done.returncode == 1
+        and "standard input: line 3: priority" in done.stderr
+        and "nothing was added" in done.stderr
+    )
+    assert cluster.get("n1", "/work/item/j1").status == 404
+
+
+COMMAND = {"work_type": RUN_TYPE, "config": {"command": ["true"]}, "requirements": {"labels": {"never": "run"}}}
+ROUTES = {
+    "add": ("/work/add", COMMAND),
+    "top-level keys": ("/work/add", {"work_type": RUN_TYPE, "command": ["true"], "target_node": "absent"}),
+    "batch": ("/work/add_batch", {"items": [{"work_type": "t"}, COMMAND]}),
+    "offline": ("/work/add?local=1", COMMAND | {"work_id": "offline"}),
+    "campaign": ("/campaigns", COMMAND | {"target": 1}),
+    "schedule": ("/schedules", {"every_s": 3600, "item": COMMAND}),
+}
+
+
+@pytest.mark.parametrize("node", ["n1", "stock"])
+@pytest.mark.parametrize("route", ROUTES)
+def test_only_a_developer_or_admin_adds_a_command_by_any_route_and_node(cluster, route, node):
+    before = cluster.get("n1", "/work/status").ok()["total_items"]
+    assert "role developer" in cluster.ask("submitter", *ROUTES[route], node).refused(403, "forbidden")["detail"]
+    assert cluster.get("n1", "/work/status").ok()["total_items"] == before
+    cluster.ask("developer", *ROUTES[route], node).ok()
+
+
+@pytest.mark.parametrize("node", ["n1", "stock"])
+async def test_a_submitter_adds_no_command_over_the_stream(cluster, node):
+    async with Client([cluster.nodes[node].url], token=cluster.token("submitter")) as client, client.stream() as stream:
+        answers = await stream.calls(
+            [("add", COMMAND), ("add_batch", {"items": [COMMAND]}), ("add", {"work_type": "t"})]
+        )
+    assert [getattr(answer, "code", None) for answer in answers] == ["forbidden", "forbidden", None]
+
+
+def test_a_worker_spawns_no_command(cluster):
+    cluster.token("worker", node_id="rest")
+    work_id = cluster.add(work_type="parent")
+    lease = cluster.ask("worker", "/work/claim", {"node_id": "rest", "work_types": ["parent"]}).ok()["work"]["lease"]
+    for follow_up in ({"spawn": [COMMAND]}, {"then": COMMAND}):
+        body = {"work_id": work_id, "token": lease["token"], **follow_up}
+        cluster.ask("worker", "/work/complete", body).refused(403, "forbidden")
+        cluster.ask("worker", "/work/complete_batch", {"items": [body]}).refused(403, "forbidden")
+        # The executor of this type writes its config to the result file.
+        forwarded = cluster.final(
+            cluster.ask("submitter", "/work/add", {"work_type": "run", "config": follow_up}).ok()["work_id"]
+        )
+        assert forwarded["state"] == "FAILED" and "may not spawn" in forwarded["error"]
+
+
+def test_a_submitter_cannot_forge_the_mark_change_a_command_or_import_one(cluster, queue, tmp_path):
+    cluster.ask("submitter", "/work/add", {"work_type": "t", "requirements": {"code": True}}).refused(
+        422, "unknown_field"
+    )
+    [work_id] = queue.run(["true"], target_node="absent").work_ids
+    queue.cancel(work_id)
+    cluster.ask("submitter", "/work/retry", {"work_id": work_id, "config": {"command": ["id"]}}).refused(
+        422, "unknown_field"
+    )
+    assert "role developer" in cluster.cli("run", "--", "true", role="submitter", code=7).stderr
+    (tmp_path / "rows.jsonl").write_text(json.dumps(COMMAND))
+    cluster.cli("work", "add", "--from", tmp_path / "rows.jsonl", role="submitter", code=7)
+    with closing(sqlite3.connect(tmp_path / "old.db")) as database, database:
+        database.execute("CREATE TABLE work_items (work_id, work_type, status, config)")
+        database.execute("INSERT INTO work_items VALUES ('old', ?, 'pending', ?)", (RUN_TYPE, '{"command": ["true"]}'))
+    refused = forking.run("ringraft", "import", str(tmp_path / "old.db"), environment=cluster.environment("submitter"))
+    assert refused.returncode != 0 and "role developer" in refused.stdout + refused.stderr
+    assert cluster.get("n1", "/work/item/old").status == 404
+
+
+def test_a_work_type_named_run_is_still_the_users_own(cluster):
+    added = cluster.ask("submitter", "/work/add", {"work_type": "run", "config": {"result": {"command": ["id"]}}}).ok()
+    assert cluster.final(added["work_id"])["result"] == {"command": ["id"]}
+
+
+def test_a_campaign_and_a_schedule_run_their_command(cluster, queue):
+    item = {"work_type": RUN_TYPE, "config": {"command": [*ARGUMENTS, "x"]}}
+    cluster.ask("developer", "/campaigns", item | {"campaign_id": "twice", "target": 2}).ok()
+    cluster.ask("developer", "/schedules", {"schedule_id": "nightly", "every_s": 86400, "item": item}).ok()
+    cluster.ask("submitter", "/schedules/nightly/run", {}).ok()
+
+    def results():
+        found = [
+            one.result for one in queue.items(state="COMPLETED", work_type=RUN_TYPE) if one.config == item["config"]
+        ]
+        return len(found) == 3 and found
+
+    assert eventually(results, END_S) == [{"argv": ["x"]}] * 3
+
+
+def test_a_wrong_config_is_refused_with_its_field(queue):
+    with pytest.raises(ApiError, match="/config/command must be"):
+        queue.add(RUN_TYPE, {"command": "echo hello"})
+    with pytest.raises(ApiError, match=r"/config/inputs/\.\."):
+        queue.add(RUN_TYPE, {"command": ["true"], "inputs": {"..": "0" * 64}})
