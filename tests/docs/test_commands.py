@@ -22,6 +22,7 @@ ORDER = [README, NODES, *(page for page in PAGES if page not in (README, NODES))
 ELSEWHERE = {
     "docs/fleet.md": "tests/fleet/test_rolling.py",
     "docs/your-game.md": "tests/integration/test_own_game_dev.py",
+    "docs/running-jobs.md": "tests/run/test_dev.py",
     "docs/secure.md": "tests/tls/test_secure_docs.py",
     "bin/ringraft node empty-log --data-dir data/n3": "tests/rescue/test_empty_log.py",
     "bin/ringraft node empty-log --data-dir data/n3 --confirm CLUSTER_ID": "tests/rescue/test_empty_log.py",

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.live.builds import older_build
+from ringraft.client import ApiError, SyncQueue
 from ringraft.state.model import COMMAND_VERSION
 from tests.integration.cluster import Cluster, eventually
 from tests.node.processes import ROOT
@@ -61,6 +62,10 @@ def test_what_is_new_waits_for_the_last_voter_and_nothing_is_lost(cluster: Clust
         refused = cluster.post(name, NEWER, {}).refused(503, "upgrading")
         assert refused["retryable"] and refused["outcome"] == "not_applied"
         assert "n3" in refused["detail"]
+        command = {"work_type": "ringraft.run", "config": {"command": ["true"]}}
+        assert "every voter is upgraded" in cluster.post(name, "/work/add", command).refused(503, "upgrading")["detail"]
+        with SyncQueue([cluster.nodes["n3"].url]) as queue, pytest.raises(ApiError, match=r"upgrade .*n3, then"):
+            queue.run(["true"])
         work()
     restart(cluster, "n3", ROOT)
     eventually(lambda: cluster.post("n1", NEWER, {}).status == 404)

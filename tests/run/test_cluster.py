@@ -104,9 +104,9 @@ def test_a_sweep_over_a_spreadsheet_comes_back_with_its_files(cluster, tmp_path)
     quoted = hostile.replace('"', '""')
     (tmp_path / "rows.csv").write_bytes(f'\ufeffname;lr\r\n"{quoted}";1e-3\r\n;\r\n\r\né;0.10\r\nc;3\r\n'.encode())
     done = cluster.cli(
-        "run", "--workdir", code, "--setup", f"printf $FIXED > made; echo ran >> {tmp_path}/setups", "--env", "FIXED=é=1",
-        "--env", "LR={lr}", "--input", tmp_path / "net.bin.gz", "--each", tmp_path / "rows.csv", "--target-node", "code",
-        "--download", tmp_path / "out", "--json", "--",
+        "run", "--workdir", code, "--setup", f"printf $FIXED > made; echo ran >> {tmp_path}/setups",
+        "--env", "FIXED=é=1", "--env", "LR={lr}", "--input", tmp_path / "net.bin.gz", "--each", tmp_path / "rows.csv",
+        "--target-node", "code", "--download", tmp_path / "out", "--json", "--",
         sys.executable, "job.py", "{name}", "{out}", "--lr={lr}", "{index}", "{other} {} {{x}} ${lr}",
     )  # fmt: skip
     answer = json.loads(done.stdout)
@@ -308,8 +308,10 @@ def test_a_submitter_cannot_forge_the_mark_change_a_command_or_import_one(cluste
     (tmp_path / "rows.jsonl").write_text(json.dumps(COMMAND))
     cluster.cli("work", "add", "--from", tmp_path / "rows.jsonl", role="submitter", code=7)
     with closing(sqlite3.connect(tmp_path / "old.db")) as database, database:
-        database.execute("CREATE TABLE work_items (work_id, work_type, status, config)")
-        database.execute("INSERT INTO work_items VALUES ('old', ?, 'pending', ?)", (RUN_TYPE, '{"command": ["true"]}'))
+        database.execute("CREATE TABLE work_items (work_id, work_type, status, created_at, config)")
+        database.execute(
+            "INSERT INTO work_items VALUES ('old', ?, 'pending', 1, ?)", (RUN_TYPE, '{"command": ["true"]}')
+        )
     refused = forking.run("ringraft", "import", str(tmp_path / "old.db"), environment=cluster.environment("submitter"))
     assert refused.returncode != 0 and "role developer" in refused.stdout + refused.stderr
     assert cluster.get("n1", "/work/item/old").status == 404

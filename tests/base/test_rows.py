@@ -1,0 +1,84 @@
+"""Tables as spreadsheets and people save them give the rows of a clean file, or a message that names the cause."""
+
+import pytest
+
+from ringraft.base.rows import RowsError, as_argument, read_rows
+
+CLEAN = 'name,lr\nsmall,0.1\n"é, ""b""",1e-3\n'
+ROWS = [{"name": "small", "lr": "0.1"}, {"name": 'é, "b"', "lr": "1e-3"}]
+SEMICOLONS = 'name;lr\r\nsmall;0.1\r\n"é, ""b""";1e-3\r\n'
+LINES = '{"name": "small", "lr": 0.1}\n{"name": "é, \\"b\\"", "lr": 1e-3}\n'
+
+
+def read(tmp_path, content, name="rows", **options):
+    (tmp_path / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    table = read_rows(tmp_path / name, **options)
+    return [{key: as_argument(value) for key, value in row.items()} for row in table.rows], table
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        CLEAN, CLEAN.rstrip(), CLEAN.replace("\n", "\r"), CLEAN.encode("utf-16"), CLEAN + "\x1a", "\ufeff" + SEMICOLONS,
+        "sep=;\r\n" + SEMICOLONS, SEMICOLONS.replace(";", "\t"), ";\r\n" + SEMICOLONS.replace("0.1\r\n", "0.1\r\n;\r\n\r\n"),
+        SEMICOLONS.replace("\r\n", ";;\r\n"), "# a note\n" + CLEAN, "# " + CLEAN,
+        '"name","lr"\n"small","0.1"\n"é, ""b""","1e-3"\n', 'lr, name\n0.1, small\n1e-3, "é, ""b"""\n',
+        ',name,lr\n0,small,0.1\n1,"é, ""b""",1e-3\n', CLEAN.replace("0.1\n", "0.1\n\ufeffname,lr\n"),
+        LINES, "\ufeff" + LINES.replace("\n", "\r\n\r\n"), "[\n" + LINES.replace("}\n{", "},\n{") + "]",
+    ],
+)  # fmt: skip
+def test_a_saved_file_gives_the_rows_of_the_clean_one(tmp_path, content):
+    rows, table = read(tmp_path, content)
+    assert (rows, table.warnings) == (ROWS, [])
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        (SEMICOLONS.encode("cp1252"), "read as Windows-1252"),
+        ("My sweep\n\n" + CLEAN, "header is in line 3"),
+        ("My sweep;\r\n" + SEMICOLONS, "header is in line 2"),
+    ],
+)
+def test_a_guess_is_stated(tmp_path, content, warning):
+    rows, table = read(tmp_path, content)
+    assert rows == ROWS and warning in table.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"), [("a,b\ns,MB\n1,2\n3,4\n", "line 2 has no numbers"), ("a,b\nx,1\ny,2\nTotal,3\n", "totals")]
+)
+def test_a_row_that_may_not_be_data_is_pointed_out(tmp_path, content, warning):
+    assert warning in read(tmp_path, content)[1].warnings[0]
+
+
+@pytest.mark.parametrize("cell", [" a ", "a;b|c\td", "#1", "two\nlines", "{out}", "=1+1", "0,5", "-"])
+def test_a_cell_is_kept_whatever_is_in_it(tmp_path, cell):
+    assert read(tmp_path, f'x,y\n"{cell}",1\n')[0] == [{"x": cell, "y": "1"}]
+    assert read(tmp_path, f'x\n"{cell}"\nz\n')[0] == [{"x": cell}, {"x": "z"}]
+
+
+def test_a_decimal_comma_is_read_only_as_told(tmp_path):
+    content = "lr;note\n0,5;a,b\n2;c\n"
+    with pytest.raises(RowsError, match=r"line 2 has '0,5' in the column 'lr'.*--commas decimal"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, commas="decimal")[0][0] == {"lr": "0.5", "note": "a,b"}
+    assert read(tmp_path, content, commas="text")[0][0] == {"lr": "0,5", "note": "a,b"}
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("", "has no rows"), ("a,b\n", "needs a header and a row"), ("0.1,2\n0.2,3\n", "add a header line"),
+        ("a,a\n1,2\n", "'a' twice"), ("a,b\n1,2\n3\n", "line 3 has 1 of the columns"), ("a,b\n1,2,3\n", "line 2 has 3 col"),
+        ("lr\n0,5\n", "contains commas in quotes"), ("a,b;c\n1,2;3\n", "by commas or by semicolons"),
+        ('a,b\n"1,2\n3,4\n', "line 2 is not valid CSV"), ("a,,c\n1,2,3\n", "column 2, which has no name"),
+        (b"PK\x03\x04", "save it as CSV"), ("a,b\n1,\0\n", "NUL"), ("a\né\n".encode() + b"\xe9\n", "line 3 is not valid text"),
+        ('{"a": 1}\n{"a": \n', "line 2 is not JSON"), ('{"a": 1}\n[2]\n', "line 2 is "), ('{"a": NaN}', "NaN is not JSON"),
+        ('{"a": 1, "a": 2}', "'a' appears twice"), ('{"a": ' + "[" * 100_000, "nested too deeply"),
+    ],
+    ids=lambda value: repr(value)[:30],
+)  # fmt: skip
+def test_an_ambiguous_or_broken_file_is_refused_with_the_cause(tmp_path, content, cause):
+    with pytest.raises(RowsError, match=cause):
+        read(tmp_path, content)

@@ -1,0 +1,55 @@
+"""The arguments of ``Queue.run`` are checked before anything is sent."""
+
+import pytest
+
+from ringraft.client import SyncQueue
+from ringraft.client.runs import Submission
+
+
+def submission(command=("prog",), workdir=None, inputs=(), array=None, each=None):
+    return Submission.of(command, workdir, None, inputs, {}, (), array, each)
+
+
+@pytest.mark.parametrize(
+    ("array", "indexes"), [("1-3", [1, 2, 3]), ("0-25:10", [0, 10, 20]), ("7, 1-2,7", [7, 1, 2]), (range(2), [0, 1])]
+)
+def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
+    assert [config["index"] for config in submission(array=array).configs] == indexes
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"command": []}, "name the command"), ({"command": "ls -l"}, "are lists"), ({"command": ["ls -l"]}, "sh -c"),
+        ({"command": ["a", "\0"]}, "NUL"), ({"command": ["a", "\udcff"]}, "not valid UTF-8"),
+        ({"array": "5-1"}, "not a range"), ({"array": "1-99999999999999"}, "1 to 10000 items"), ({"array": []}, "1 to"),
+        ({"array": "1", "each": [{}]}, "cannot be used together"), ({"each": "/no/such"}, "cannot be read"),
+        ({"command": ["a", "{x}"], "each": [{"x": 1}, {"y": 1}]}, "line 2 has no 'x'"),
+        ({"each": [{"x": 1}, {"x": "y" * 40_000, "z": "y" * 40_000}]}, "line 2: .* the limit is 65536"),
+        ({"env": {"A B": "1"}}, "env: 'A B' is not a variable name"), ({"env": {"RINGRAFT_TOKEN": "1"}}, "RINGRAFT_"),
+        ({"env": {"K": "1"}, "secrets": ["K"]}, "both a variable and a secret"), ({"workdir": "/no/such"}, "not a directory"),
+        ({"inputs": ["/"]}, "is a directory"), ({"inputs": ["/no/such"]}, "not a file"),
+        ({"work_id": "x" * 63, "array": "10"}, "--id"),
+    ],
+)  # fmt: skip
+def test_a_wrong_argument_is_refused_without_a_request(options, cause):
+    with SyncQueue(["127.0.0.1:1"]) as queue, pytest.raises(ValueError, match=cause):
+        queue.run(**{"command": ["prog"]} | options)
+
+
+def test_two_inputs_of_one_name_are_refused(tmp_path):
+    for name in "ab":
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "net.pt").touch()
+    with pytest.raises(ValueError, match="have the same name"):
+        submission(inputs=[tmp_path / "a/net.pt", tmp_path / "b/net.pt"])
+
+
+def test_likely_mistakes_are_warned_of(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "train.py").touch()
+    assert "use --workdir or --input" in submission(["python3", "train.py"]).warnings[0]
+    assert submission(["python3", "train.py", "{}", "x" * 5000], workdir=".").warnings == []
+    assert submission(["python3", "./train.py"], inputs=["train.py"]).warnings == []
+    misspelt, unused = submission(["prog", "{lr}"], each=[{"LR": 1}]).warnings
+    assert "did you mean {LR}?" in misspelt and "uses none of the columns" in unused

@@ -1,0 +1,36 @@
+"""The files of ``worker.secrets``."""
+
+import pytest
+
+from ringraft.config import ConfigError, load
+from ringraft.run import secrets
+from ringraft.worker.executors import SecretMissing
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_secret_is_the_whole_text_of_its_file(tmp_path, encoding):
+    (tmp_path / "key").write_bytes("#a b\r\n-----c\r\n".encode(encoding))
+    assert secrets.read("KEY", tmp_path / "key") == "#a b\n-----c"
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [(b" \n", "is empty"), (b"hidden\xff", "is not text"), (b"hidden" * 20_000, "is larger")],
+    ids=range(3),
+)
+def test_an_unusable_file_is_not_offered_and_its_content_is_not_quoted(tmp_path, content, cause):
+    (tmp_path / "key").write_bytes(content)
+    with pytest.raises(SecretMissing, match=cause) as refused:
+        secrets.read("KEY", tmp_path / "key")
+    assert "hidden" not in str(refused.value).replace(str(tmp_path), "")
+    assert secrets.usable({"KEY": tmp_path / "key"}) == {}
+
+
+@pytest.mark.parametrize("text", ["Hf_TOKEN=/etc/a", "{Hf_TOKEN: /etc/a}"])
+def test_the_setting_can_be_given_on_the_command_line(text):
+    assert load(overrides={"worker.secrets": text}).worker.secrets == {"Hf_TOKEN": "/etc/a"}
+
+
+def test_a_secret_is_named_like_a_variable():
+    with pytest.raises(ConfigError, match="'hf-token' must be a variable name"):
+        load(overrides={"worker.secrets": "hf-token=/etc/a"})
