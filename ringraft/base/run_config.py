@@ -62,7 +62,7 @@ def digest(config: Mapping[str, Any], work_id: str | None) -> str:
     """The name under which an item is approved on a cluster without a secret (see ``approval``).
 
     It covers the whole config, since a variable, an input or a value can be code as well. It covers the id too, so
-    that another user cannot repeat an approved command. ``work_id`` is None for a schedule or a campaign.
+    that other users cannot add copies of the item. ``work_id`` is None for a schedule or a campaign.
     """
     known = {name: config[name] for name in CONFIG.fields if name in config}
     return hashlib.sha256(json.dumps([RUN_TYPE, work_id, known], sort_keys=True).encode()).hexdigest()

@@ -19,14 +19,27 @@ def read(tmp_path, content, name="rows", **options):
 @pytest.mark.parametrize(
     "content",
     [
-        CLEAN, CLEAN.rstrip(), CLEAN.replace("\n", "\r"), CLEAN.encode("utf-16"), CLEAN + "\x1a", "\ufeff" + SEMICOLONS,
-        "sep=;\r\n" + SEMICOLONS, SEMICOLONS.replace(";", "\t"), ";\r\n" + SEMICOLONS.replace("0.1\r\n", "0.1\r\n;\r\n\r\n"),
-        SEMICOLONS.replace("\r\n", ";;\r\n"), "# a note\n" + CLEAN, "# " + CLEAN,
-        '"name","lr"\n"small","0.1"\n"é, ""b""","1e-3"\n', 'lr, name\n0.1, small\n1e-3, "é, ""b"""\n',
-        ',name,lr\n0,small,0.1\n1,"é, ""b""",1e-3\n', CLEAN.replace("0.1\n", "0.1\n\ufeffname,lr\n"),
-        LINES, "\ufeff" + LINES.replace("\n", "\r\n\r\n"), "[\n" + LINES.replace("}\n{", "},\n{") + "]",
+        CLEAN,
+        CLEAN.rstrip(),
+        CLEAN.replace("\n", "\r"),
+        CLEAN.encode("utf-16"),
+        CLEAN + "\x1a",
+        "\ufeff" + SEMICOLONS,
+        "sep=;\r\n" + SEMICOLONS,
+        SEMICOLONS.replace(";", "\t"),
+        ";\r\n" + SEMICOLONS.replace("0.1\r\n", "0.1\r\n;\r\n\r\n"),
+        SEMICOLONS.replace("\r\n", ";;\r\n"),
+        "# a note\n" + CLEAN,
+        "# " + CLEAN,
+        '"name","lr"\n"small","0.1"\n"é, ""b""","1e-3"\n',
+        'lr, name\n0.1, small\n1e-3, "é, ""b"""\n',
+        ',name,lr\n0,small,0.1\n1,"é, ""b""",1e-3\n',
+        CLEAN.replace("0.1\n", "0.1\n\ufeffname,lr\n"),
+        LINES,
+        "\ufeff" + LINES.replace("\n", "\r\n\r\n"),
+        "[\n" + LINES.replace("}\n{", "},\n{") + "]",
     ],
-)  # fmt: skip
+)
 def test_a_saved_file_gives_the_rows_of_the_clean_one(tmp_path, content):
     rows, table = read(tmp_path, content)
     assert (rows, table.warnings) == (ROWS, [])
@@ -69,16 +82,27 @@ def test_a_decimal_comma_is_read_only_as_told(tmp_path):
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        ("", "has no rows"), ("a,b\n", "needs a header and a row"), ("0.1,2\n0.2,3\n", "add a header line"),
-        ("a,a\n1,2\n", "'a' twice"), ("a,b\n1,2\n3\n", "line 3 has 1 of the columns"), ("a,b\n1,2,3\n", "line 2 has 3 col"),
-        ("lr\n0,5\n", "contains commas in quotes"), ("a,b;c\n1,2;3\n", "by commas or by semicolons"),
-        ('a,b\n"1,2\n3,4\n', "line 2 is not valid CSV"), ("a,,c\n1,2,3\n", "column 2, which has no name"),
-        (b"PK\x03\x04", "save it as CSV"), ("a,b\n1,\0\n", "NUL"), ("a\né\n".encode() + b"\xe9\n", "line 3 is not valid text"),
-        ('{"a": 1}\n{"a": \n', "line 2 is not JSON"), ('{"a": 1}\n[2]\n', "line 2 is "), ('{"a": NaN}', "NaN is not JSON"),
-        ('{"a": 1, "a": 2}', "'a' appears twice"), ('{"a": ' + "[" * 100_000, "nested too deeply"),
+        ("", "has no rows"),
+        ("a,b\n", "needs a header and a row"),
+        ("0.1,2\n0.2,3\n", "add a header line"),
+        ("a,a\n1,2\n", "'a' twice"),
+        ("a,b\n1,2\n3\n", "line 3 has 1 of the columns"),
+        ("a,b\n1,2,3\n", "line 2 has 3 col"),
+        ("lr\n0,5\n", "contains commas in quotes"),
+        ("a,b;c\n1,2;3\n", "by commas or by semicolons"),
+        ('a,b\n"1,2\n3,4\n', "line 2 is not valid CSV"),
+        ("a,,c\n1,2,3\n", "column 2, which has no name"),
+        (b"PK\x03\x04", "save it as CSV"),
+        ("a,b\n1,\0\n", "NUL"),
+        ("a\né\n".encode() + b"\xe9\n", "line 3 is not valid text"),
+        ('{"a": 1}\n{"a": \n', "line 2 is not JSON"),
+        ('{"a": 1}\n[2]\n', "line 2 is "),
+        ('{"a": NaN}', "NaN is not JSON"),
+        ('{"a": 1, "a": 2}', "'a' appears twice"),
+        ('{"a": ' + "[" * 100_000, "nested too deeply"),
     ],
     ids=lambda value: repr(value)[:30],
-)  # fmt: skip
+)
 def test_an_ambiguous_or_broken_file_is_refused_with_the_cause(tmp_path, content, cause):
     with pytest.raises(RowsError, match=cause):
         read(tmp_path, content)

@@ -20,18 +20,27 @@ def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
 @pytest.mark.parametrize(
     ("options", "cause"),
     [
-        ({"command": []}, "name the command"), ({"command": "ls -l"}, "are lists"), ({"command": ["ls -l"]}, "sh -c"),
-        ({"command": ["a", "\0"]}, "NUL"), ({"command": ["a", "\udcff"]}, "not valid UTF-8"),
-        ({"array": "5-1"}, "not a range"), ({"array": "1-99999999999999"}, "1 to 10000 items"), ({"array": []}, "1 to"),
-        ({"array": "1", "each": [{}]}, "cannot be used together"), ({"each": "/no/such"}, "cannot be read"),
+        ({"command": []}, "name the command"),
+        ({"command": "ls -l"}, "are lists"),
+        ({"command": ["ls -l"]}, "sh -c"),
+        ({"command": ["a", "\0"]}, "NUL"),
+        ({"command": ["a", "\udcff"]}, "not valid UTF-8"),
+        ({"array": "5-1"}, "not a range"),
+        ({"array": "1-99999999999999"}, "1 to 10000 items"),
+        ({"array": []}, "1 to"),
+        ({"array": "1", "each": [{}]}, "cannot be used together"),
+        ({"each": "/no/such"}, "cannot be read"),
         ({"command": ["a", "{x}"], "each": [{"x": 1}, {"y": 1}]}, "line 2 has no 'x'"),
         ({"each": [{"x": 1}, {"x": "y" * 40_000, "z": "y" * 40_000}]}, "line 2: .* the limit is 65536"),
-        ({"env": {"A B": "1"}}, "env: 'A B' is not a variable name"), ({"env": {"RINGRAFT_TOKEN": "1"}}, "RINGRAFT_"),
-        ({"env": {"K": "1"}, "secrets": ["K"]}, "both a variable and a secret"), ({"workdir": "/no/such"}, "not a directory"),
-        ({"inputs": ["/"]}, "is a directory"), ({"inputs": ["/no/such"]}, "not a file"),
+        ({"env": {"A B": "1"}}, "env: 'A B' is not a variable name"),
+        ({"env": {"RINGRAFT_TOKEN": "1"}}, "RINGRAFT_"),
+        ({"env": {"K": "1"}, "secrets": ["K"]}, "both a variable and a secret"),
+        ({"workdir": "/no/such"}, "not a directory"),
+        ({"inputs": ["/"]}, "is a directory"),
+        ({"inputs": ["/no/such"]}, "not a file"),
         ({"work_id": "x" * 63, "array": "10"}, "--id"),
     ],
-)  # fmt: skip
+)
 def test_a_wrong_argument_is_refused_without_a_request(options, cause):
     with SyncQueue(["127.0.0.1:1"]) as queue, pytest.raises(ValueError, match=cause):
         queue.run(**{"command": ["prog"]} | options)

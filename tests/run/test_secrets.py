@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.config import ConfigError, load
+from ringraft.config import ConfigError, load_settings
 from ringraft.run import secrets
 from ringraft.worker.executors import SecretMissing
 
@@ -28,9 +28,9 @@ def test_an_unusable_file_is_not_offered_and_its_content_is_not_quoted(tmp_path,
 
 @pytest.mark.parametrize("text", ["Hf_TOKEN=/etc/a", "{Hf_TOKEN: /etc/a}"])
 def test_the_setting_can_be_given_on_the_command_line(text):
-    assert load(overrides={"worker.secrets": text}).worker.secrets == {"Hf_TOKEN": "/etc/a"}
+    assert load_settings({"worker.secrets": text}, env={}, files=()).worker.secrets == {"Hf_TOKEN": "/etc/a"}
 
 
 def test_a_secret_is_named_like_a_variable():
     with pytest.raises(ConfigError, match="'hf-token' must be a variable name"):
-        load(overrides={"worker.secrets": "hf-token=/etc/a"})
+        load_settings({"worker.secrets": "hf-token=/etc/a"}, env={}, files=())
