@@ -1,4 +1,4 @@
-"""The certificates of a cluster's machines, made on the operator's as they are needed and kept there."""
+"""Issues the hosts' certificates on the operator's machine, and keeps them there."""
 
 from __future__ import annotations
 
@@ -13,24 +13,27 @@ from ringraft.tls.authority import Authority, InvalidAuthority, KeyPair, describ
 CA_FILE: Final = "ca.pem"
 CA_KEY_FILE: Final = "ca.key"
 NODE_FILE: Final = "node.pem"
-"""On a machine: certificate and key in one file, so that nobody ever sees one without the other."""
+"""The certificate and key on a host. One file, so that they are replaced atomically."""
 RENEW_DAYS: Final = 120.0
-"""One that ends sooner is made anew, so that deploying three times a year is enough."""
+"""A certificate that expires within this time is reissued, so three deployments a year are enough."""
 
 
 class Certificates:
-    """What lies in one directory, as ``ringraft tls`` lays it out."""
+    """A certificate directory, in the layout of ``ringraft tls``."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     @property
     def can_sign(self) -> bool:
-        """The authority is here."""
+        """True if the directory has the authority's key."""
         return (self.directory / CA_KEY_FILE).is_file()
 
     def files(self, host: Host) -> dict[str, str]:
-        """The files of a machine's ``etc``, by name. Raises OSError, InvalidAuthority."""
+        """Return the TLS files for a host's ``etc`` by name, issuing them if needed.
+
+        Raises OSError, InvalidAuthority.
+        """
         if not self.can_sign:
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             made = make_authority(f"ringraft {secrets.token_hex(4)}")
@@ -46,7 +49,7 @@ class Certificates:
         return {CA_FILE: authority, NODE_FILE: certificate.read_text("ascii") + key.read_text("ascii")}
 
     def _is_good(self, certificate: Path, host: Host) -> bool:
-        """Whether what was made before still says what it has to."""
+        """Return True if an existing certificate has the right role and host, and is not about to expire."""
         try:
             found = describe(certificate.read_bytes())[0]
         except FileNotFoundError:
@@ -58,6 +61,6 @@ class Certificates:
 
 
 def is_shared(ours: str, theirs: str) -> bool:
-    """Whether two files of authorities have one in common: while one is replaced, a file holds both."""
+    """Return True if two CA files have a certificate in common. During a rotation a file holds two."""
     pattern = r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----"
     return bool(set(re.findall(pattern, ours, re.DOTALL)) & set(re.findall(pattern, theirs, re.DOTALL)))

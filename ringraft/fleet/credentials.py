@@ -1,6 +1,6 @@
-"""What a machine's node shows the others: a voter the cluster's secret, every other node a token of its own.
+"""Chooses each node's credential: the cluster secret for a voter, and its own token for a worker.
 
-Whoever has the secret may do everything, and workers run on machines of strangers.
+The secret grants full control, and workers run on rented machines.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, SECRET, ask
 
 TO_BE_MADE = "a new token"
-"""What a rehearsal writes in place of one."""
+"""The placeholder that a dry run shows for a token."""
 
 
 async def credential_of(
@@ -27,11 +27,11 @@ async def credential_of(
     is_first_tls: bool = False,
     dry: bool = False,
 ) -> str | None:
-    """What is to be written to a host; None leaves alone what is there. Raises HostFailed.
+    """Return the credential to write to a host, or None to keep the existing one. Raises HostFailed.
 
-    ``seen`` is what a probe said. A token that still opens a voter is kept; another is made through a voter.
-    ``is_first_tls``: the host is given its first certificate. Until it has that it can ask no voter, and its token was
-    shown for all to read.
+    ``seen`` is the host's probe result. An existing token is kept if a voter still accepts it. With ``is_first_tls``
+    the token is replaced, because it has been sent in clear text and cannot be tested before the host has a
+    certificate.
     """
     if secret is None or host.is_voter or cluster.shares_secret:
         return secret
@@ -41,7 +41,7 @@ async def credential_of(
 
 
 async def _is_refused(crowd: Crowd, host: Host, voters: Sequence[Host]) -> bool:
-    """Whether a voter says, asked by the host with its own token, that nobody knows it."""
+    """Return True if a voter answers 401 to the host's token."""
     remote = await crowd.remote(host)
     for voter in voters:
         answer = await remote.call(
@@ -54,14 +54,14 @@ async def _is_refused(crowd: Crowd, host: Host, voters: Sequence[Host]) -> bool:
 
 
 async def _new_token(crowd: Crowd, host: Host, voters: Sequence[Host]) -> str:
-    """A token for a host's node, of which the cluster keeps the digest."""
-    failure = HostFailed(Kind.QUORUM, "there is no voter to make a token for it")
+    """Create a worker token for the host through a voter."""
+    failure = HostFailed(Kind.QUORUM, "there is no voter to create this host's token")
     for voter in voters:
         try:
             made = await ask(crowd, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})
         except HostFailed as fault:
-            failure = HostFailed(fault.kind, f"no token could be made for it: {fault.detail}")
+            failure = HostFailed(fault.kind, f"this host's token could not be created: {fault.detail}")
         else:
-            crowd.tell(host.name, f"has a token of its own, {made['token_id']}")
+            crowd.tell(host.name, f"created its token {made['token_id']}")
             return str(made["token"])
     raise failure

@@ -1,4 +1,4 @@
-"""Bringing a release to hosts and starting what does not run. A node that runs is never restarted here."""
+"""Installs a release on hosts and starts the nodes that are not running. It never restarts a running node."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ CONFIGURE_S = 150.0
 SWITCH_S = 30.0
 START_S = 150.0
 STOP_S = 90.0
-"""How long a node may take to end in order before it is killed: ``worker.drain_s`` and handing over fit in."""
+"""Time that a node gets to stop before it is killed. It covers ``worker.drain_s`` and a leadership transfer."""
 ANSWER_S = 30.0
 ADD_LOOK_S = 5.0
 UNIT_FILE = "ringraft-node.service"
 RELEASES_KEPT = 1
-"""Besides the one that runs and the one to go back to."""
+"""Old releases kept besides the current one and the rollback target."""
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The credential of a host: whether there is one, whether it is a token, and what takes its place."""
+    """A host's credential: whether it has one, whether that is a token, and its replacement if any."""
 
     is_there: bool
     is_token: bool
@@ -43,7 +43,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """What is to be on the hosts. ``secret``: for the voters; None leaves what is there."""
+    """The desired state of the hosts. ``secret`` is for the voters; None keeps the existing one."""
 
     cluster: Cluster
     release: Release | None
@@ -51,25 +51,25 @@ class Deployment:
     health_s: float
     configures: bool = True
     certificates: Certificates | None = None
-    """None leaves alone what is there; where nothing is, nodes speak for all to read."""
+    """None keeps the existing certificates. Hosts without any use plain HTTP."""
     scheme: str | None = None
-    """How the cluster speaks that runs already: a node that speaks otherwise would not be heard."""
+    """The scheme of the running cluster, ``http`` or ``https``. New nodes must use the same."""
 
     def as_spoken(self, scheme: str | None) -> Deployment:
-        """The same for a cluster that speaks ``scheme``; None when nothing runs."""
+        """Return this deployment adapted to a running cluster's ``scheme``, which is None if no node runs."""
         can_sign = self.certificates is not None and self.certificates.can_sign
         has_use = scheme is None or (scheme == "https" and can_sign)
         return replace(self, scheme=scheme, certificates=self.certificates if has_use else None)
 
     def gives_first_tls(self, seen: Mapping[str, Any]) -> bool:
-        """Whether a host, as a probe saw it, has no certificate and is to have one."""
+        """Return True if a probed host has no certificate and will get one."""
         return self.certificates is not None and seen["authority"] is None
 
     def files(
         self, host: Host, prefix: str, held: Held, *, has_unit: bool, has_tls: bool, join: Sequence[str] = ()
     ) -> dict[str, str]:
-        """The files of ``etc`` on a host, by name."""
-        # Under systemd the journal has the log, and the secret is a credential that the unit names.
+        """Return the files of a host's ``etc`` by name."""
+        # Under systemd the log goes to the journal, and the unit passes the secret as a credential.
         file = f"{prefix}/{SECRET}" if held.is_there and not has_unit else None
         node = node_file(
             host,
@@ -88,7 +88,7 @@ class Deployment:
 
 
 def data_dir(prefix: str, *, has_unit: bool) -> str:
-    """Where a host's node keeps what is durable."""
+    """Return the data directory of a host's node."""
     return STATE_DIRECTORY if has_unit else f"{prefix}/data"
 
 
@@ -98,11 +98,10 @@ def _tls(etc: str) -> dict[str, str]:
 
 
 async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[Result]:
-    """Install, configure and start on every host; what failed on one stops none of the others.
+    """Install, configure and start every host. A failure on one host does not stop the others.
 
-    All voters are started before any is waited for: those of a new cluster are well only together. The others come
-    after them, for it is the cluster that makes their tokens. A voter that is new in the list of a cluster that lives
-    joins it and is added.
+    All voters are started before any is waited for, because a new cluster needs a quorum to become healthy. Workers
+    follow, because the cluster creates their tokens. A voter that is new to a running cluster joins it and is added.
     """
     living = await view(crowd, plan.cluster.voters)
     plan = plan.as_spoken(living.scheme or await running_scheme(crowd, plan.cluster.voters))
@@ -119,7 +118,7 @@ async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[
         running = seen["pid"] is not None
         if plan.configures:
             _check_heard(plan, seen)
-            # An emptied voter joins too: as one of the list it would look for the cluster that the list founds.
+            # A voter with an empty data directory must join too. As a configured voter it would try to bootstrap.
             joins = not running and (is_added(host) or (host in voting and not seen["has_data"]))
             join = [other.api_address for other in voting if other != host] if joins else []
             done = await configure(crowd, host, plan, seen, join=join)
@@ -138,7 +137,7 @@ async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[
         await wait_healthy(crowd, host, plan.health_s, wanted)
         if facts["running"]:
             old = plan.release is not None and facts["release"] != plan.release.release_id
-            said = f"runs {facts['release']}; update restarts it" if old else "runs it already"
+            said = f"runs {facts['release']}; update restarts it" if old else "already runs this release"
         else:
             said = f"started {plan.release.release_id}" if plan.release else f"started {facts['release']}"
         crowd.tell(host.name, said)
@@ -157,11 +156,11 @@ async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[
 
 
 async def stage(crowd: Crowd, host: Host, plan: Deployment) -> dict[str, Any]:
-    """Have the release on a host; its node is not touched. What was seen there before."""
+    """Install the release on a host without touching its node. Return the host's probe result from before."""
     seen = await probe(crowd, host)
     remote = await crowd.remote(host)
     release = plan.release
-    # What lies there already is sent again when the host has yet to learn whom to trust.
+    # An installed release is sent again if the host does not have the release key yet.
     if release is not None and (release.release_id not in seen["releases"] or _brings_key(release, seen)):
         _check_python(release, seen)
         _check_signed(release, seen)
@@ -174,7 +173,7 @@ async def stage(crowd: Crowd, host: Host, plan: Deployment) -> dict[str, Any]:
             wheel=release.wheel, online=release.is_online, key=release.key,
         )  # fmt: skip
     if release is None and seen["current"] is None:
-        raise HostFailed(Kind.FAILED, "nothing is installed there; deploy first")
+        raise HostFailed(Kind.FAILED, "nothing is installed on this host; deploy first")
     return seen
 
 
@@ -187,23 +186,24 @@ async def configure(
     dry: bool = False,
     join: Sequence[str] = (),
 ) -> dict[str, Any]:
-    """Write a host's settings; its node reads them when it starts. Which ``changed``, and what was ``earlier``.
+    """Write a host's settings, which its node reads at the next start.
 
-    ``seen`` is what a probe said. A secret that is there stays in use when the plan has none.
+    ``seen`` is the host's probe result. An existing secret is kept if the plan has none. The result lists the
+    ``changed`` files and their ``earlier`` content.
     """
     remote = await crowd.remote(host)
     has_tls = plan.certificates is not None or seen["authority"] is not None
     if plan.scheme == "https" and not has_tls:
         raise HostFailed(
             Kind.FAILED,
-            "the others speak TLS, and the authority that signed their certificates is not here; name its directory "
+            "the cluster uses TLS, but its certificate authority is not on this machine; pass its directory "
             "with --tls DIR",
         )
     if plan.scheme == "http" and seen["authority"] is not None:
         raise HostFailed(
             Kind.FAILED,
-            "it has certificates, and the others speak without and would not hear it; remove "
-            f"{crowd.prefix}/etc/{CA_FILE} there, or end all nodes and deploy again",
+            "this host uses TLS but the rest of the cluster does not; remove "
+            f"{crowd.prefix}/etc/{CA_FILE} on this host, or stop all nodes and redeploy",
         )
     is_first_tls = plan.gives_first_tls(seen)
     new = await credential_of(crowd, host, plan.cluster, plan.secret, seen, is_first_tls=is_first_tls, dry=dry)
@@ -216,29 +216,29 @@ async def configure(
     try:
         files = plan.files(host, crowd.prefix, held, has_unit=has_unit, has_tls=has_tls, join=join)
     except (OSError, InvalidAuthority) as fault:
-        raise HostFailed(Kind.FAILED, f"its certificate cannot be made: {fault}") from fault
+        raise HostFailed(Kind.FAILED, f"this host's certificate cannot be issued: {fault}") from fault
     if seen["authority"] is not None and not is_shared(files.get(CA_FILE, seen["authority"]), seen["authority"]):
         raise HostFailed(
             Kind.FAILED,
-            "it believes another authority than the one here, and would hear none of the others; name the directory of "
+            "this host trusts a different certificate authority than the one on this machine; pass the directory of "
             "certificates that the cluster was deployed with (--tls DIR)",
         )
     return await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=unit, dry=dry)
 
 
 async def put_back(crowd: Crowd, host: Host, earlier: Mapping[str, str | None]) -> None:
-    """Write settings as ``configure`` found them, and remove what it added."""
+    """Restore the settings that ``configure`` replaced, and remove the files that it added."""
     files = {name: text for name, text in earlier.items() if name != UNIT_FILE}
     remote = await crowd.remote(host)
     await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=earlier.get(UNIT_FILE), dry=False)
 
 
 def _check_heard(plan: Deployment, seen: Mapping[str, Any]) -> None:
-    """Refuse certificates beside a node that runs without: it would be taken for one that speaks TLS from then on."""
+    """Refuse to add certificates beside a node running without TLS, since later probes would misjudge its scheme."""
     if seen["pid"] is not None and plan.gives_first_tls(seen):
         raise HostFailed(
             Kind.FAILED,
-            f"its node ({seen['current']}) runs without TLS, which the others do not hear; ringraft fleet update gives "
+            f"its node ({seen['current']}) runs without TLS, unlike the rest of the cluster; ringraft fleet update gives "
             "it a certificate and restarts it",
         )
 
@@ -248,13 +248,13 @@ def _brings_key(release: Release, seen: Mapping[str, Any]) -> bool:
 
 
 def _check_signed(release: Release, seen: Mapping[str, Any]) -> None:
-    """Refuse what was not signed by whom the host trusts, and for a host that trusts nobody what nobody vouched for."""
+    """Verify the release against the host's release key. A signed release needs a key to verify it with."""
     key = seen["release_key"] or release.key
     try:
         if key is not None:
             check(release, key)
         elif release.signature is not None:
-            raise NotSigned(f"nobody says whose signature {release.release_id} has to have; name it with --release-key")
+            raise NotSigned(f"{release.release_id} is signed, but no key to verify it was given; pass --release-key")
     except NotSigned as fault:
         raise HostFailed(Kind.FAILED, f"not installed: {fault}") from None
 
@@ -270,7 +270,7 @@ def _check_python(release: Release, seen: Mapping[str, Any]) -> None:
 
 
 async def begin(crowd: Crowd, host: Host, release: Release | None) -> str | None:
-    """Switch to the release and start it; the one that was there before. It is not waited for."""
+    """Switch to the release and start the node without waiting. Return the previous release."""
     remote = await crowd.remote(host)
     earlier: str | None = None
     if release is not None:
@@ -281,14 +281,14 @@ async def begin(crowd: Crowd, host: Host, release: Release | None) -> str | None
 
 
 async def wait_healthy(crowd: Crowd, host: Host, health_s: float, version: str | None) -> None:
-    """Wait until the node is well. HostFailed with its last words when it is not."""
+    """Wait until the node is healthy. Raises HostFailed with the end of its log otherwise."""
     remote = await crowd.remote(host)
     asked = {"url": host.own_url, "wait_s": health_s, "version": version}
     await remote.call("health", timeout_s=health_s + ANSWER_S, **asked)
 
 
 async def add_voter(crowd: Crowd, through: Host, host: Host, wait_s: float) -> None:
-    """Have the cluster send a host the log, until it votes. HostFailed when it does not within ``wait_s``."""
+    """Add a host as a voter and wait for its promotion. Raises HostFailed after ``wait_s``."""
     until_s = time.monotonic() + wait_s
     while True:
         path = f"/raft/members/{host.name}?wait_s={ADD_LOOK_S:g}"
@@ -296,24 +296,26 @@ async def add_voter(crowd: Crowd, through: Host, host: Host, wait_s: float) -> N
         if row["role"] == "voter":
             return
         if time.monotonic() >= until_s:
-            raise HostFailed(Kind.UNHEALTHY, f"it does not vote after {wait_s:g} s: {row['behind']} entries behind")
+            raise HostFailed(
+                Kind.UNHEALTHY, f"the node is still a learner after {wait_s:g} s: {row['behind']} entries behind"
+            )
 
 
 async def end(crowd: Crowd, host: Host) -> None:
-    """End the node in order."""
+    """Stop the node gracefully."""
     remote = await crowd.remote(host)
     done = await remote.call("stop", timeout_s=STOP_S + ANSWER_S, wait_s=STOP_S)
     if done["killed"]:
-        crowd.tell(host.name, f"did not end within {STOP_S:.0f} s and was killed")
+        crowd.tell(host.name, f"did not stop within {STOP_S:.0f} s and was killed")
 
 
 async def covered(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
-    """Which hosts run a healthy node."""
+    """Report which hosts run a healthy node."""
 
     async def look(host: Host) -> Result:
         seen = await probe(crowd, host)
         if not is_healthy(seen):
-            raise HostFailed(Kind.UNHEALTHY, "no node runs" if seen["pid"] is None else "its node is not well")
+            raise HostFailed(Kind.UNHEALTHY, "no node runs" if seen["pid"] is None else "its node is unhealthy")
         return Result(host.name, f"runs {seen['current']}")
 
     return await crowd.each(hosts, look, is_quiet=True)

@@ -1,4 +1,4 @@
-"""The same on many machines: so many at a time, each one's failure its own, progress as it comes."""
+"""Runs a step on many hosts with bounded concurrency, isolating failures and reporting progress."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from ringraft.fleet.remote import HostFailed, Kind, Remote
 
 Connect = Callable[[Host], Awaitable[Remote]]
 Tell = Callable[[str, str], None]
-"""Progress: a host's name, and what happens there."""
+"""A progress callback, called with a host's name and a message."""
 
 BROKEN = frozenset({Kind.UNREACHABLE, Kind.TIMEOUT})
-"""After these a connection is not used again."""
+"""After these failures a connection is discarded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What became of one host. ``kind`` is None where it went well."""
+    """The outcome for one host. ``kind`` is None on success."""
 
     name: str
     detail: str
@@ -42,7 +42,7 @@ class Result:
 
 
 class Crowd:
-    """Connections to machines, one each, made at first use and kept; at most ``concurrency`` are worked on at once."""
+    """A pool of lazily opened connections, one per host. At most ``concurrency`` hosts are worked on at once."""
 
     def __init__(self, connect: Connect, concurrency: int, tell: Tell, prefix: str) -> None:
         assert concurrency >= 1
@@ -52,7 +52,7 @@ class Crowd:
         self._entering: dict[str, asyncio.Lock] = {}
         self.tell = tell
         self.prefix = prefix
-        """The directory on each machine below which everything of ours lies."""
+        """The installation directory on each host."""
 
     async def __aenter__(self) -> Crowd:
         return self
@@ -61,14 +61,14 @@ class Crowd:
         await asyncio.gather(*(remote.close() for remote in self._remotes.values()))
 
     async def remote(self, host: Host) -> Remote:
-        """The connection to a machine. Raises HostFailed."""
+        """Return the connection to a host. Raises HostFailed."""
         async with self._entering.setdefault(host.name, asyncio.Lock()):
             if host.name not in self._remotes:
                 self._remotes[host.name] = await self._connect(host)
             return self._remotes[host.name]
 
     async def forget(self, host: Host) -> None:
-        """Close a connection that broke, so that the next use makes another."""
+        """Close a broken connection, so that the next use reconnects."""
         remote = self._remotes.pop(host.name, None)
         if remote is not None:
             await remote.close()
@@ -81,9 +81,9 @@ class Crowd:
         is_quiet: bool = False,
         is_nested: bool = False,
     ) -> list[Result]:
-        """``work`` for each host; a HostFailed is that host's result and no other's. In the hosts' order.
+        """Run ``work`` for each host and return the results in order. A HostFailed becomes that host's result.
 
-        ``is_nested``: the caller is itself work for a host and would wait for the slot that it holds.
+        Set ``is_nested`` when the caller is itself such work, so that it does not wait for the slot that it holds.
         """
 
         async def one(host: Host) -> Result:

@@ -1,4 +1,4 @@
-"""The machines of one cluster, read from the seed's host list; a node's ``port`` there is its SSH port."""
+"""Reads a host list, and writes the settings files that the nodes get. A host's ``port`` is its SSH port."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ringraft.settings.document import read_document
 from ringraft.settings.tree import NodeEntry
 
 HOSTS_MAX = 1000
-"""Machines in one list."""
+"""Maximum number of hosts in one list."""
 NOT_FOR_NODES = ("user", "key_file", "is_port_given", "public_port", "public_swim_port")
 """The fields of an entry that are not sent to nodes.
 
@@ -34,12 +34,12 @@ class Host:
 
     @property
     def api_address(self) -> str:
-        """Where other machines reach its node."""
+        """The address at which other machines reach this node."""
         return self.entry.public_address
 
     @property
     def bind(self) -> str:
-        """Where its node listens: everywhere, and on a loopback host only there."""
+        """The address that the node binds to: all interfaces, unless the host is a loopback address."""
         try:
             is_loopback = ip_address(self.entry.host).is_loopback
         except ValueError:
@@ -48,14 +48,14 @@ class Host:
 
     @property
     def own_url(self) -> str:
-        """Where its node is asked from the machine itself."""
+        """The node's URL as seen from its own machine."""
         host, _, port = self.bind.rpartition(":")
         return f"http://{'127.0.0.1' if host == '0.0.0.0' else host}:{port}"
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """A host list: the machines in its order, and everything else that it sets for their nodes."""
+    """A host list: the hosts in order, and the settings that it gives their nodes."""
 
     hosts: tuple[Host, ...]
     settings: Mapping[str, Any]
@@ -67,16 +67,16 @@ class Cluster:
 
     @property
     def shares_secret(self) -> bool:
-        """Every node has to have the secret: it encrypts SWIM, which alone judges there."""
+        """True if workers need the cluster secret too, because the membership mode is ``swim``."""
         return self.settings.get("membership.mode") == "swim"
 
     @property
     def voters_work(self) -> bool:
-        """Voters run work too; without ``node.roles`` they only vote."""
+        """True if the voters also run work."""
         return has_worker(self.settings)
 
     def choose(self, names: Iterable[str]) -> tuple[Host, ...]:
-        """Those that are named, in the list's order; all when none is. ConfigError for a name that is not there."""
+        """Return the named hosts in list order, or all if none is named. Raises ConfigError for an unknown name."""
         wanted = list(names)
         known = {host.name: host for host in self.hosts}
         faults = [f"no host {name}{nearest(name, list(known))}" for name in wanted if name not in known]
@@ -86,7 +86,7 @@ class Cluster:
 
 
 def read_cluster(path: Path) -> Cluster:
-    """The cluster that a file describes; ConfigError says everything that is wrong with it."""
+    """Read a host list. Raises ConfigError with all its errors."""
     document = read_document(path)
     values = dict(document.values)
     entries: dict[str, NodeEntry] = {}
@@ -109,7 +109,7 @@ def read_cluster(path: Path) -> Cluster:
             unmapped = _unmapped_swim({name: entry for name, entry in entries.items() if name in voters})
             document.warnings += [f"{path}: {warning}" for warning in unmapped]
         if values.get("auth.secret") is not None:
-            faults.append(f"{path}: auth.secret does not belong into a list of hosts; give it with --secret-file")
+            faults.append(f"{path}: auth.secret must not be in a host list; pass it with --secret-file")
     if faults:
         raise ConfigError(faults)
     hosts = tuple(Host(name, entry, name in voters) for name, entry in entries.items())
@@ -121,9 +121,9 @@ def _contradictions(entries: Mapping[str, NodeEntry], voters: Mapping[str, str])
         f"voter {name} has no entry under nodes, so it cannot be reached" for name in voters if name not in entries
     ]
     if not entries:
-        faults.append("it names no machines; list them under nodes")
+        faults.append("the file names no machines; list them under nodes")
     if not voters:
-        faults.append("it names no voters; list one, three or five of the nodes under voters")
+        faults.append("the file names no voters; list one, three or five of the nodes under voters")
     if len(entries) > HOSTS_MAX:
         faults.append(f"{len(entries)} machines, at most {HOSTS_MAX}")
     seen: dict[str, str] = {}
@@ -148,12 +148,12 @@ def _unmapped_swim(entries: Mapping[str, NodeEntry]) -> list[str]:
 
 
 def has_worker(settings: Mapping[str, Any]) -> bool:
-    """Whether a list has all its nodes work."""
+    """Return True if the list gives all nodes the worker role."""
     return "worker" in (settings.get("node.roles") or ())
 
 
 def cluster_file(cluster: Cluster) -> str:
-    """The list as the nodes read it: the same on each, without what is the operator's."""
+    """Return the ``cluster.yaml`` that all nodes get. It leaves out the operator's SSH details."""
     sections: dict[str, dict[str, Any]] = {}
     for key, value in cluster.settings.items():
         section, _, name = key.partition(".")
@@ -173,11 +173,11 @@ def cluster_file(cluster: Cluster) -> str:
 
 
 def _for_any_release(key: str, value: Any) -> Any:
-    """Numbers and truth values in their plain spelling: an older release refuses them as text."""
+    """Convert numbers and booleans to their YAML types, because older releases refuse them as strings."""
     try:
         converted = convert(key, value, text=False) if key in setting_types() else value
     except Fault:
-        return value  # The node says what is wrong with it.
+        return value  # The node will report the error.
     return converted if isinstance(converted, int | float | dict) else value
 
 
@@ -192,11 +192,10 @@ def node_file(
     given: Mapping[str, Any],
     join: Sequence[str] = (),
 ) -> str:
-    """What one node is told beside the list; ``given`` are the list's own settings, which are not overruled.
+    """Return one node's ``node.yaml``. It does not override ``given``, the host list's own settings.
 
-    ``tls`` are the settings of its certificate, empty where the unit has them; for None it speaks for all to read.
-
-    ``join``: the voters of a cluster that lives already and that this one is to be added to.
+    ``tls`` has the certificate settings. It is empty if the systemd unit sets them, and None for plain HTTP. ``join``
+    lists the voters of a running cluster that this node will be added to.
     """
     node: dict[str, Any] = {"node_id": host.name, "data_dir": data_dir}
     if log_dir is not None:
@@ -213,7 +212,7 @@ def node_file(
     elif tls:
         content["tls"] = dict(tls)
     if join:
-        # With the list it would wait for the others to found a cluster of their own with it.
+        # As a configured voter it would try to bootstrap a new cluster.
         node["roles"] = ["voter", *(["worker"] if has_worker(given) else [])]
         content["cluster"] = {"voters": {}, "join": list(join)}
     held = {"secret_file": secret_file, "token_file": token_file}
@@ -224,5 +223,5 @@ def node_file(
 
 
 def names(hosts: Sequence[Host]) -> str:
-    """For a sentence."""
-    return ", ".join(host.name for host in hosts) or "nobody"
+    """Join the hosts' names for a message."""
+    return ", ".join(host.name for host in hosts) or "no host"

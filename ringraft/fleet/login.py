@@ -23,7 +23,7 @@ CONFIG = Path("~/.ssh/config")
 KNOWN_HOSTS = "~/.ssh/known_hosts"
 KEEPALIVE_S = 15
 KEEPALIVES_MISSED = 3
-"""A connection on which nothing is heard for 45 s is given up."""
+"""A connection that is silent for 45 s is closed."""
 RESOLVED_OPTIONS = frozenset({
     "hostname", "port", "user", "hostkeyalias", "identityfile", "certificatefile", "identitiesonly", "identityagent",
 })  # fmt: skip

@@ -1,4 +1,4 @@
-"""A cluster that was lost as a whole, begun again from a backup."""
+"""Rebuilds a lost cluster from a backup."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from ringraft.fleet.release import sha256_of
 
 
 async def refound(crowd: Crowd, plan: Deployment, backup: Path) -> list[Result]:
-    """Write the data directory of every voter from ``backup``; nothing is started.
+    """Restore every voter's data directory from ``backup``, without starting any node.
 
-    Only when it went well everywhere may any of them be: voters without data would found an empty cluster, and the
-    others would be sent its log. A repeat leaves alone what has the backup already.
+    Start the voters only if this succeeded on all of them. Voters without data would bootstrap an empty cluster and
+    overwrite the others. Running it again skips the voters that are already restored.
     """
     assert plan.release is not None
     release, voters = plan.release, plan.cluster.voters
@@ -31,7 +31,7 @@ async def refound(crowd: Crowd, plan: Deployment, backup: Path) -> list[Result]:
             "restore", timeout_s=INSTALL_S, release=release.release_id, backup=incoming, sha256=sha256, peers=peers,
             node_id=host.name, data_dir=data_dir(crowd.prefix, has_unit=bool(seen["has_systemd"])),
         )  # fmt: skip
-        said = "begins with the backup" if done["restored"] else "has the backup already"
+        said = "restored from the backup" if done["restored"] else "already restored"
         crowd.tell(host.name, said)
         return Result(host.name, said)
 

@@ -1,7 +1,6 @@
-"""What is copied to a host: the wheel, the locks with every hash, pip, and for hosts without network all wheels.
+"""Builds a release bundle: the wheel, the hash-pinned locks, pip, and for offline hosts all wheels.
 
-A release is named by its content, so the same one is never installed twice and two of one version are
-told apart.
+A release is named by its content. So it is never installed twice, and two builds of one version are distinct.
 """
 
 from __future__ import annotations
@@ -27,12 +26,12 @@ BUNDLE_BYTES_MAX = 4 * 1024**3
 
 
 class CannotBuild(Exception):
-    """No release was made; the sentence says why."""
+    """The release could not be built. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """One version, ready to be copied."""
+    """A built release, ready for upload."""
 
     release_id: str
     version: str
@@ -40,18 +39,18 @@ class Release:
     bundle: Path
     sha256: str
     is_online: bool
-    """The host fetches what the lock names; else the bundle holds it."""
+    """True if the host downloads the locked packages. Otherwise the bundle has them."""
     python: str | None
-    """The Python and machine that the bundled wheels were fetched for; None when it holds whatever it was given."""
+    """The Python version and architecture of the bundled wheels. None if the operator supplied the wheels."""
     signature: str | None = None
-    """Of whoever built it (``signing``)."""
+    """The builder's signature. See ``signing``."""
     key: str | None = None
-    """The public key that it was found signed with; machines keep it."""
+    """The public key that verified the signature. Hosts store it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where a release comes from: a checkout with its locks, or a wheel that was made before."""
+    """The source of a release: a checkout with its locks, or a prebuilt wheel."""
 
     checkout: Path
     commit: str | None = None
@@ -62,7 +61,7 @@ class Source:
 
 
 async def make_release(source: Source, workspace: Path) -> Release:
-    """Build and bundle; everything is made below ``workspace``. Raises CannotBuild."""
+    """Build a release under ``workspace``. Raises CannotBuild."""
     locks = source.locks or source.checkout / "requirements"
     for name in ("build.txt", "run.txt"):
         if not (locks / name).is_file():
@@ -99,20 +98,20 @@ async def make_release(source: Source, workspace: Path) -> Release:
 
 
 def this_python() -> str:
-    """What wheels fetched by this process fit: ``3.11 x86_64``."""
+    """Return this interpreter's version and architecture, such as ``3.11 x86_64``."""
     return f"{sys.version_info.major}.{sys.version_info.minor} {platform.machine()}"
 
 
 def wheel_version(wheel: Path) -> str:
-    """The version that the running node will say. CannotBuild for what is no wheel of ringraft."""
+    """Return the version in a ringraft wheel. Raises CannotBuild for any other file."""
     try:
         with zipfile.ZipFile(wheel) as archive:
             text = archive.read("ringraft/__init__.py").decode()
     except (OSError, KeyError, zipfile.BadZipFile) as error:
-        raise CannotBuild(f"{wheel} is no wheel of ringraft: {error}") from None
+        raise CannotBuild(f"{wheel} is not a ringraft wheel: {error}") from None
     found = re.search(r'^__version__ = "([^"]+)"$', text, re.MULTILINE)
     if found is None:
-        raise CannotBuild(f"{wheel} does not say its version")
+        raise CannotBuild(f"{wheel} has no version")
     return found.group(1)
 
 
@@ -127,7 +126,7 @@ async def _build(source: Source, workspace: Path) -> Path:
         word = ["git", "-C", str(source.checkout), "archive", f"--output={archive}", "--end-of-options", source.commit]
         await _run(word, BUILD_S)
         with tarfile.open(archive) as opened:
-            # Python 3.11 has filters since 3.11.4; before, the archive that git made here is taken as it is.
+            # Extraction filters exist since Python 3.11.4. Before that, this locally made archive is trusted.
             opened.extraction_filter = getattr(tarfile, "data_filter", lambda member, _: member)
             opened.extractall(tree)
     made = workspace / "dist"
@@ -137,16 +136,16 @@ async def _build(source: Source, workspace: Path) -> Path:
 
 
 async def _download(pip: list[str], lock: Path, target: Path) -> None:
-    """Fetch what a lock names, hashes checked, for this Python."""
+    """Download a lock's packages for this Python, verifying their hashes."""
     command = [*pip, "download", *QUIETLY, "--require-hashes", "--no-deps", "--no-build-isolation"]
     command += ["--no-binary", "pysyncobj", "--dest", str(target), "--requirement", str(lock)]
     await _run(command, DOWNLOAD_S)
 
 
 async def _locked_pip(bundled: Path, workspace: Path) -> list[str]:
-    """The pip and the setuptools of the build lock, as on a host.
+    """Return the pip command of the build lock, with its setuptools, as a host has them.
 
-    The one package without a wheel is prepared while it is fetched; what this environment has may not be able to.
+    pip prepares the source package pysyncobj while downloading it, which this environment's tools may be unable to do.
     """
     directory = workspace / "tools"
     await asyncio.to_thread(_make_tools, bundled, directory)
@@ -180,7 +179,7 @@ def _pack(directory: Path, bundle: Path) -> None:
 
 
 def sha256_of(path: Path) -> str:
-    """Of what a file holds, in hex."""
+    """Return a file's SHA-256 in hex."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
@@ -204,4 +203,4 @@ async def _run(command: list[str], timeout_s: float, cwd: Path | None = None) ->
             await process.wait()
     if process.returncode:
         text = said.decode("utf-8", "replace").strip()[-OUTPUT_CHARS:]
-        raise CannotBuild(f"{' '.join(command[:4])} ended with {process.returncode}: {text}")
+        raise CannotBuild(f"{' '.join(command[:4])} exited with {process.returncode}: {text}")

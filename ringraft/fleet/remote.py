@@ -11,7 +11,7 @@ CONNECT_S = 10.0
 
 
 class Kind(StrEnum):
-    """What stood in the way, by what one would do about it."""
+    """The kinds of failure, grouped by their remedy."""
 
     UNREACHABLE = "unreachable"
     REFUSED = "refused"
@@ -28,7 +28,7 @@ class Kind(StrEnum):
 
 
 class HostFailed(Exception):
-    """A host on which something was not done. ``kind`` for programs, the text for people."""
+    """A step failed on one host. ``kind`` is for programs, and ``detail`` is for people."""
 
     def __init__(self, kind: Kind, detail: str) -> None:
         super().__init__(detail)
@@ -37,19 +37,19 @@ class HostFailed(Exception):
 
 
 class Remote(Protocol):
-    """One machine, connected."""
+    """A connection to one host."""
 
     @property
     def address(self) -> str | None:
-        """The number under which it was reached."""
+        """The IP address at which the host was reached."""
         ...
 
     async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
-        """What ``onhost`` answers to a verb. Raises HostFailed."""
+        """Run a verb of the on-host program and return its response. Raises HostFailed."""
         ...
 
     async def put(self, source: Path, target: str) -> None:
-        """Copy a file, whole or not at all. Raises HostFailed."""
+        """Upload a file atomically. Raises HostFailed."""
         ...
 
     async def close(self) -> None: ...
@@ -57,7 +57,7 @@ class Remote(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """How machines are entered. Names and keys of a host's entry win over ``user``."""
+    """The SSH options for all hosts. A host entry's own user and key override them."""
 
     prefix: str
     known_hosts: Path

@@ -1,4 +1,4 @@
-"""PURE: in which order nodes are restarted, and when a voter may be."""
+"""Pure rules of a rolling restart: the order of the nodes, and when a voter may be stopped."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 from ringraft.fleet.hosts import Host
 
 BEHIND_MAX = 64
-"""Log entries that a voter may lack and still count as caught up: under load nobody has the newest."""
+"""A voter that is at most this many entries behind counts as caught up. Under load no follower is fully current."""
 
 
 @dataclass(frozen=True, slots=True)
 class Voter:
-    """One row of the leader's view."""
+    """One voter's status according to the leader."""
 
     is_alive: bool
     behind: int | None
@@ -22,12 +22,12 @@ class Voter:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The voters as the leader sees them; ``leader_id`` None when nobody said that it leads."""
+    """The voters according to the leader. ``leader_id`` is None if no node reported that it leads."""
 
     leader_id: str | None
     voters: Mapping[str, Voter]
     scheme: str | None = None
-    """``http`` or ``https``, as those that answer speak; None when nobody does."""
+    """``http`` or ``https``, as the responding nodes use. None if no node responds."""
 
     @property
     def quorum_size(self) -> int:
@@ -36,17 +36,16 @@ class View:
 
 @dataclass(frozen=True, slots=True)
 class Wave:
-    """Hosts that are restarted at once. A voter is always alone."""
+    """Hosts that are restarted together. A voter is always restarted alone."""
 
     hosts: tuple[Host, ...]
     is_voter: bool
 
 
 def waves(hosts: Sequence[Host], leader_id: str | None, batch_size: int) -> tuple[Wave, ...]:
-    """Those that do not vote first, ``batch_size`` at a time; then each voter alone, who leads last.
+    """Order the restarts: workers in batches of ``batch_size``, then one voter at a time, the leader last.
 
-    So a release that does not run is found on a machine that nobody's vote depends on, and leadership
-    is handed over once.
+    So a broken release is found on a machine that has no vote, and leadership moves only once.
     """
     assert batch_size >= 1
     others = [host for host in hosts if not host.is_voter]
@@ -56,9 +55,9 @@ def waves(hosts: Sequence[Host], leader_id: str | None, batch_size: int) -> tupl
 
 
 def read_view(statuses: Mapping[str, Mapping[str, Any]]) -> View:
-    """The view of whoever says of itself that it leads, in the newest term if several do; else of nobody.
+    """Build the view from the leader with the newest term. Without a leader, no voter counts as alive.
 
-    ``statuses``: each node's own ``/status``. Only the leader knows how far the others are.
+    ``statuses`` has each node's ``/status``. Only the leader knows how far the followers are behind.
     """
     leading = [status for status in statuses.values() if status.get("is_leader") and status.get("has_quorum")]
     if leading:
@@ -74,12 +73,12 @@ def _scheme(status: Mapping[str, Any]) -> str | None:
 
 
 def obstacle(view: View, voter: str) -> str | None:
-    """Why ``voter`` may not be stopped now; None when those left would be a majority that has the log.
+    """Return the reason why ``voter`` must not be stopped now, or None if a caught-up majority would remain.
 
-    One or two voters cannot spare any: writes wait while one restarts, and the other has to have the log.
+    With one or two voters, writes pause during the restart. The other voter must still be caught up.
     """
     if view.leader_id is None:
-        return "nobody leads"
+        return "there is no leader"
     needed = view.quorum_size if len(view.voters) > 2 else len(view.voters) - 1
     left = [name for name, row in view.voters.items() if name != voter and is_caught_up(row)]
     if len(left) >= needed:
@@ -87,17 +86,17 @@ def obstacle(view: View, voter: str) -> str | None:
     missing = sorted(set(view.voters) - set(left) - {voter})
     return (
         f"{needed} of {len(view.voters)} voters must stay, and without {voter} only {len(left)} would; "
-        f"{', '.join(missing) or 'nobody else'} {'is' if len(missing) == 1 else 'are'} away or behind"
+        f"{', '.join(missing) or 'the others'} {'is' if len(missing) == 1 else 'are'} down or behind"
     )
 
 
 def is_caught_up(voter: Voter) -> bool:
-    """It answers, and has all but the newest entries."""
+    """Return True if the voter is alive and at most ``BEHIND_MAX`` entries behind."""
     return voter.is_alive and voter.behind is not None and voter.behind <= BEHIND_MAX
 
 
 def successor(view: View) -> str | None:
-    """Who is to lead while the leader restarts: the one who has most of the log; None when nobody could."""
+    """Return the most up-to-date follower, to lead while the leader restarts. None if there is none."""
     able = [
         (row.behind, name)
         for name, row in view.voters.items()
@@ -107,5 +106,5 @@ def successor(view: View) -> str | None:
 
 
 def coverage_percent(covered: int, hosts: int) -> float:
-    """How many of the hosts run a healthy node."""
+    """Return the percentage of hosts that run a healthy node."""
     return 100 * covered / max(1, hosts)

@@ -1,6 +1,6 @@
-"""Signed releases: who builds them has a key, and machines that were given one keep its public half and take no others.
+"""Signed releases. A host that has received the public key installs only releases signed with it.
 
-The signature lies beside the release, and is over all that decides what is installed: its name, version and content.
+The signature is a file beside the release. It covers the release's name, version and content.
 """
 
 from __future__ import annotations
@@ -25,50 +25,52 @@ from ringraft.fleet.release import Release, sha256_of
 
 SUFFIX: Final = ".sig"
 PURPOSE: Final = b"ringraft release\n"
-"""Begins what is signed, so that nothing else that the key signs can pass as a release."""
+"""A domain-separation prefix, so that no other signature by the key is valid for a release."""
 UNSIGNED: Final = frozenset({"bundle", "signature", "key"})
 NOTE_BYTES_MAX: Final = 4096
 
 
 class NotSigned(Exception):
-    """A release or a key is not to be used; the message says why."""
+    """A release or key is invalid. The message gives the reason."""
 
 
 def make_key() -> tuple[bytes, bytes]:
-    """A new key, private and public half as PEM."""
+    """Return a new private and public key as PEM."""
     key = Ed25519PrivateKey.generate()
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), public
 
 
 def sign(release: Release, key: bytes) -> Release:
-    """The same with its signature. Raises NotSigned."""
+    """Return the release with its signature. Raises NotSigned."""
     try:
         loaded = load_pem_private_key(key, None)
     except (ValueError, TypeError) as fault:
-        raise NotSigned(f"that is no private key without a password: {fault}") from None
+        raise NotSigned(f"the file is not an unencrypted private key: {fault}") from None
     if not isinstance(loaded, Ed25519PrivateKey):
-        raise NotSigned("that is no Ed25519 key; ringraft fleet key makes one")
+        raise NotSigned("the key is not an Ed25519 key; create one with ringraft fleet key")
     return replace(release, signature=loaded.sign(_statement(release)).hex())
 
 
 def check(release: Release, key: str) -> None:
-    """Raises NotSigned unless the release is as the owner of the public ``key`` signed it."""
+    """Verify the release's signature with the public ``key``. Raises NotSigned."""
     if release.signature is None:
-        raise NotSigned(f"{release.release_id} is not signed; ringraft fleet build signs one, --release FILE names it")
+        raise NotSigned(
+            f"{release.release_id} is not signed; sign one with ringraft fleet build, and pass --release FILE"
+        )
     try:
         loaded = load_pem_public_key(key.encode())
         if not isinstance(loaded, Ed25519PublicKey):
-            raise NotSigned("what is trusted is no Ed25519 key; ringraft fleet key makes one")
+            raise NotSigned("the release key is not an Ed25519 key; create one with ringraft fleet key")
         loaded.verify(bytes.fromhex(release.signature), _statement(release))
     except (InvalidSignature, ValueError):
         raise NotSigned(
-            f"{release.release_id} is not what was signed: it was changed, or somebody else signed it"
+            f"{release.release_id} has an invalid signature: it was changed, or signed with another key"
         ) from None
 
 
 def write_note(release: Release) -> Path:
-    """Put the signature beside a release that has one."""
+    """Write a signed release's signature file."""
     note = release.bundle.with_name(release.bundle.name + SUFFIX)
     said = {name: value for name, value in _said(release).items() if name != "sha256"}
     note.write_text(json.dumps({**said, "signature": release.signature}) + "\n")
@@ -76,20 +78,20 @@ def write_note(release: Release) -> Path:
 
 
 def read_release(bundle: Path) -> Release:
-    """A release that was built and signed before, not checked yet. Raises NotSigned."""
+    """Load a signed release without verifying it. Raises NotSigned."""
     note = bundle.with_name(bundle.name + SUFFIX)
     try:
         said: Any = json.loads(note.read_bytes()[:NOTE_BYTES_MAX])
         sha256 = sha256_of(bundle)
     except OSError as fault:
-        raise NotSigned(f"{fault.filename}: {fault.strerror}; a release and its signature belong together") from None
+        raise NotSigned(f"{fault.filename}: {fault.strerror}; keep a release and its signature together") from None
     except ValueError:
         said = None
     named = {field.name for field in fields(Release)} - UNSIGNED - {"sha256"}
     if not isinstance(said, dict) or said.keys() != named | {"signature"} or not isinstance(said["signature"], str):
-        raise NotSigned(f"{note} is no signature of a release")
+        raise NotSigned(f"{note} is not a release signature")
     if said["release_id"] != bundle.stem:
-        raise NotSigned(f"{bundle.name} has the signature of {said['release_id']}: it is that one, or was changed")
+        raise NotSigned(f"{bundle.name} has the signature of {said['release_id']}: the file was renamed or changed")
     return Release(bundle=bundle, sha256=sha256, **said)
 
 

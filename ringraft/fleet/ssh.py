@@ -1,6 +1,6 @@
-"""One machine over SSH: files go there, the program on it does a verb, every failure has a kind.
+"""The SSH connection to one host: uploads files, runs the on-host program, and classifies failures.
 
-The host's key is always checked against a known-hosts file; there is no switch that leaves it out.
+The host key is always verified against a known-hosts file. No option turns that off.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ringraft.fleet.login import CONFIG, Login, resolve
 from ringraft.fleet.remote import Access, HostFailed, Kind
 
 COPY_BYTES_PER_S_MIN = 256 * 1024
-"""Slower than this a copy counts as hanging."""
+"""An upload slower than this times out."""
 DETAIL_CHARS = 2000
 READ_BYTES = 1 << 20
 PYTHONS = ("python3", "python3.13", "python3.12", "python3.11", "python3.14")
@@ -53,7 +53,7 @@ MAIN = "import sys\nfrom ringraft.fleet.onhost.verbs import main\nsys.exit(main(
 
 
 async def connect(host: Host, access: Access) -> SshHost:
-    """Enter a machine and put the program there. Raises HostFailed."""
+    """Connect to a host and upload the on-host program. Raises HostFailed."""
     with tempfile.TemporaryDirectory(prefix="ringraft-ssh-") as scratch:
         login = await asyncio.to_thread(resolve, host, access, Path(scratch))
         connection = await _log_in_through_jumps(login, access)
@@ -116,7 +116,7 @@ async def _log_in(
 
 
 def program() -> bytes:
-    """What runs on a host: ``ringraft.fleet.onhost`` as a zip that any Python runs. The same bytes each time."""
+    """Return ``ringraft.fleet.onhost`` as a reproducible zip application."""
     parts = {
         "__main__.py": MAIN,
         "ringraft/__init__.py": "",
@@ -135,7 +135,7 @@ def program() -> bytes:
 
 
 class SshHost:
-    """A machine that was entered."""
+    """An open SSH connection."""
 
     def __init__(self, ssh_address: str, connection: asyncssh.SSHClientConnection, access: Access) -> None:
         self._ssh_address = ssh_address
@@ -146,12 +146,12 @@ class SshHost:
 
     @property
     def address(self) -> str | None:
-        """The number under which it was reached."""
+        """The IP address at which the host was reached."""
         peer = self._connection.get_extra_info("peername")
         return str(peer[0]) if peer else None
 
     async def prepare(self) -> None:
-        """Find an interpreter and put the program there."""
+        """Find a Python interpreter and upload the on-host program."""
         candidates = (self._access.python,) if self._access.python else PYTHONS
         find = FIND_PYTHON.format(candidates=" ".join(shlex.quote(name) for name in candidates))
         code, said, _ = await self._run(find, (), b"", self._access.connect_s)
@@ -166,21 +166,21 @@ class SshHost:
         await self._copy(text, len(text), self._program, self._access.connect_s)
 
     async def call(self, verb: str, *, timeout_s: float, **asked: Any) -> dict[str, Any]:
-        """What ``onhost`` answers to a verb. Raises HostFailed."""
+        """Run a verb of the on-host program and return its response. Raises HostFailed."""
         sent = json.dumps({"prefix": self._access.prefix, **asked}).encode()
         script = 'exec "$1" -I "$2" "$3" "$SSH_CONNECTION"'
         code, said, errors = await self._run(script, (self._python, self._program, verb), sent, timeout_s)
         try:
             answer: dict[str, Any] = json.loads(_last_line(said))
         except ValueError:
-            raise HostFailed(Kind.FAILED, f"{verb} ended with {code}: {errors or 'nothing said'}") from None
+            raise HostFailed(Kind.FAILED, f"{verb} exited with {code}: {errors or 'no output'}") from None
         if answer["ok"]:
             return answer
         kind = Kind(answer["code"]) if answer["code"] in list(Kind) else Kind.FAILED
         raise HostFailed(kind, answer["detail"])
 
     async def put(self, source: Path, target: str) -> None:
-        """Copy a file, whole or not at all. Raises HostFailed."""
+        """Upload a file atomically. Raises HostFailed."""
         size = await asyncio.to_thread(os.path.getsize, source)
         await self._copy(source, size, target, self._access.connect_s + size / COPY_BYTES_PER_S_MIN)
 
@@ -201,7 +201,7 @@ class SshHost:
     async def _run(
         self, script: str, arguments: tuple[str, ...], given: bytes | Path, timeout_s: float
     ) -> tuple[int | None, bytes, str]:
-        """A script of ours under ``sh``, whatever the login shell is; exit code, stdout, the end of stderr."""
+        """Run a script under ``sh``, whatever the login shell. Return the exit code, stdout and the end of stderr."""
         halves = ("ringraft-", secrets.token_hex(8))
         command = shlex.join(("sh", "-c", FRAMED.format(*halves, script=script), "sh", *arguments))
         feed = {"input": given} if isinstance(given, bytes) else {"stdin": str(given)}
@@ -219,8 +219,8 @@ class SshHost:
         if len(said) == 1:
             raise HostFailed(
                 Kind.FAILED,
-                f"the login shell at {self._ssh_address} ended with {code} before it ran the command: "
-                f"{_tail(said[0] + errors[0]) or 'nothing said'}; check the user, and that its shell's start-up files "
+                f"the login shell at {self._ssh_address} exited with {code} before it ran the command: "
+                f"{_tail(said[0] + errors[0]) or 'no output'}; check the user, and that its shell's start-up files "
                 "(.bashrc) neither exit nor start another program when there is no terminal",
             )
         return code, said[2], _tail(errors[2] if len(errors) > 1 else errors[0])

@@ -1,4 +1,4 @@
-"""What runs where, and what to do about it."""
+"""Surveys the hosts: their release, their node's health, and the recommended action."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ADVICE_BY_KIND: Mapping[str, str] = {
 
 
 async def survey(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
-    """Every host at once: what it is, which release, how its node fares, what to do."""
+    """Probe all hosts concurrently, and add a recommendation to each result."""
 
     async def look(host: Host) -> Result:
         seen = await probe(crowd, host)
@@ -37,7 +37,7 @@ async def survey(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
 
 
 async def probe(crowd: Crowd, host: Host) -> dict[str, Any]:
-    """What one host says of itself. Raises HostFailed."""
+    """Return one host's description of itself. Raises HostFailed."""
     remote = await crowd.remote(host)
     seen = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
     seen.pop("ok")
@@ -45,7 +45,7 @@ async def probe(crowd: Crowd, host: Host) -> dict[str, Any]:
 
 
 def newest_release(currents: Iterable[str | None]) -> str | None:
-    """The release that most hosts run: what the others are measured against. Ties go to the higher name."""
+    """Return the release that most hosts run. Ties go to the higher name."""
     count: dict[str, int] = {}
     for current in currents:
         if current is not None:
@@ -54,7 +54,7 @@ def newest_release(currents: Iterable[str | None]) -> str | None:
 
 
 def advice(result: Result, usual: str | None) -> str:
-    """One word or two on what to do about a host, the most urgent first."""
+    """Return the most urgent recommendation for a host, in one or two words."""
     facts = result.facts
     if not result.is_ok:
         return ADVICE_BY_KIND.get(str(result.kind), "UNREACHABLE")
@@ -72,14 +72,14 @@ def advice(result: Result, usual: str | None) -> str:
 
 
 def is_healthy(facts: Mapping[str, Any]) -> bool:
-    """Its node runs and answers that it is well, or degraded: it serves."""
+    """Return True if the host's node runs and serves, even if it is degraded."""
     health = facts.get("health") or {}
     body = health.get("body")
     return health.get("status") == 200 and isinstance(body, Mapping) and bool(body.get("has_quorum", True))
 
 
 async def ask(crowd: Crowd, host: Host, method: str, path: str, body: Any = None, *, timeout_s: float = ASK_S) -> Any:
-    """One request to a host's own node, from the host; the body of a 2xx. Raises HostFailed."""
+    """Send a request to a host's node from that host, and return the body of a 2xx response. Raises HostFailed."""
     remote = await crowd.remote(host)
     answer = await remote.call(
         "ask", timeout_s=timeout_s + ASK_S, url=host.own_url, method=method, path=path, body=body,
@@ -104,15 +104,15 @@ async def statuses(crowd: Crowd, hosts: Sequence[Host], *, is_nested: bool = Fal
 
 
 async def view(crowd: Crowd, voters: Sequence[Host]) -> View:
-    """The voters as their leader sees them, asked of every one; they are few, so all are asked at once."""
+    """Query all voters concurrently and return the leader's view."""
     return read_view(await statuses(crowd, voters, is_nested=True))
 
 
 async def running_scheme(crowd: Crowd, voters: Sequence[Host]) -> str | None:
-    """How the voters speak that run, answering or not; None when none runs.
+    """Return the scheme of the running voters, even if they do not respond. None if no voter runs.
 
-    A cluster that nobody can ask is not a new one: what is written now counts at a node's next start, and one that then
-    speaks otherwise speaks alone.
+    A cluster that does not respond is not a new cluster. A node configured with another scheme would be cut off at its
+    next start.
     """
 
     async def look(host: Host) -> Result:
@@ -123,19 +123,19 @@ async def running_scheme(crowd: Crowd, voters: Sequence[Host]) -> str | None:
 
 
 def differences(hosts: Sequence[Host], told: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """Where the list and what the nodes say do not agree, as sentences."""
+    """Return a message for each difference between the host list and what the nodes report."""
     found: list[str] = []
     listed = {host.name for host in hosts}
     voters = {host.name for host in hosts if host.is_voter}
     leaders = {status["leader_id"] for status in told.values() if status.get("leader_id")}
     clusters = {status["cluster_id"] for status in told.values() if status.get("cluster_id")}
     if not leaders:
-        found.append("nobody leads" if told else "no node answers")
+        found.append("there is no leader" if told else "no node answers")
     if len(leaders) > 1:
         found.append(f"nodes name different leaders: {', '.join(sorted(leaders))}")
     if len(clusters) > 1:
-        found.append(f"nodes are of different clusters: {', '.join(sorted(clusters))}")
-    # Who leads knows; another one may still be on its way through the log.
+        found.append(f"nodes belong to different clusters: {', '.join(sorted(clusters))}")
+    # Prefer the leader's answer, since a follower may be behind.
     knowing = [status for status in told.values() if status.get("is_leader")] or told.values()
     voting = {row["node_id"] for status in knowing for row in status.get("voters", ())}
     if voting:
@@ -149,5 +149,5 @@ def differences(hosts: Sequence[Host], told: Mapping[str, Mapping[str, Any]]) ->
     }
     found += [f"{name} is in the cluster and not in the list" for name in sorted(known - listed - voting)]
     silent = listed - known - set(told)
-    found += [f"{name} is in the list and the cluster does not hear it" for name in sorted(silent) if told]
+    found += [f"{name} is in the list, but sends the cluster no heartbeats" for name in sorted(silent) if told]
     return found

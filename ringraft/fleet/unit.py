@@ -1,11 +1,11 @@
-"""The systemd unit of a node, hardened."""
+"""The hardened systemd unit of a node."""
 
 from __future__ import annotations
 
 from ringraft.fleet.onhost.here import STATE_DIRECTORY
 
 STOP_S = 90
-"""Longer than ``worker.drain_s`` and handing leadership over take together."""
+"""Longer than ``worker.drain_s`` plus a leadership transfer."""
 
 HARDENING = """\
 DynamicUser=yes
@@ -71,9 +71,9 @@ ExecPaths={STATE_DIRECTORY} {HOME}
 def unit_text(
     prefix: str, *, only_votes: bool, has_secret: bool, has_token: bool = False, has_tls: bool = False
 ) -> str:
-    """``ringraft-node.service`` for a prefix. Secret and certificate are credentials, which only the node can read.
+    """Return ``ringraft-node.service`` for a prefix. The secret and certificate are passed as systemd credentials.
 
-    ``has_token``: what lies there as the secret is the node's own token.
+    ``has_token`` means that the secret file holds the node's own token.
     """
     python = f"{prefix}/current/venv/bin/python"
     files = f"--config {prefix}/etc/cluster.yaml --config {prefix}/etc/node.yaml"

@@ -1,6 +1,7 @@
-"""A rolling update: everyone has the release first, then they are restarted in an order that keeps the cluster up.
+"""A rolling update: installs the release on all hosts, then restarts them in an order that keeps the cluster up.
 
-It stops at the first failure. A node that is not well on the new release is put back on its earlier one.
+Installing first finds problems such as a full disk before any node is stopped. The update holds a cluster lock and
+stops at the first failure. A node that is unhealthy on the new release is rolled back.
 """
 
 from __future__ import annotations
@@ -39,12 +40,12 @@ LOCK_TTL_MAX_S = 86400.0
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """How fast the update goes."""
+    """The batch size, delays and scope of an update."""
 
     batch_size: int = 3
     batch_delay_s: float = 0.0
     settle_s: float = 120.0
-    """How long all voters may take to be in step again, before and after each."""
+    """Time allowed for the voters to catch up, before and after each voter's restart."""
     leaves_out_voters: bool = False
     leaves_out_others: bool = False
     restarts: bool = True
@@ -52,7 +53,7 @@ class Pace:
 
 @dataclass(slots=True)
 class Update:
-    """One run of it. ``results`` has an entry for each host, those not come to included."""
+    """One rolling update. ``results`` has an entry for every host, including those not reached."""
 
     crowd: Crowd
     hosts: Sequence[Host]
@@ -60,29 +61,29 @@ class Update:
     pace: Pace
     holder: str
     stays: bool = False
-    """Without a release: every node is restarted on the one that it has, instead of going back to the one before."""
+    """Without a release: restart each node on its current release, and do not roll back to the previous one."""
     targets: dict[str, str] = field(default_factory=dict)
-    """The release each host is to run; a rollback's differ from host to host."""
+    """The release that each host should run. In a rollback it can differ by host."""
     results: dict[str, Result] = field(default_factory=dict)
     _seen: dict[str, dict[str, Any]] = field(default_factory=dict)
     _lock_token: int | None = None
 
     @property
     def voters(self) -> list[Host]:
-        """All that the list names, also those that are not to be updated: their health counts."""
+        """All voters in the host list. Those that are not updated still count for the quorum."""
         return list(self.plan.cluster.voters)
 
     @property
     def lock_ttl_s(self) -> float:
-        """How long the lock lasts unless it is renewed, which happens before each wave: longer than any may take.
+        """The lock's lifetime, which must exceed the longest wave. The lock is renewed before each wave.
 
-        A node is ended, waited for, ended and waited for once more, and the voters are waited for around it.
+        A wave may stop and start a node twice, and waits for the voters before and after.
         """
         wave_s = 2 * (STOP_S + self.plan.health_s) + 3 * self.pace.settle_s + self.pace.batch_delay_s
         return min(wave_s + LOCK_SLACK_S, LOCK_TTL_MAX_S)
 
     async def run(self) -> list[Result]:
-        """Stage, then restart wave by wave; a result for every host."""
+        """Install everywhere, then restart wave by wave. Return a result for every host."""
         if self.plan.configures:
             answered = (await view(self.crowd, self.voters)).scheme
             self.plan = self.plan.as_spoken(answered or await running_scheme(self.crowd, self.voters))
@@ -119,7 +120,7 @@ class Update:
             planned = await configure(self.crowd, host, self.plan, seen, dry=True)
             runs = not planned["changed"]
         facts["is_current"] = runs
-        return Result(host.name, f"runs {target} already" if runs else f"has {target}", facts=facts)
+        return Result(host.name, f"already runs {target}" if runs else f"has {target}", facts=facts)
 
     def _is_due(self, host: Host) -> bool:
         left_out = self.pace.leaves_out_voters if host.is_voter else self.pace.leaves_out_others
@@ -147,7 +148,7 @@ class Update:
         self._leave(left, "not restarted: stopped at the first failure")
 
     async def _restart(self, wave: Wave) -> None:
-        """Restart the hosts of a wave; their results."""
+        """Restart the hosts of one wave and record their results."""
 
         async def one(host: Host) -> Result:
             if wave.is_voter:
@@ -158,7 +159,7 @@ class Update:
             self._note(result)
 
     async def _make_way(self, voter: Host) -> None:
-        """Wait until the others are a majority that has the log, and do not let it lead. HostFailed else."""
+        """Wait until the other voters are a caught-up majority, and move leadership away. Raises HostFailed."""
         until_s = time.monotonic() + self.pace.settle_s
         handed_over = 0
         while True:
@@ -167,7 +168,7 @@ class Update:
             if reason is None and (seen.leader_id != voter.name or len(seen.voters) == 1):
                 return
             if reason is None and handed_over == HANDOVERS_MAX:
-                reason = "it leads again and again; has it the highest priority?"
+                reason = "leadership keeps returning to it; does it have the highest priority?"
             if reason is None:
                 reason = await self._hand_over(voter, seen)
                 handed_over += 1
@@ -178,17 +179,17 @@ class Update:
             await asyncio.sleep(LOOK_S)
 
     async def _hand_over(self, leader: Host, seen: View) -> str | None:
-        """Have another lead; why not when it stays."""
+        """Transfer leadership. Return the reason if that fails."""
         to = successor(seen)
-        self.crowd.tell(leader.name, f"handing leadership to {to}")
+        self.crowd.tell(leader.name, f"transferring leadership to {to}")
         try:
             await ask(self.crowd, leader, "POST", "/election/transfer", {"to": to}, timeout_s=TRANSFER_S)
         except HostFailed as failure:
-            return f"it leads, and could not hand over: {failure.detail}"
+            return f"it is the leader, and the leadership transfer failed: {failure.detail}"
         return None
 
     async def _replace(self, host: Host) -> Result:
-        """Stop, switch, start, wait; back to the earlier release when that goes wrong."""
+        """Stop the node, switch the release, start it and wait. Roll back on failure."""
         target, seen = self.targets[host.name], self._seen[host.name]
         earlier: str | None = seen["current"]
         settings: dict[str, str | None] = {}
@@ -217,9 +218,9 @@ class Update:
         )
 
     async def _go_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
-        """Put a host back on what it ran before, settings too; always HostFailed, which says how that went."""
+        """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._seen[host.name]["current"], self._seen[host.name]["previous"]
-        self.crowd.tell(host.name, f"not well on {self.targets[host.name]}, going back to {earlier}")
+        self.crowd.tell(host.name, f"unhealthy on {self.targets[host.name]}, rolling back to {earlier}")
         remote = await self.crowd.remote(host)
         try:
             await end(self.crowd, host)
@@ -228,12 +229,12 @@ class Update:
             await begin(self.crowd, host, None)
             await self._wait(host, None)
         except HostFailed as second:
-            said = f"{failure.detail}; and going back to {earlier} failed too: {second.detail}"
+            said = f"{failure.detail}; and rolling back to {earlier} failed too: {second.detail}"
             raise HostFailed(failure.kind, said) from None
         raise HostFailed(failure.kind, f"rolled back to {earlier}: {failure.detail}")
 
     async def _wait(self, host: Host, version: str | None) -> None:
-        """Until the node is well, and a voter is in step with the leader again."""
+        """Wait until the node is healthy and, if it is a voter, has caught up."""
         await wait_healthy(self.crowd, host, self.plan.health_s, version)
         if not host.is_voter:
             return
@@ -244,12 +245,12 @@ class Update:
             if seen.leader_id is not None and row is not None and is_caught_up(row):
                 return
             if time.monotonic() >= until_s:
-                lag = "nobody leads" if seen.leader_id is None else f"it is {row.behind if row else 'not'} behind"
-                raise HostFailed(Kind.UNHEALTHY, f"not in step after {self.pace.settle_s:g} s: {lag}")
+                lag = "no leader" if seen.leader_id is None else f"entries behind: {row.behind if row else 'unknown'}"
+                raise HostFailed(Kind.UNHEALTHY, f"not caught up after {self.pace.settle_s:g} s: {lag}")
             await asyncio.sleep(LOOK_S)
 
     async def _lock(self, seen: View) -> None:
-        """Keep others from updating the same cluster; without a leader there is nothing that could."""
+        """Take the cluster lock that excludes other updates. Without a leader, go on without it."""
         if seen.leader_id is not None:
             granted = await self._ask_any("/lease/request", {"ttl_s": self.lock_ttl_s, "lease_id": self.holder})
             self._lock_token = granted["token"]
@@ -264,17 +265,17 @@ class Update:
             try:
                 await self._ask_any("/lease/release", {"token": token})
             except HostFailed as failure:
-                self.crowd.tell("lock", f"not given back, it ends by itself: {failure.detail}")
+                self.crowd.tell("lock", f"could not be released, and will expire: {failure.detail}")
 
     async def _ask_any(self, path: str, body: dict[str, Any]) -> Any:
-        """A request to whichever voter takes it; any node forwards what only the leader can do."""
+        """Send a request to the first voter that answers. Any voter forwards it to the leader."""
         failure = HostFailed(Kind.FAILED, "no voter is listed")
         for voter in self.voters:
             try:
                 return await ask(self.crowd, voter, "POST", path, {"name": LOCK, "holder": self.holder, **body})
             except HostFailed as error:
                 failure = error
-        raise HostFailed(Kind.QUORUM, f"the lock of updates ({LOCK}): {failure.detail}")
+        raise HostFailed(Kind.QUORUM, f"the update lock ({LOCK}): {failure.detail}")
 
     def _note(self, result: Result) -> None:
         known = self.results.get(result.name, Result(result.name, ""))

@@ -1,4 +1,4 @@
-"""Who plays: at random, by tree search with random games, by tree search with a network, by a linear evaluation."""
+"""Players of the built-in games: random, MCTS with rollouts, and MCTS with a network."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ SEARCH_MEMORY_MB: Final = 256
 CACHED_POSITIONS: Final = 4096
 NOISE_SHARE: Final = 0.25
 NOISE_ALPHA: Final = 0.5
-"""How strongly and how unevenly self-play disturbs the root's prior, so that it finds what the network does not."""
+"""Weight and concentration of the Dirichlet noise that self-play adds to the root's prior, for exploration."""
 
 
 def load_game(board: Board) -> Any:
-    """OpenSpiel's game. Raises ArgumentError for parameters that it refuses."""
+    """Load the OpenSpiel game. Raises ArgumentError if OpenSpiel refuses its parameters."""
     try:
         game = pyspiel.load_game(board.game)
         game.new_initial_state()
@@ -32,12 +32,12 @@ def load_game(board: Board) -> Any:
 
 
 def return_scale(game: Any) -> float:
-    """What a game's returns are divided by, to lie in the value head's range of -1 to 1."""
+    """Return the divisor that maps a game's returns to the value head's range of -1 to 1."""
     return max(abs(float(game.min_utility())), abs(float(game.max_utility()))) or 1.0
 
 
 def search_by_rollouts(game: Any, simulations: int, uct_c: float, seed: int) -> Any:
-    """Tree search with one random game a leaf, in C++. Every random choice follows from ``seed``."""
+    """Return OpenSpiel's C++ MCTS with one rollout per leaf, seeded by ``seed``."""
     evaluator = pyspiel.RandomRolloutEvaluator(1, seed)
     return pyspiel.MCTSBot(game, evaluator, uct_c, simulations, SEARCH_MEMORY_MB, False, seed, False)
 
@@ -45,7 +45,7 @@ def search_by_rollouts(game: Any, simulations: int, uct_c: float, seed: int) -> 
 def search_by_network(
     game: Any, network: Network, simulations: int, uct_c: float, seed: int, *, explores: bool = False
 ) -> Any:
-    """Tree search that asks ``network`` at the leaves. ``explores`` disturbs the root, for self-play."""
+    """Return an MCTS that evaluates leaves with ``network``. ``explores`` adds root noise, for self-play."""
     # The search mixes the network's values with the returns of finished games, so both are on the game's scale.
     scale = return_scale(game)
     return mcts.MCTSBot(
@@ -62,7 +62,7 @@ def search_by_network(
 
 
 class NetworkEvaluator:
-    """What a network says of a position, as the search asks it: values first, the prior when it comes back."""
+    """Adapts a network to OpenSpiel's evaluator interface, with a cache so that each position is evaluated once."""
 
     def __init__(self, network: Network, scale: float = 1.0) -> None:
         self._scale = scale
@@ -70,11 +70,11 @@ class NetworkEvaluator:
         self._known: dict[tuple[int, ...], tuple[list[tuple[int, float]], Any]] = {}
 
     def evaluate(self, state: Any) -> Any:
-        """Each player's expected return; the search never asks at a chance node."""
+        """Return each player's expected return. The search never calls this at a chance node."""
         return self._look(state)[1]
 
     def prior(self, state: Any) -> list[tuple[int, float]]:
-        """The legal actions with their shares."""
+        """Return the legal actions with their probabilities."""
         if state.is_chance_node():
             outcomes: list[tuple[int, float]] = state.chance_outcomes()
             return outcomes
@@ -96,7 +96,7 @@ class NetworkEvaluator:
 
 
 class RandomPlayer:
-    """Any legal action, all alike."""
+    """Chooses uniformly among the legal actions."""
 
     def __init__(self, seed: int) -> None:
         self._draws = random.Random(seed)

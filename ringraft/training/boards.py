@@ -1,4 +1,4 @@
-"""The built-in games, the arguments of their items, and the key that a game's ratings and models go by."""
+"""The built-in games, the arguments of their items, and the config key of a game's ratings and models."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ from ringraft.training import openspiel
 from ringraft.worker.task import ArgumentError
 
 GAMES_MAX: Final = 5000
-"""Games in one item: its seeds and winners still fit into a result. A larger target is several items."""
+"""Maximum games in one item, so that its seeds and winners fit in a result."""
 SIMULATIONS_MAX: Final = 100_000
 SIMULATIONS: Final = 32
-"""Of a search in games that are judged, where neither the agent nor the item says another number."""
+"""Default MCTS simulations per move in evaluation games."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +47,12 @@ class Board:
 
     @property
     def variant(self) -> str:
-        """What its models can play."""
+        """The game variant that a model is trained for."""
         return self.name + self.suffix
 
     @property
     def config(self) -> str:
-        """What its classes of work, ratings, files and models go by, such as ``hex8_2p``."""
+        """The key of its scheduling class, ratings, files and models, such as ``hex8_2p``."""
         return f"{self.variant}_{self.players}p"
 
 
@@ -67,7 +67,7 @@ BOARDS: Final = {
 
 PLAYERS_DEFAULT: Final = 2
 FILES_MAX: Final = 512
-"""Files of one training set: their names still fit into a config."""
+"""Maximum files in one training set, so that their hashes fit in a config."""
 PARAMS_MAX: Final = 256
 VARIANT_CHARS_MAX: Final = 60
 """A longer name with its parameters is shortened by a hash."""
@@ -80,36 +80,36 @@ PARAMS: Final = Field(Map(Anything(), PARAMS_MAX), "Parameters of the game, in p
 CONTENT: Final = String(64, 64, "^[0-9a-f]{64}$", "a file's whole SHA-256, as `ringraft data put FILE` prints it")
 """A file, by the SHA-256 of its content."""
 AGENT: Final = String(80, 1, "^(random|mcts-[1-9][0-9]{0,5}|[0-9a-f]{64}(@[1-9][0-9]{0,5})?)$")
-"""Who plays: ``random``, ``mcts-64`` (simulations with random games), or a model with its simulations."""
+"""An agent of a built-in game: ``random``, ``mcts-64`` (MCTS with rollouts), or a model with its simulations."""
 ANY_AGENT: Final = String(80, 1, "^[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?$")
-"""Who plays in any game: a model, or one of the game's agents."""
+"""An agent of any game: a model, or one of the game's named agents."""
 
 ARGUMENTS: Final = Object(
     {
         "board_type": BOARD,
         "num_players": PLAYERS,
         "params": PARAMS,
-        "model": Field(Nullable(CONTENT), "the network that the search asks; without one it plays random games"),
+        "model": Field(Nullable(CONTENT), "the network that guides the search; without one, random rollouts"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "tree search simulations a move"),
-        "uct_c": Field(Number(0, 100, above=True), "how much the search explores"),
-        "temperature_moves": Field(Integer(0, 10_000), "moves of a game drawn by visits; the rest take the most"),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), "tree search simulations per move"),
+        "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
+        "temperature_moves": Field(Integer(0, 10_000), "opening moves sampled by visit count; later ones are greedy"),
     }
 )
 """The config of a ``selfplay`` item."""
 
 JUDGEMENT: Final[Mapping[str, Field]] = {
-    "num_games": Field(Integer(1, GAMES_MAX), "The most games against one opponent; 400 when left out."),
-    "games_per_round": Field(Integer(1, GAMES_MAX), "Games against each between two looks; 40 when left out."),
-    "games_per_item": Field(Integer(1, GAMES_MAX), "Games of one work item; 20 when left out.", refers=True),
-    "simulations": Field(Integer(1, SIMULATIONS_MAX), "Of a model that names none; 32 when left out."),
-    "elo0": Field(Number(-1000, 1000), "An advantage that is none; 0 when left out.", refers=True),
-    "elo1": Field(Number(-1000, 1000), "An advantage that counts; 50 when left out.", refers=True),
-    "alpha": Field(Number(0.001, 0.4), "How often one without it may pass; 0.05 when left out."),
-    "beta": Field(Number(0.001, 0.4), "How often one with it may not; 0.05 when left out."),
+    "num_games": Field(Integer(1, GAMES_MAX), "Maximum games against one opponent; 400 when left out."),
+    "games_per_round": Field(Integer(1, GAMES_MAX), "Games per opponent between two tests; 40 when left out."),
+    "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+    "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."),
+    "elo0": Field(Number(-1000, 1000), "Elo difference of the null hypothesis; 0 when left out.", refers=True),
+    "elo1": Field(Number(-1000, 1000), "Elo difference of the alternative hypothesis; 50 when left out.", refers=True),
+    "alpha": Field(Number(0.001, 0.4), "The test's false positive rate; 0.05 when left out."),
+    "beta": Field(Number(0.001, 0.4), "The test's false negative rate; 0.05 when left out."),
 }
-"""How long and how strictly a candidate is judged."""
+"""The parameters of a candidate's sequential probability ratio test."""
 
 TRAINING: Final = Object(
     {
@@ -117,13 +117,13 @@ TRAINING: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "files": Field(Array(CONTENT, FILES_MAX, 1), "the games to learn from; the newest when left out"),
-        "model": Field(Nullable(CONTENT), "the network to go on from; without one it begins anew"),
-        "epochs": Field(Integer(1, 1000), "times that every position is seen"),
-        "batch": Field(Integer(1, 65_536), "positions between two steps"),
-        "learning_rate": Field(Number(0, 1, above=True), "length of a step"),
+        "model": Field(Nullable(CONTENT), "the model to continue from; without one, a new network"),
+        "epochs": Field(Integer(1, 1000), "passes over the training set"),
+        "batch": Field(Integer(1, 65_536), "batch size"),
+        "learning_rate": Field(Number(0, 1, above=True), "Adam's learning rate"),
         "engine": Field(Choice(("auto", "numpy")), "auto: PyTorch on a worker that has it; numpy: never"),
-        "hidden": Field(Array(Integer(1, 4096), 2, 2), "units of the two hidden layers of a network begun anew"),
-        "positions_max": Field(Integer(1, 10_000_000), "the newest positions that are used, files in their order"),
+        "hidden": Field(Array(Integer(1, 4096), 2, 2), "sizes of a new network's two hidden layers"),
+        "positions_max": Field(Integer(1, 10_000_000), "use at most this many positions, from the last files"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed and files give the same model; derived from the work_id"),
         "judge": Field(
             Nullable(Object(JUDGEMENT)),
@@ -138,12 +138,12 @@ EVALUATION: Final = Object(
         "board_type": BOARD,
         "num_players": PLAYERS,
         "params": PARAMS,
-        "candidate": Field(AGENT, "who is judged; the newest model when left out"),
-        "opponent": Field(AGENT, "whom it plays against; the best model when left out"),
+        "candidate": Field(AGENT, "the agent to evaluate; the newest model when left out"),
+        "opponent": Field(AGENT, "its opponent; the best model when left out"),
         "num_games": Field(Integer(1, GAMES_MAX), "games to play; seats alternate"),
-        "first_game": Field(Integer(0, INTEGER_MAX), "number of the first, where one match is split over items"),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "of a model that names none"),
-        "uct_c": Field(Number(0, 100, above=True), "how much the search explores"),
+        "first_game": Field(Integer(0, INTEGER_MAX), "number of the first game, if a match is split over items"),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
+        "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "opening_moves": Field(Integer(0, 100), "moves drawn at random first, so that games differ"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
     }
@@ -156,11 +156,11 @@ MATCH: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "seats": Field(
-            Array(AGENT, openspiel.PLAYERS_MAX, 2), "who plays, seat by seat; left out: a round of the newest models"
+            Array(AGENT, openspiel.PLAYERS_MAX, 2), "one agent per seat; left out: a round robin of the newest models"
         ),
-        "match": Field(Integer(0, INTEGER_MAX), "number of the match, from which its chance follows"),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "of a model that names none"),
-        "uct_c": Field(Number(0, 100, above=True), "how much the search explores"),
+        "match": Field(Integer(0, INTEGER_MAX), "number of the match, which seeds its randomness"),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), "simulations per move for a model without @N"),
+        "uct_c": Field(Number(0, 100, above=True), "the search's exploration constant"),
         "opening_moves": Field(Integer(0, 100), "moves drawn at random first, so that games differ"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
     }
@@ -174,7 +174,7 @@ def is_built_in(name: str) -> bool:
 
 
 def class_key(config: Mapping[str, Any], *, is_registered: bool = False) -> str:
-    """What an item's class of work, its ratings and its models go by: ``hex8_2p``; empty without a game.
+    """Return an item's config key, such as ``hex8_2p``, or an empty string if it names no game.
 
     The parameters of an OpenSpiel game change its rules and are part of the key. Those of a registered game are not.
     """
@@ -193,13 +193,13 @@ _is_id = ID.predicate()
 
 
 def players_of(key: str) -> int:
-    """How many players a ``class_key`` tells of; two where it tells nothing."""
+    """Return the number of players in a config key. The default is two."""
     found = re.search(r"_([2-9]|[1-9][0-9]{1,2})p\Z", key)
     return int(found[1]) if found else PLAYERS_DEFAULT
 
 
 def board(board_type: str, num_players: int | None, params: Mapping[str, Any] | None = None) -> Board | str:
-    """The built-in game that is asked for, or a sentence that says why there is none."""
+    """Return the built-in game, or an error message."""
     known = BOARDS.get(board_type)
     if known is not None and num_players not in (None, known.players):
         return f"board_type {board_type} is for {known.players} players, not {num_players}"
@@ -210,7 +210,7 @@ def board(board_type: str, num_players: int | None, params: Mapping[str, Any] | 
         return f"params: board_type {board_type} has none; use board_type {known.game.partition('(')[0]}"
     if game is None:
         near = nearest(board_type.lower(), [*BOARDS, *openspiel.playable()])
-        return f"board_type {shown(board_type)} is no built-in game" + (f"; did you mean {near!r}?" if near else "")
+        return f"board_type {shown(board_type)} is not a built-in game" + (f"; did you mean {near!r}?" if near else "")
     if isinstance(game, str):
         return f"board_type {board_type}: the built-in search cannot play this OpenSpiel game, because {game}"
     players = game.players[0] if num_players is None else num_players

@@ -1,9 +1,9 @@
-"""CMA-ES over a vector of weights: a generation is a set of items and the plan that waits for them.
+"""The CMA-ES planner. Each generation is a set of evaluation items and a plan item that waits for them.
 
 The weights are those of a game's ``tune`` stage or, without a game, of the built-in linear evaluation of Connect Four.
 
-The optimiser's whole state goes from plan to plan as an artifact: a step is a function of it and of the
-generation's results, so that whichever node works it out goes on with the numbers that are written down.
+The optimiser's whole state passes from plan to plan as an artifact. Each step is a pure function of that state and the
+generation's results, so any worker can compute it.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from ringraft.worker.task import ArgumentError, Outcome, Task
 FEATURES: Final = (
     "own_threes", "own_twos", "own_ones", "their_threes", "their_twos", "their_ones", "own_centre", "their_centre",
 )  # fmt: skip
-"""Lines of four that only one side has pieces in, by how many, and pieces in the middle column; after the move."""
+"""Counts of unblocked lines with three, two and one pieces for each side, and of pieces in the centre column."""
 DIMENSIONS: Final = len(FEATURES)
 BUILT_IN_GAME: Final = "connect_four"
 DIMENSIONS_MAX: Final = 512
-"""The optimiser's matrices grow with the square, and travel as one file."""
+"""The optimiser's matrices grow quadratically, and are stored in one file."""
 IN_CONFIG_MAX: Final = 1024
-"""Weights of a generation that a plan's config holds; more travel in the optimiser's file."""
+"""Maximum weights of a generation in a plan's config. More are stored in the optimiser's file."""
 POPULATION_MAX: Final = 64
 GENERATIONS_MAX: Final = 500
 GENERATIONS_SHOWN: Final = 100
@@ -41,38 +41,38 @@ SIGMA: Final = 1.0
 GENERATIONS: Final = 10
 GAMES: Final = DEFAULT_GAMES["cmaes"]
 REPLAYS: Final = 2
-"""How often an evaluation that failed is played again before its candidate counts as the worst."""
+"""Retries of a failed evaluation before its candidate gets the worst score."""
 
 BODY: Final = Object(
     {
         "board_type": Field(ID, "A game with a `tune` stage; the built-in evaluation when left out.", refers=True),
         "num_players": PLAYERS,
         "params": PARAMS,
-        "dimensions": Field(Integer(1, DIMENSIONS_MAX), "How many weights, where `mean` is left out.", refers=True),
-        "population": Field(Integer(4, POPULATION_MAX), "Candidates of a generation; 10 when left out."),
+        "dimensions": Field(Integer(1, DIMENSIONS_MAX), "The number of weights, if `mean` is left out.", refers=True),
+        "population": Field(Integer(4, POPULATION_MAX), "Candidates per generation; 10 when left out."),
         "generations": Field(Integer(1, GENERATIONS_MAX), "10 when left out."),
         "num_games": Field(Integer(2, 2000), "Games of one candidate against the baseline; 40 when left out."),
-        "sigma": Field(Number(0.001, 1e6), "How far the first generation spreads; 1 when left out."),
+        "sigma": Field(Number(0.001, 1e6), "The initial step size; 1 when left out."),
         "mean": Field(
             Array(Number(-1e9, 1e9), DIMENSIONS_MAX, 1),
-            "Where it begins; the stage's `weights`, or zeros.",
+            "The initial weights; by default the stage's `weights`, or zeros.",
             refers=True,
             always_valid=Array(Number(-WEIGHT_MAX, WEIGHT_MAX), DIMENSIONS, DIMENSIONS),
         ),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same candidates; from the id when left out."),
     }
 )
-"""What ``/cmaes/start`` takes."""
+"""The body of ``/cmaes/start``."""
 
 ARGUMENTS: Final = Object(
     {
         "board_type": Field(Choice((BUILT_IN_GAME,)), "the game"),
         "num_players": Field(Integer(2, 2), "must fit the game"),
         "weights": Field(
-            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "of the features, in their order", required=True
+            Array(Number(-float(INTEGER_MAX)), DIMENSIONS, DIMENSIONS), "one per feature, in order", required=True
         ),
         "num_games": Field(Integer(1, 2000), "games against the baseline; seats alternate"),
-        "candidate": Field(Integer(0, POPULATION_MAX), "its place in the generation"),
+        "candidate": Field(Integer(0, POPULATION_MAX), "its index in the generation"),
         "seed": Field(Integer(0, INTEGER_MAX), "the same seed gives the same games; derived from the work_id"),
     }
 )
@@ -81,7 +81,7 @@ ARGUMENTS: Final = Object(
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """A search as it was asked for, defaults filled in."""
+    """A search's parameters, with defaults filled in."""
 
     game: Game
     population: int
@@ -93,7 +93,7 @@ class Search:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Search:
-        """From a checked body and the id that the seed follows from when there is none. Raises ArgumentError."""
+        """Build it from a validated body. ``name`` provides the default seed. Raises ArgumentError."""
         game = Game.of(config, BUILT_IN_GAME)
         dimensions = config.get("dimensions", DIMENSIONS if game.is_built_in else 0)
         mean = tuple(float(value) for value in config.get("mean", (0.0,) * dimensions))
@@ -121,11 +121,11 @@ class Search:
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Tell the optimiser what its candidates scored, and send out the next ones."""
+    """Update the optimiser with the generation's scores, and create the next generation's items."""
     if absent := missing_extra("selfplay", "numpy", "cmaes"):
         # No ArgumentError: the next attempt may go to a worker that has the extra.
         raise RuntimeError(f"a worker that plans CMA-ES needs {absent}")
-    # The best model of a board is nothing to this, and no later step is to be told an old one.
+    # The promoted model is irrelevant here, and later steps must not inherit a stale value.
     config = {name: value for name, value in config.items() if name != "promoted"}
     name = str(config.get("search", work_id))
     search, generation = Search.of(config, name), int(config.get("generation", 0))
@@ -185,7 +185,7 @@ def _shortened(shown: list[Any]) -> list[Any]:
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
-    """How far a search is whose next plan still waits."""
+    """Report the progress of a search whose next plan is still waiting."""
     name = str(config.get("search", work_id))
     search = Search.of(config, name)
     scores, _ = _scores(search, config, done, name)
@@ -212,7 +212,7 @@ def _report(
 
 
 def _place(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    """Where the optimiser looks, for people."""
+    """Return the optimiser's mean and step size, for display."""
     if state is None:
         return None
     return {"mean_weights": [round(value, 6) for value in state["_mean"]], "sigma": round(state["_sigma"], 6)}
@@ -221,7 +221,7 @@ def _place(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
 def _scores(
     search: Search, config: Mapping[str, Any], done: Mapping[str, Ended], name: str
 ) -> tuple[list[float | None], list[int]]:
-    """Each candidate's score, None without one; and the places of those that failed."""
+    """Return each candidate's score or None, and the indexes of the candidates without one."""
     generation = config.get("generation", 0)
     scores: list[float | None] = list(config.get("scores", [None] * (search.population if generation else 0)))
     for place in range(len(scores)):
@@ -237,7 +237,7 @@ def _item(search: Search, name: str, generation: int, candidates: Any, place: in
         "weights": candidates[place],
         "num_games": search.games,
         "candidate": place,
-        # All candidates of a generation meet the same chance: what differs is what they are worth.
+        # All candidates of a generation use the same seed, so only their weights differ.
         "seed": derived_seed(search.seed, generation, bits=53 if search.game.is_built_in else 31),
     }
     if search.game.is_built_in:
@@ -246,11 +246,11 @@ def _item(search: Search, name: str, generation: int, candidates: Any, place: in
     return search.game.item(f"{name}.g{generation}.c{place}.{tries}", name, "cmaes", config)
 
 
-# The optimiser, as plain numbers between two steps
+# The optimiser, stored as plain numbers between steps.
 
 
 def begin(search: Search) -> dict[str, Any]:
-    """The state of an optimiser that has seen nothing."""
+    """Return a new optimiser's state."""
     import numpy as np
     from cmaes import CMA
 
@@ -267,7 +267,7 @@ def ask(state: Mapping[str, Any], search: Search, generation: int) -> list[list[
 
 
 def tell(state: Mapping[str, Any], candidates: list[list[float]], scores: list[float]) -> dict[str, Any]:
-    """The state after its candidates scored; a higher score is better."""
+    """Return the state after these scores. A higher score is better."""
     import numpy as np
 
     optimiser = _optimiser(state)
@@ -276,7 +276,7 @@ def tell(state: Mapping[str, Any], candidates: list[list[float]], scores: list[f
 
 
 def should_stop(state: Mapping[str, Any]) -> bool:
-    """Nothing can come of going on."""
+    """Return True if the optimiser has converged or stalled."""
     return bool(_optimiser(state).should_stop())
 
 
@@ -286,14 +286,14 @@ def _optimiser(state: Mapping[str, Any]) -> Any:
 
     made = CMA.__new__(CMA)
     state = {name: value for name, value in state.items() if name != "candidates"}
-    # A whole number may have lost its point on the way: every array is one of floats.
+    # JSON may have turned whole floats into integers.
     arrays = {name: np.asarray(value, np.float64) for name, value in state.items() if isinstance(value, list)}
     made.__setstate__({**state, **arrays})
     return made
 
 
 def _plain(state: Mapping[str, Any]) -> dict[str, Any]:
-    """Arrays as lists, so that JSON and the log can hold it; numbers keep every bit."""
+    """Convert arrays to lists for JSON, without losing precision."""
     return {name: value.tolist() if hasattr(value, "tolist") else value for name, value in sorted(state.items())}
 
 
@@ -301,7 +301,7 @@ def _plain(state: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def run(task: Task) -> Outcome:
-    """The executor of ``cmaes``: games of one candidate against the baseline, its score from them."""
+    """The executor of ``cmaes``: scores one candidate by playing it against the baseline."""
     import pyspiel
 
     from ringraft.training.evaluation import finish

@@ -1,6 +1,6 @@
-"""Games between agents: evaluations of one against another, seats alternating, and matches of tournaments.
+"""Plays built-in games between agents: evaluations with alternating seats, and tournament matches.
 
-A game that breaks is an error and nothing else: it is counted as one, never as a draw.
+A game that raises an error counts as an error, never as a draw.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ UCT_C: Final = 1.4
 OPENING_MOVES: Final = 2
 PROGRESS_EVERY_S: Final = 0.5
 WORDS: Final = {1: "won", 0: "drawn", -1: "lost"}
-"""What a game is called in the output, from the candidate's side."""
+"""The outcome of a game in the output, from the candidate's side."""
 
 
 @dataclass(frozen=True, slots=True)
 class Agent:
-    """Who plays, as an item names it: ``random``, ``mcts-64``, a model, or a model ``@`` its simulations."""
+    """A player: ``random``, ``mcts-64``, a model, or ``MODEL@SIMULATIONS``."""
 
     kind: str
     simulations: int
@@ -41,7 +41,7 @@ class Agent:
 
     @classmethod
     def of(cls, name: str, simulations: int) -> Agent:
-        """From a name that the schema has let through."""
+        """Parse a validated agent name."""
         if name == "random":
             return cls("random", 0)
         if name.startswith("mcts-"):
@@ -52,7 +52,7 @@ class Agent:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What an item asks for, defaults filled in."""
+    """An evaluation's parameters, with defaults filled in."""
 
     board: Board
     candidate: Agent
@@ -65,7 +65,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """From an item's config, already checked field by field. Raises ArgumentError."""
+        """Build it from a validated config. Raises ArgumentError."""
         found = board_of(config)
         simulations = config.get("simulations", SIMULATIONS)
         return cls(
@@ -102,7 +102,7 @@ def run(task: Task) -> Outcome:
             task.progress({"games": index + 1, "of": plan.games, "score": round(tally.score, 3)})
             said_s = time.monotonic()
     if not tally.games:
-        raise RuntimeError(f"none of {plan.games} games came to an end: {errors[0]}")
+        raise RuntimeError(f"none of {plan.games} games finished: {errors[0]}")
     return Outcome(result(plan, tally, lengths, errors, task.config))
 
 
@@ -121,7 +121,7 @@ def play(game: Any, plan: Plan, number: int, networks: Mapping[str, Network]) ->
 
 @dataclass(frozen=True, slots=True)
 class MatchPlan:
-    """What an item of a tournament asks for, defaults filled in."""
+    """A tournament match's parameters, with defaults filled in."""
 
     board: Board
     seats: tuple[Agent, ...]
@@ -132,10 +132,12 @@ class MatchPlan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> MatchPlan:
-        """From an item's config, already checked field by field. Raises ArgumentError."""
+        """Build it from a validated config. Raises ArgumentError."""
         found = board_of(config)
         if len(config["seats"]) != found.players:
-            raise ArgumentError(f"/config/seats: {len(config['seats'])} agents for the {found.players} of {found.name}")
+            raise ArgumentError(
+                f"/config/seats: {len(config['seats'])} agents for {found.players} seats of {found.name}"
+            )
         simulations = config.get("simulations", SIMULATIONS)
         return cls(
             found,
@@ -206,7 +208,7 @@ def bot(game: Any, agent: Agent, uct_c: float, seed: int, networks: Mapping[str,
 def result(
     plan: Plan, tally: Tally, lengths: list[int], errors: list[str], config: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """What the cluster keeps of an evaluation; ``wins`` and ``losses`` are the candidate's."""
+    """Build the item's result. ``wins`` and ``losses`` are the candidate's."""
     return {
         "board_type": plan.board.name,
         "num_players": plan.board.players,

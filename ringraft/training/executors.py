@@ -33,7 +33,7 @@ RESOLVERS: Final[Mapping[str, Resolver]] = {
 
 
 def built_in_executors(approved_dir: Path | None = None) -> Executors:
-    """What a worker can run without any declaration. With ``approved_dir``, only the bundles that it names."""
+    """Return the executors that need no declaration. With ``approved_dir``, only the bundles approved there run."""
     absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
     games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
     plan = Executor(WORK_TYPE, entry_point="ringraft.training.planning:run", inputs=(CARRIED,), resolve=resolve.plan)

@@ -22,7 +22,7 @@ PRIORITY: Final = 60
 
 @dataclass(frozen=True, slots=True)
 class Game:
-    """What every item of a plan is told of its game."""
+    """The description of a game that every item of a plan gets."""
 
     board_type: str
     players: int
@@ -30,7 +30,7 @@ class Game:
     is_built_in: bool
     is_registered: bool
     baselines: tuple[str, ...]
-    """Opponents that are no models; the first anchors the ratings."""
+    """Opponents that are not models. The first anchors the ratings."""
     requirements: Mapping[str, Any]
     stage_requirements: Mapping[str, Mapping[str, Any]]
 

@@ -1,12 +1,11 @@
-"""Gauntlets: one candidate against several opponents, in rounds, until a sequential test has decided.
+"""The gauntlet planner: plays one candidate against several opponents in rounds, until a sequential test decides.
 
-A round gives every undecided opponent the same number of games, split into evaluation items that any
-workers play. It passes when it is better than each of them, by the test; it fails as soon as it is
-not better than one. Games that broke, and those of items that failed, are counted as errors and are no games.
+Each round plays the same number of games against every undecided opponent, split into evaluation items. The candidate
+passes when the test finds it better than each opponent, and fails as soon as it finds it not better than one. Broken
+games and games of failed items count as errors, not as games.
 
-One that promotes has the best model among its opponents. Its last step says whom the candidate has beaten; when
-another model has become the best meanwhile, the candidate has to beat that one as well. Where the former best is all
-that is played against, no more games are spent on it.
+A promoting gauntlet includes the best model among the opponents. If another model becomes the best meanwhile, the
+candidate must beat that one too. No more games are played against a former best that is the only opponent.
 """
 
 from __future__ import annotations
@@ -30,16 +29,16 @@ GAMES_OF_OPPONENT: Final = 400
 SHOWN_DIGITS: Final = 4
 SHA256_CHARS: Final = 64
 BARREN_ROUNDS_MAX: Final = 3
-"""Rounds without a single game after which nothing is expected of the next."""
+"""The gauntlet fails after this many rounds without a finished game."""
 ERROR_CHARS_MAX: Final = 1000
 MATCH_ID: Final = re.compile(r"\.o(\d+)\.(\d+)\Z")
-"""The end of an evaluation's id: the opponent's place, and the number of the first game."""
+"""The suffix of an evaluation's id: the opponent's index, and the number of the first game."""
 AGAIN: Final = re.compile(r"(.+)\.r(\d{1,9})\Z")
-"""The name of a gauntlet that began anew, and how often it did: names do not grow."""
+"""The name of a restarted gauntlet, with its restart count, so that names do not grow."""
 ROUND_STATE: Final = frozenset(
     {"gauntlet", "round", "asked", "tallies", "errors", "first_error", "opponents", "over", "promoted"}
 )
-"""What a plan's config has beside what was asked for."""
+"""The fields of a plan's config that are state and not parameters."""
 
 BODY: Final = Object(
     {
@@ -47,24 +46,24 @@ BODY: Final = Object(
         "num_players": PLAYERS,
         "params": PARAMS,
         "candidate": Field(
-            ANY_AGENT, "Who is judged: a model's SHA-256, or an agent.", required=True, refers=True, always_valid=AGENT
+            ANY_AGENT, "The candidate: a model's SHA-256, or an agent.", required=True, refers=True, always_valid=AGENT
         ),
         "opponents": Field(
             Array(ANY_AGENT, OPPONENTS_MAX, 1, unique=True),
-            "Whom it must beat; the game's agents and the best model if left out.",
+            "The opponents that it must beat; the game's agents and the best model if left out.",
             refers=True,
         ),
         **JUDGEMENT,
-        "promote": Field(Boolean(), "Let campaigns play with it when it has passed; false when left out.", refers=True),
+        "promote": Field(Boolean(), "Make it the best model if it passes; false when left out.", refers=True),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
     }
 )
-"""What ``/gauntlet/start`` takes, and the config of a gauntlet's plan beside ``planner`` and ``round``."""
+"""The body of ``/gauntlet/start``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gauntlet:
-    """A gauntlet as it was asked for, defaults filled in."""
+    """A gauntlet's parameters, with defaults filled in."""
 
     game: Game
     candidate: str
@@ -78,13 +77,13 @@ class Gauntlet:
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Gauntlet:
-        """From a checked body. Raises ArgumentError for what only the fields together show."""
+        """Build it from a validated body. Raises ArgumentError if the fields contradict each other."""
         game = Game.of(config)
         opponents = _opponents(config, game)
         if config["candidate"] in opponents:
             raise ArgumentError(f"opponents: the candidate {config['candidate']} cannot play against itself")
         if config.get("promote") and len(model_name(config["candidate"])) != SHA256_CHARS:
-            raise ArgumentError(f"promote: {config['candidate']} is no model that could be promoted")
+            raise ArgumentError(f"promote: {config['candidate']} is not a model, so it cannot be promoted")
         try:
             test = Sprt(
                 config.get("elo0", 0.0),
@@ -111,18 +110,20 @@ class Gauntlet:
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Count what was played, decide, or play another round of those that are undecided."""
+    """Count the results, then decide or play another round against the undecided opponents."""
     gauntlet, round_number = Gauntlet.of(config), int(config.get("round", 0))
     name = str(config.get("gauntlet", work_id))
     found = counted(gauntlet, config, done)
     report = verdict(gauntlet, found)
     best = config.get("promoted")
     if config.get("promote") and best == model_name(gauntlet.candidate):
-        return Step(report | {"rounds": round_number, "state": "done", "why": "it is the best already"})
+        return Step(
+            report | {"rounds": round_number, "state": "done", "why": "the candidate is already the best model"}
+        )
     asked = int(config.get("asked", 0))
     rest = min(gauntlet.games_per_round, gauntlet.games_max - asked)
     if not report["games"] and round_number and (rest <= 0 or round_number >= BARREN_ROUNDS_MAX):
-        why = f"no game came to an end: {found.first_error}"
+        why = f"no game finished: {found.first_error}"
         return Step(report | {"rounds": round_number, "state": "failed", "why": why})
     if report["decision"] != Decision.UNDECIDED or rest <= 0:
         report |= {"rounds": round_number, "state": "done"}
@@ -148,7 +149,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
 
 
 def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
-    """Those asked for, or the usual ones; and the best model, where it is not left out on purpose."""
+    """Return the requested or the default opponents, plus the best model where it applies."""
     said, best = config.get("opponents"), config.get("promoted")
     chosen = [agent for agent in game.baselines if agent != config["candidate"]] if said is None else list(said)
     is_new = "round" not in config and (said is None or config.get("promote"))
@@ -163,7 +164,7 @@ def model_name(agent: str) -> str:
 
 
 def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """What follows from having passed: the model is promoted, or judged again if it has not met the best one."""
+    """Promote a candidate that passed, or test it again if it has not played the current best model."""
     best = config.get("promoted")
     if best is None or best in map(model_name, gauntlet.opponents):
         return Step({**report, "promote": {"model": model_name(gauntlet.candidate), "over": best}})
@@ -171,7 +172,7 @@ def _promote(gauntlet: Gauntlet, name: str, config: Mapping[str, Any], report: M
 
 
 def _against(best: str, name: str, config: Mapping[str, Any], report: Mapping[str, Any]) -> Step:
-    """Begin anew with the best model alone."""
+    """Restart the gauntlet with the best model as the only opponent."""
     again = {key: value for key, value in config.items() if key not in ROUND_STATE} | {"opponents": [best]}
     before = AGAIN.match(name)
     following = f"{before[1]}.r{int(before[2]) + 1}" if before else f"{name}.r1"
@@ -180,7 +181,7 @@ def _against(best: str, name: str, config: Mapping[str, Any], report: Mapping[st
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
-    """What the games say that have ended by now; ``config`` is a plan's that still waits for others."""
+    """Report the results so far, for a plan that is still waiting."""
     gauntlet = Gauntlet.of(config)
     return verdict(gauntlet, counted(gauntlet, config, done)) | {
         "rounds": int(config.get("round", 0)),
@@ -204,17 +205,17 @@ def _games(gauntlet: Gauntlet, name: str, place: int, first: int, count: int) ->
 
 @dataclass(slots=True)
 class Count:
-    """What has become of the games so far."""
+    """The results so far."""
 
     tallies: dict[str, Tally]
     """By opponent."""
     errors: int
-    """Games that did not come to an end."""
+    """Games that did not finish."""
     first_error: str | None
 
 
 def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Count:
-    """All games: those of earlier rounds, which a plan's ``config`` has, and those of the items in ``done``."""
+    """Add the results in ``done`` to those of earlier rounds, which are in the plan's ``config``."""
     before = config.get("tallies") or {}
     tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
     count = Count(tallies, config.get("errors") or 0, config.get("first_error"))
@@ -235,7 +236,7 @@ def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, En
 
 
 def verdict(gauntlet: Gauntlet, count: Count) -> dict[str, Any]:
-    """What the games say, against each and together."""
+    """Return the decision and statistics per opponent and overall."""
     tallies = count.tallies
     decisions = {opponent: gauntlet.test.decide(tally) for opponent, tally in tallies.items()}
     if Decision.NOT_BETTER in decisions.values():

@@ -1,8 +1,7 @@
-"""Strengths from matches of more than two players, where a result is an order of places.
+"""Ratings for games of more than two players, where a result is a ranking.
 
-openskill's Plackett-Luce, folded over all matches of one configuration in the order of their ends, from
-nothing: so they are a function of the log of results, too. Its numbers are put on the Elo scale: between two
-agents whose strengths are certain, 400 points are odds of ten to one to be placed before the other.
+openskill's Plackett-Luce model is folded over all matches of a config in finish order, so the ratings are a function of
+the results. They are on the Elo scale: 400 points give odds of ten to one of finishing ahead.
 """
 
 from __future__ import annotations
@@ -18,27 +17,27 @@ from ringraft.training.results import GameResult
 from ringraft.training.verdict import ELO_SCALE, Z_95
 
 SIGMA: Final = 350.0
-"""Standard deviation of a strength of which nothing is known, as Glicko begins."""
+"""Standard deviation of a new agent's rating, as in Glicko."""
 SIGMA_PINNED: Final = 1e-6
-"""An anchor is certain; the model divides by no sigma, and wants one above zero."""
+"""An anchor's rating is certain, but the model needs a sigma above zero."""
 
 
 class Ladder:
-    """All agents of one configuration, match after match."""
+    """The ratings of all agents of one config, updated match by match."""
 
     def __init__(self, config: str, players: int, anchors: Mapping[str, float] = ANCHORS) -> None:
         self._config = config
         self._anchors = anchors
-        # A strength is that of a model, which does not change: tau, the drift from match to match, is 0.
+        # A model's strength does not change, so the drift tau is 0.
         self._model = PlackettLuce(mu=BASE, sigma=SIGMA, beta=ELO_SCALE / math.log(10) / math.sqrt(players), tau=0.0)
         self._strengths: dict[str, Any] = {}
         self._counts: dict[str, list[int]] = {}
         self.folded = 0
         self.last: tuple[int, str] = (-1, "")
-        """The end and the key of the newest match taken in."""
+        """The finish time and key of the last processed match."""
 
     def take(self, matches: Iterable[GameResult]) -> None:
-        """Go on with matches in the order of (end, key), all behind ``last``."""
+        """Process matches in (finish time, key) order. All must come after ``last``."""
         for match in matches:
             assert match.points is not None, f"{match.key} has no places"
             assert (match.at_wall_ms, match.key) > self.last, f"{match.key} comes too late"
@@ -62,7 +61,7 @@ class Ladder:
         return self._model.rating()
 
     def ratings(self) -> list[Rating]:
-        """Everybody, the strongest first; ``wins`` are first places, ``draws`` shared ones."""
+        """Return all ratings, strongest first. ``wins`` are first places, and ``draws`` are shared ones."""
         found = []
         for agent, rating in self._strengths.items():
             is_pinned = agent in self._anchors

@@ -1,4 +1,4 @@
-"""What moves a network's weights: NumPy, or PyTorch where it is installed (the extra ``torch``)."""
+"""The training backends: NumPy, or PyTorch if it is installed (the extra ``torch``)."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import numpy.typing as npt
 from ringraft.training.network import Adam, Array, Network
 
 Batch = tuple[Array, Array, npt.NDArray[np.bool_], Array]
-"""Observations, the search's shares, which actions were legal, how the games ended."""
+"""Observations, policy targets, legal-action masks and value targets."""
 
 
 class Learner(Protocol):
-    """Bound to a network and its optimiser, which have the outcome after each epoch."""
+    """Trains a network. The network and its optimiser hold the result after each epoch."""
 
     @property
     def name(self) -> str:
-        """``numpy``, ``torch-cpu`` or ``torch-cuda``: the item's result says who trained."""
+        """``numpy``, ``torch-cpu`` or ``torch-cuda``, for the item's result."""
         ...
 
     def epoch(self, batches: Iterable[Batch]) -> None:
@@ -29,7 +29,7 @@ class Learner(Protocol):
 
 
 class NumpyLearner:
-    """The network's own slopes and steps: the same numbers on every machine with the same NumPy."""
+    """Trains with the network's own gradients. The results are identical on machines with the same NumPy."""
 
     name = "numpy"
 
@@ -50,10 +50,10 @@ def has_torch() -> bool:
 
 
 def learner_for(network: Network, adam: Adam, *, is_plain: bool) -> Learner:
-    """PyTorch where it is installed and not declined by ``is_plain``, else NumPy."""
+    """Return the PyTorch learner if PyTorch is installed and ``is_plain`` is False, otherwise NumPy's."""
     if is_plain or not has_torch():
         return NumpyLearner(network, adam)
-    # Seconds and hundreds of MiB, which only who trains with it has to pay.
+    # Imported late, because PyTorch costs seconds and hundreds of MiB.
     from ringraft.training.torchnet import TorchLearner
 
     return TorchLearner(network, adam)

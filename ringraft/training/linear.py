@@ -1,4 +1,4 @@
-"""A player that looks one move ahead and judges connect four by a weighted sum of named features."""
+"""A Connect Four player with one move of lookahead and a linear evaluation function."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ ROWS: Final = 6
 COLUMNS: Final = 7
 CENTRE: Final = 3
 BASELINE: Final = (4.0, 1.5, 0.3, -4.0, -1.5, -0.3, 0.5, -0.5)
-"""A sensible player by hand, whom evolved weights are to beat."""
+"""The baseline weights that tuned weights play against."""
 
 
 def _lines() -> npt.NDArray[np.intp]:
-    """The four cells of every line, as places in the flat board."""
+    """Return the four cells of every line, as indexes into the flat board."""
     found = []
     for row in range(ROWS):
         for column in range(COLUMNS):
@@ -35,9 +35,9 @@ LINES: Final = _lines()
 
 
 def features(state: Any, player: int) -> npt.NDArray[np.float64]:
-    """What ``player`` sees in a position, one number for each of ``FEATURES``."""
+    """Return the values of ``FEATURES`` from ``player``'s side."""
     planes = np.asarray(state.observation_tensor(player), dtype=np.int8).reshape(3, ROWS * COLUMNS)
-    # Planes are by player, the first one's pieces first, whoever looks.
+    # The planes are in player order, regardless of the observer.
     own, their = planes[player], planes[1 - player]
     ours, theirs = own[LINES].sum(axis=1), their[LINES].sum(axis=1)
     alone, their_alone = ours[theirs == 0], theirs[ours == 0]
@@ -54,7 +54,7 @@ def features(state: Any, player: int) -> npt.NDArray[np.float64]:
 
 
 class LinearPlayer:
-    """Takes a win, else the move whose position is worth most; among equals by chance."""
+    """Plays a winning move, or else the move with the best evaluation. Ties are broken at random."""
 
     def __init__(self, weights: Sequence[float], seed: int) -> None:
         if len(weights) != len(FEATURES):

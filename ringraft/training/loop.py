@@ -1,14 +1,12 @@
-"""The training loop as plans: play, train, judge, promote, and play again with the better model.
+"""The training loop planner: self-play, training, evaluation and promotion, generation after generation.
 
-It keeps everybody busy: while a model is trained, the games of the next generation are played with the best one
-there is by then.
+The next generation's games are played with the current best model while a model is trained, so workers stay busy.
 
-Everything that one step knows of the others travels in the plan's config, through the log: kill anything at any
-moment, and the loop goes on from the step whose items have not ended. A training's set of files is frozen in its
-item; a candidate becomes the model that plays only by beating the present one.
+All state passes through the plan's config in the log, so the loop continues after any crash. A training's files are
+fixed in its item. A candidate replaces the current model only by beating it.
 
-The loop's best model is promoted to the best of its config. When the config has another best model, from a campaign or
-an earlier loop, the loop's last one has to beat it in a gauntlet first.
+The loop's best model is promoted to the best of its config. If the config has another best model, from a campaign or an
+earlier loop, the loop's last model must first beat it in a gauntlet.
 """
 
 from __future__ import annotations
@@ -27,11 +25,11 @@ from ringraft.training.verdict import Tally, between_two, elo, wilson
 
 GENERATIONS_MAX: Final = 200
 GENERATIONS_SHOWN: Final = 100
-"""The newest; with the window's files they travel in the plan's config, which is bounded."""
+"""Generations kept in the history. It is stored in the plan's config, which is bounded."""
 WINDOW: Final = 60
 WINDOW_MAX: Final = 256
 TRIES_MAX: Final = 3
-"""How often a training whose item failed is tried again before the loop ends."""
+"""Attempts at a training before the loop fails."""
 
 BODY: Final = Object(
     {
@@ -40,28 +38,28 @@ BODY: Final = Object(
         "params": PARAMS,
         "model": Field(
             Nullable(CONTENT),
-            "The model to go on from; null: none. Left out: none in a built-in game, the best model in your own.",
+            "The model to start from; null: none. Left out: none in a built-in game, the best model in your own.",
             refers=True,
         ),
         "generations": Field(Integer(1, GENERATIONS_MAX), "Rounds of play, training and judgement; 3 if left out."),
-        "num_games": Field(Integer(1, GAMES_MAX), "Games played in a generation; 200 when left out."),
-        "games_per_item": Field(Integer(1, GAMES_MAX), "Games of one work item; 20 when left out.", refers=True),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "Tree search a move, with a model; 50 when left out."),
-        "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "The same before there is a model; 8 if left out."),
-        "epochs": Field(Integer(1, 1000), "Of a training; 10 when left out."),
-        "window": Field(Integer(1, WINDOW_MAX), "The newest files that a training learns from; 60, or a generation's."),
+        "num_games": Field(Integer(1, GAMES_MAX), "Self-play games per generation; 200 when left out."),
+        "games_per_item": Field(Integer(1, GAMES_MAX), "Games per work item; 20 when left out.", refers=True),
+        "simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move with a model; 50 when left out."),
+        "first_simulations": Field(Integer(1, SIMULATIONS_MAX), "Simulations per move without a model; 8 if left out."),
+        "epochs": Field(Integer(1, 1000), "Epochs per training; 10 when left out."),
+        "window": Field(Integer(1, WINDOW_MAX), "Newest files used for training; 60, or one generation's if more."),
         "judge_games": Field(Integer(2, GAMES_MAX), "Games of a candidate against the best; 40 when left out."),
-        "final_games": Field(Integer(2, GAMES_MAX), "The last model against the first; 200 when left out."),
-        "threshold": Field(Number(0.5, 1), "The score between two that makes a candidate the best; 0.55 if left out."),
+        "final_games": Field(Integer(2, GAMES_MAX), "Games of the last model against the first; 200 when left out."),
+        "threshold": Field(Number(0.5, 1), "The two-player score that promotes a candidate; 0.55 if left out."),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
     }
 )
-"""What a loop is started with."""
+"""The body of ``/loop/start``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Loop:
-    """A loop as it was asked for, defaults filled in."""
+    """A loop's parameters, with defaults filled in."""
 
     game: Game
     generations: int
@@ -78,7 +76,7 @@ class Loop:
 
     @classmethod
     def of(cls, config: Mapping[str, Any], name: str = "") -> Loop:
-        """From a checked body and the id that the seed follows from. Raises ArgumentError."""
+        """Build it from a validated body. ``name`` provides the default seed. Raises ArgumentError."""
         game = Game.of(config)
         made = cls(
             game,
@@ -94,13 +92,13 @@ class Loop:
             config.get("threshold", 0.55),
             config.get("seed", derived_seed(name, "loop")),
         )
-        # A training is sent out together with a generation's games.
+        # A training is added in the same step as a generation's games.
         check_step(1, max(made.games + made.games_per_item, made.judge_games, made.final_games), made.games_per_item)
         return made
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Take in what the last step's items have brought, and go on to the next step."""
+    """Process the last step's results and create the next step."""
     name = str(config.get("loop", work_id))
     steps: Mapping[str, Callable[..., Step]] = {
         "play": _play,
@@ -113,7 +111,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
-    """How far a loop is whose next plan still waits."""
+    """Report the progress of a loop whose next plan is still waiting."""
     return _report(Loop.of(config, str(config.get("loop", work_id))), config) | {"state": "running"}
 
 
@@ -143,7 +141,7 @@ def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
 
 
 def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Send out the first generation's games."""
+    """Create the first generation's self-play items."""
     start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
     if start is not None:
         config |= {"best": start, "first": start}
@@ -171,7 +169,7 @@ def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str
 
 
 def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Freeze what is learned from, and train on it."""
+    """Fix the training set and start the first training."""
     gathered = _gathered(loop, config, _of_part(done, name, "g0.play"))
     if isinstance(gathered, str):
         return _failed(loop, config, gathered)
@@ -179,7 +177,7 @@ def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, End
 
 
 def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]) -> tuple[dict[str, Any], int] | str:
-    """The config's files with those of these self-play items, and their games; a sentence when none brought a file."""
+    """Return the training window with these items' files, and their game count. Return an error if none has a file."""
     files: list[str] = []
     games = 0
     for work_id in sorted(played):
@@ -188,7 +186,7 @@ def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]
         files += [file.hex() for file in own]
         games += games_played(each.result, each.config) if own else 0
     if played and not files:
-        return f"no game came to an end: {min(played)}: {played[min(played)].fault('a file of games')}"
+        return f"no game finished: {min(played)}: {played[min(played)].fault('a file of games')}"
     window = loop.window or min(WINDOW_MAX, max(WINDOW, len(files)))
     known = list(dict.fromkeys([*config.get("files", ()), *files]))
     kept = known[-window:] if files else known
@@ -197,9 +195,9 @@ def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]
 
 
 def _begin_training(loop: Loop, name: str, config: dict[str, Any], beside: Iterable[Mapping[str, Any]] = ()) -> Step:
-    """Train, and meanwhile play the next generation's games, if that was not done during an earlier try.
+    """Add a training and, on its first attempt, the next generation's games.
 
-    Items ``beside`` go along as far as the step has room.
+    The items in ``beside`` are added too, as far as the step's limit allows.
     """
     generation, tries = config.get("generation", 0), config["tries"]
     told = {
@@ -214,7 +212,7 @@ def _begin_training(loop: Loop, name: str, config: dict[str, Any], beside: Itera
 
 
 def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Let the new model play against the best one; the first has nobody to beat."""
+    """Play the new model against the best one. The first model is promoted without a match."""
     generation = config.get("generation", 0)
     gathered = _gathered(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
     if isinstance(gathered, str):
@@ -243,7 +241,7 @@ def _number(value: Any) -> float | None:
 
 
 def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """The candidate is the best if it won enough; then the next generation, or the final match."""
+    """Promote the candidate if its score is high enough. Then start the next generation or the final match."""
     tally, errors = _count(done, loop.judge_games)
     if done and not tally.games:
         return _failed(loop, config, _no_match(done))
@@ -286,7 +284,7 @@ def _next_generation(loop: Loop, name: str, config: dict[str, Any], beside: list
 
 
 def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Say how much better the last model is than the first."""
+    """Report how much stronger the last model is than the first."""
     # A loop of one generation has only the first model's rating match here.
     if done and not _count(done, 0)[0].games:
         return _failed(loop, config, _no_match(done))
@@ -342,7 +340,7 @@ def _of_part(done: Mapping[str, Ended], name: str, part: str) -> dict[str, Ended
 
 
 def _no_match(done: Mapping[str, Ended]) -> str:
-    return f"no game of the match came to an end: {min(done)}: {done[min(done)].fault(TALLY)}"
+    return f"no game of the match finished: {min(done)}: {done[min(done)].fault(TALLY)}"
 
 
 def _bars(loop: Loop, tally: Tally) -> dict[str, float]:
@@ -352,6 +350,6 @@ def _bars(loop: Loop, tally: Tally) -> dict[str, float]:
 
 
 def _count(done: Mapping[str, Ended], games: int) -> tuple[Tally, int]:
-    """The candidate's games of a match of ``games``, and how many did not come to an end."""
+    """Return the candidate's tally in a match of ``games``, and the number of games that did not finish."""
     tally = sum((each.tally or Tally() for each in done.values()), Tally())
     return tally, games - tally.games if done else 0

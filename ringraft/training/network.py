@@ -1,8 +1,7 @@
-"""A small policy-value network on NumPy: predicts moves and outcomes of one game, and learns them.
+"""A small policy-value network in NumPy.
 
-Two hidden layers of rectified units over the flat observation; a policy over the game's actions and a value
-for each player. Small enough to train on a CPU in seconds and to be asked
-thousands of times a second. A model file is an NPZ archive without pickles; equal weights give equal bytes.
+It has two ReLU layers over the flat observation, a policy head, and a value for each player. It trains on a CPU in
+seconds and evaluates thousands of positions a second. A model file is a reproducible NPZ archive without pickles.
 """
 
 from __future__ import annotations
@@ -32,20 +31,20 @@ EPSILON: Final = 1e-8
 WEIGHT_DECAY: Final = 1e-4
 HIDDEN_MAX: Final = 4096
 ARRAYS_BYTES_MAX: Final = 4 << 30
-"""What the arrays of one file may take in memory: a small file may unpack to anything."""
+"""Maximum unpacked size of one file's arrays, against zip bombs."""
 FORMAT: Final = 1
 
 
 class FileDamaged(ArgumentError):
-    """A file is not what it is used as, or of another game; it is the same on every node."""
+    """A file is invalid or belongs to another game. A retry on another node would fail too."""
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What a network looks at and answers; two networks of one shape can stand for each other.
+    """A network's input and output sizes. Networks of the same shape are interchangeable.
 
-    It is shown the flat observation in the mover's place and zeros in the others', so each player has a first layer of
-    its own: boards say where the pieces are and not who moves next, and what is good for one is bad for the other.
+    The input has one slot per player: the observation goes in the mover's slot, and the others are zero. Each player so
+    has its own first layer, which is needed because observations do not say who moves.
     """
 
     board: str
@@ -55,7 +54,7 @@ class Shape:
     hidden: tuple[int, int] = HIDDEN
 
     def layers(self) -> dict[str, tuple[int, ...]]:
-        """The arrays of a network and their shapes, in the order in which they are made."""
+        """Return the shape of each array, in initialisation order."""
         first, second = self.hidden
         return {
             "w1": (self.inputs, first),
@@ -71,14 +70,14 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Of a batch: cross-entropy of the policy, mean squared error of the value."""
+    """A batch's policy cross-entropy and value mean squared error."""
 
     policy: float
     value: float
 
 
 class Network:
-    """The weights and what they say."""
+    """The weights, with the forward and backward pass."""
 
     def __init__(self, shape: Shape, weights: dict[str, Array]) -> None:
         self.shape = shape
@@ -86,7 +85,7 @@ class Network:
 
     @classmethod
     def fresh(cls, shape: Shape, seed: int) -> Network:
-        """Weights drawn from ``seed``; the heads start at zero, so that it begins without an opinion."""
+        """Initialise a network from ``seed``. The heads start at zero, which gives a uniform policy."""
         chance = np.random.default_rng(seed)
         weights: dict[str, Array] = {}
         for name, size in shape.layers().items():
@@ -104,7 +103,7 @@ class Network:
         return second @ w["wp"] + w["bp"], np.tanh(second @ w["wv"] + w["bv"])
 
     def loss(self, observations: Array, policies: Array, legal: npt.NDArray[np.bool_], values: Array) -> Loss:
-        """How far it is from what was played."""
+        """Return the loss on a batch."""
         logits, found = self.predict(observations)
         shares = softmax(logits, legal)
         policy = -np.sum(policies * np.log(shares + 1e-9), axis=1).mean()
@@ -113,7 +112,7 @@ class Network:
     def gradients(
         self, observations: Array, policies: Array, legal: npt.NDArray[np.bool_], values: Array
     ) -> tuple[Loss, dict[str, Array]]:
-        """The loss of a batch and its slope along every weight."""
+        """Return the loss on a batch and its gradients."""
         w, rows = self.weights, len(observations)
         hidden1 = observations @ w["w1"] + w["b1"]
         first = np.maximum(hidden1, 0)
@@ -165,7 +164,7 @@ class Network:
             )
             weights = {name: arrays[name] for name in shape.layers()}
         except (KeyError, TypeError, ValueError, IndexError) as fault:
-            raise FileDamaged(f"{path.name} is no model of format {FORMAT}: {fault!r}") from fault
+            raise FileDamaged(f"{path.name} is not a model of format {FORMAT}: {fault!r}") from fault
         for name, size in shape.layers().items():
             if weights[name].shape != size or weights[name].dtype != np.float32:
                 raise FileDamaged(f"{path.name}: {name} is {weights[name].shape}, not {size}")
@@ -175,9 +174,9 @@ class Network:
 
 
 class Glance:
-    """``predict`` for one position at a time, which a search asks for thousands of times a second.
+    """Fast inference for a single position, which the search needs thousands of times a second.
 
-    In the first layer it leaves out the zeros in the places of those who do not move.
+    The first layer skips the zero slots of the players who are not moving.
     """
 
     def __init__(self, network: Network) -> None:
@@ -192,7 +191,7 @@ class Glance:
     def __call__(
         self, observation: Sequence[float], mover: int, legal: Sequence[int]
     ) -> tuple[Array, npt.NDArray[np.float64]]:
-        """Shares of the ``legal`` actions, and each player's value."""
+        """Return the probabilities of the ``legal`` actions, and each player's value."""
         first = np.array(observation, dtype=np.float32) @ self._first[mover]
         first += self._b1
         second = np.maximum(first, 0, out=first) @ self._w2
@@ -206,7 +205,7 @@ class Glance:
 
 
 class Adam:
-    """The optimiser: a step for each weight, scaled by how its slopes were. ``state`` is what a checkpoint keeps."""
+    """The Adam optimiser with decoupled weight decay. A checkpoint stores its moments and step count."""
 
     def __init__(self, network: Network, learning_rate: float = LEARNING_RATE) -> None:
         self._network = network
@@ -216,7 +215,7 @@ class Adam:
         self.square = {name: np.zeros_like(array) for name, array in network.weights.items()}
 
     def step(self, gradients: Mapping[str, Array]) -> None:
-        """Move the network's weights against ``gradients``."""
+        """Update the network's weights."""
         self.steps += 1
         scale = np.float32(self.learning_rate * np.sqrt(1 - SQUARES**self.steps) / (1 - MOMENTUM**self.steps))
         for name, slope in gradients.items():
@@ -229,7 +228,7 @@ class Adam:
 
 
 def load_for(board: Board, path: Path) -> Network:
-    """The model in ``path``. Raises FileDamaged, also when it is one of another game."""
+    """Load a model. Raises FileDamaged, also if the model is for another game."""
     network = Network.load(path)
     if (network.shape.board, network.shape.players) != (board.variant, board.players):
         raise FileDamaged(f"{path.name} plays {network.shape.board}, not {board.variant}")
@@ -237,7 +236,7 @@ def load_for(board: Board, path: Path) -> Network:
 
 
 def softmax(logits: Array, legal: npt.NDArray[np.bool_]) -> Array:
-    """Shares of the legal actions in each row; illegal ones get none."""
+    """Return the softmax over each row's legal actions."""
     masked = np.where(legal, logits, np.float32(-np.inf))
     powers = np.exp(masked - masked.max(axis=-1, keepdims=True))
     shares: Array = powers / powers.sum(axis=-1, keepdims=True)
@@ -253,28 +252,28 @@ def pack(about: Mapping[str, Any], arrays: Mapping[str, npt.NDArray[Any]]) -> by
 
 
 def unpack(path: Path) -> tuple[dict[str, Any], dict[str, npt.NDArray[Any]]]:
-    """What ``pack`` put in. Raises FileDamaged."""
+    """Read a file that ``pack`` wrote. Raises FileDamaged."""
     arrays = read_arrays(path)
     try:
         about = json.loads(arrays.pop("about").tobytes())
     except (ValueError, KeyError) as fault:
         raise FileDamaged(f"{path.name} has no description: {fault!r}") from fault
     if not isinstance(about, dict):
-        raise FileDamaged(f"{path.name}: its description is no object")
+        raise FileDamaged(f"{path.name}: its description is not an object")
     return about, arrays
 
 
 def read_arrays(path: Path) -> dict[str, npt.NDArray[Any]]:
-    """All arrays of an NPZ archive; nothing that the file says is run. Raises FileDamaged."""
+    """Read all arrays of an NPZ archive, without unpickling. Raises FileDamaged."""
     try:
         with path.open("rb") as file:
             with zipfile.ZipFile(file) as archive:
                 size = sum(member.file_size for member in archive.infolist())
             if size > ARRAYS_BYTES_MAX:
-                raise FileDamaged(f"{path.name} unpacks to {size} bytes, the most is {ARRAYS_BYTES_MAX}")
+                raise FileDamaged(f"{path.name} unpacks to {size} bytes, the limit is {ARRAYS_BYTES_MAX}")
             file.seek(0)
             with np.load(file, allow_pickle=False) as arrays:
                 return {name: arrays[name] for name in arrays.files}
-    # What the two libraries raise for damaged archives, and for ways of packing that they do not know.
+    # zipfile and NumPy raise these for damaged archives and unknown compression methods.
     except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, zlib.error, NotImplementedError) as fault:
-        raise FileDamaged(f"{path.name} is no archive of arrays: {fault}") from fault
+        raise FileDamaged(f"{path.name} is not an NPZ archive: {fault}") from fault

@@ -1,4 +1,4 @@
-"""Who meets whom in a tournament, and who stands where. Pure, and the same on every node."""
+"""Tournament pairings and standings, as pure functions."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SEATS: Final = range(2, 9)
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """One game to play: agents by seat. ``number`` is its place in the tournament, which also names it."""
+    """One game: the agents by seat. ``number`` identifies it in the tournament."""
 
     number: int
     round: int
@@ -23,7 +23,7 @@ class Match:
 
 @dataclass(frozen=True, slots=True)
 class Played:
-    """A match with its result: points by seat, which add up to one. An error is no result."""
+    """A match with its result: points by seat, which sum to one."""
 
     match: Match
     points: tuple[float, ...]
@@ -31,7 +31,7 @@ class Played:
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """Where an agent stands. ``buchholz`` is the sum of its opponents' points, which breaks ties."""
+    """An agent's place in the table. ``buchholz``, the sum of its opponents' points, breaks ties."""
 
     rank: int
     agent: str
@@ -66,7 +66,7 @@ def round_robin(agents: Sequence[str], players: int = 2, cycles: int = 1) -> lis
 
 
 def _circle(agents: Sequence[str]) -> list[list[tuple[str, ...]]]:
-    """Rounds by the circle method: the first stays, the others move on by one place."""
+    """Return rounds by the circle method: the first agent stays, and the others rotate."""
     ring: list[str | None] = [*agents, *([None] if len(agents) % 2 else [])]
     rounds: list[list[tuple[str, ...]]] = []
     for _ in range(len(ring) - 1):
@@ -77,7 +77,7 @@ def _circle(agents: Sequence[str]) -> list[list[tuple[str, ...]]]:
 
 
 def swiss_rounds(agents: int, players: int = 2) -> int:
-    """Rounds after which one agent can have won them all."""
+    """Return the number of rounds needed to leave one unbeaten agent."""
     rounds = 1
     while players**rounds < agents:
         rounds += 1
@@ -87,10 +87,10 @@ def swiss_rounds(agents: int, players: int = 2) -> int:
 def swiss_round(
     agents: Sequence[str], played: Sequence[Played], number: int, first_match: int, players: int = 2
 ) -> list[Match]:
-    """Round ``number``, its matches numbered from ``first_match``.
+    """Pair round ``number``, numbering its matches from ``first_match``. Raises ValueError.
 
-    Neighbours in the standings who have not met, in the seats that they had least. Where the number does not come
-    out even some sit out: who sat out least and stands lowest. Raises ValueError.
+    Neighbours in the standings who have not met are paired, in the seats that they have had least. Byes go to the
+    agents with the fewest byes, lowest in the standings first.
     """
     check(agents, players)
     met, seated = _history(played)
@@ -105,7 +105,7 @@ def swiss_round(
 
 
 def _history(played: Iterable[Played]) -> tuple[set[frozenset[str]], Counter[tuple[str, int]]]:
-    """Which two have met, and how often each agent had each seat."""
+    """Return the pairs that have met, and how often each agent has had each seat."""
     met: set[frozenset[str]] = set()
     seated: Counter[tuple[str, int]] = Counter()
     for each in played:
@@ -115,13 +115,13 @@ def _history(played: Iterable[Played]) -> tuple[set[frozenset[str]], Counter[tup
 
 
 def _groups(order: Sequence[str], met: set[frozenset[str]], players: int) -> list[list[str]]:
-    """``order`` in groups, each the first that is left with the nearest below of whom fewest have met."""
+    """Group each remaining agent with the nearest lower agents that it has met least."""
     groups: list[list[str]] = []
     rest = list(order)
     while rest:
         group = [rest.pop(0)]
         while len(group) < players:
-            # Of equals the first, which is the nearest.
+            # ``min`` takes the first of equals, which is the nearest.
             other = min(rest, key=lambda agent: sum(frozenset((agent, one)) in met for one in group))
             rest.remove(other)
             group.append(other)
@@ -130,7 +130,7 @@ def _groups(order: Sequence[str], met: set[frozenset[str]], players: int) -> lis
 
 
 def _seats(group: Sequence[str], seated: Mapping[tuple[str, int], int]) -> tuple[str, ...]:
-    """The group by seat: each where it was seldom."""
+    """Seat a group so that each agent gets a seat that it has had least."""
     return min(
         itertools.permutations(group),
         key=lambda seats: sum(seated.get((agent, seat), 0) for seat, agent in enumerate(seats)),
@@ -138,7 +138,7 @@ def _seats(group: Sequence[str], seated: Mapping[tuple[str, int], int]) -> tuple
 
 
 def standings(agents: Sequence[str], played: Iterable[Played]) -> list[Standing]:
-    """Everybody's place: by points, then Buchholz, then wins; who is equal in all shares a rank."""
+    """Rank by points, then Buchholz, then wins. Agents equal in all three share a rank."""
     points: dict[str, float] = dict.fromkeys(agents, 0.0)
     count: dict[str, int] = dict.fromkeys(agents, 0)
     won: dict[str, int] = dict.fromkeys(agents, 0)
@@ -152,7 +152,7 @@ def standings(agents: Sequence[str], played: Iterable[Played]) -> list[Standing]
     buchholz = {agent: sum(points[other] for other in opponents[agent]) for agent in agents}
 
     def worth(agent: str) -> tuple[float, float, int]:
-        # Thirds do not add up exactly; what is equal on paper must not be told apart by the last bit.
+        # Round, so that floating-point error in sums of thirds breaks no tie.
         return round(points[agent], 9), round(buchholz[agent], 9), won[agent]
 
     order = sorted(agents, key=lambda agent: (*(-value for value in worth(agent)), agent))
@@ -165,7 +165,7 @@ def standings(agents: Sequence[str], played: Iterable[Played]) -> list[Standing]
 
 
 def check(agents: Sequence[str], players: int) -> None:
-    """Raises ValueError with every reason why these cannot have a tournament."""
+    """Raise ValueError with every reason why these agents cannot play a tournament."""
     faults = []
     if players not in SEATS:
         faults.append(f"players {players} must be from {SEATS[0]} to {SEATS[-1]}")

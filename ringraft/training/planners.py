@@ -1,4 +1,4 @@
-"""Every planner by the name that a plan item calls it."""
+"""The executor of ``plan`` items, and the table of planners."""
 
 from __future__ import annotations
 
@@ -21,4 +21,4 @@ REPORTERS: Final[Mapping[str, Reporter]] = {
     "loop": loop.report,
     "tournament": tournament.report,
 }
-"""What a plan that still waits would say by now."""
+"""For each planner, the function that reports a waiting plan's progress."""

@@ -1,8 +1,8 @@
-"""Plans: what follows from what has ended, decided by a pure function and entered in one log entry.
+"""The interface of planners: pure functions that turn the results of one step into the next step.
 
-A plan item waits for other items. When they have ended, a worker calls its planner with their results and
-completes it with what comes next, in the same entry: so whatever dies, either nothing happened or all of it,
-and the next step is decided from the log alone. No planner asks a clock, a file or chance.
+A plan item waits for other items. When they have finished, a worker calls the planner with their results, and completes
+the plan together with the next items in one log entry. So a step happens completely or not at all, and any worker can
+compute the next. A planner reads no clock, file or random source.
 """
 
 from __future__ import annotations
@@ -20,19 +20,18 @@ from ringraft.worker.task import ArgumentError, Outcome, Task, artifact
 
 WORK_TYPE: Final = "plan"
 STEPS_MAX: Final = 1000
-"""Items that one step may add; a longer plan goes in rounds."""
+"""Maximum items that one step adds. A larger plan proceeds in rounds."""
 CARRIED: Final = "optimiser"
-"""The member of a plan's config that goes from step to step as a file: in the log stands its name. To a planner it is
-the content."""
+"""The config field that is passed between steps as a file. The log has its hash, and the planner sees its content."""
 CARRIED_BYTES_MAX: Final = 1 << 24
 ERROR_CHARS_MAX: Final = 1000
-"""Of an item's error that a plan repeats."""
+"""Maximum length of an item's error in a plan's result."""
 TALLY: Final = "wins, draws and losses in its result"
 
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How an item that a plan waited for has ended. ``result`` is None unless it was completed."""
+    """The outcome of an item that a plan waited for. ``result`` is None unless it completed."""
 
     state: str
     result: Any = None
@@ -48,24 +47,24 @@ class Ended:
 
     @property
     def said(self) -> Mapping[str, Any]:
-        """The result of a completed item; empty for any other, and for a result that is no object."""
+        """The result of a completed item. Empty for other items, and for a result that is not an object."""
         return self.result if self.state == "COMPLETED" and isinstance(self.result, Mapping) else {}
 
     def fault(self, expected: str) -> str:
-        """Why the item has not brought what a planner ``expected`` of it."""
+        """Explain why the item did not produce what the planner ``expected``."""
         if self.state == "COMPLETED":
             return f"it completed without {expected}"
         return (self.error or f"it is {self.state}")[:ERROR_CHARS_MAX]
 
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> Ended:
-        """From an item of the API's form."""
+        """Build it from an item in the API's format."""
         return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"), item.get("config"))
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What a planner decides: its own result, items to add, and one that waits for all of them."""
+    """A planner's output: its own result, the items to add, and the next plan, which waits for them."""
 
     result: Mapping[str, Any]
     spawn: tuple[Mapping[str, Any], ...] = ()
@@ -73,26 +72,26 @@ class Step:
 
 
 Planner = Callable[[str, Mapping[str, Any], Mapping[str, Ended]], Step]
-"""(the plan's own id, its config, what it waited for by id) to what follows. Raises ArgumentError.
+"""Maps (plan id, config, finished dependencies by id) to the next step. Raises ArgumentError.
 
-``promoted`` in the config is the model of its board that is the best when the plan is worked out, or None.
+``promoted`` in the config is the game's best model when the plan runs, or None.
 """
 
 Reporter = Callable[[str, Mapping[str, Any], Mapping[str, Ended]], dict[str, Any]]
-"""The same, to what is known so far; nothing follows from it."""
+"""Takes the same arguments as a planner, and returns the progress so far."""
 
 
 def check_step(parts: int, games: int, games_per_item: int) -> None:
-    """Raises ArgumentError when ``parts`` times so many games are more items than one step may add."""
+    """Raise ArgumentError if ``parts`` sets of ``games`` games need more items than one step may add."""
     items = parts * -(-games // games_per_item)
     if items > STEPS_MAX:
         raise ArgumentError(
-            f"games_per_item {games_per_item} makes {items} items at once, the most is {STEPS_MAX}; take more in each"
+            f"games_per_item {games_per_item} makes {items} items at once, the limit is {STEPS_MAX}; raise games_per_item"
         )
 
 
 def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
-    """A plan that runs whatever became of what it waits for: it has to know of failures too."""
+    """Build a plan item. It runs even if its dependencies fail, because the planner handles failures."""
     return {
         "work_id": work_id,
         "work_type": WORK_TYPE,
@@ -111,7 +110,7 @@ def run(task: Task) -> Outcome:
     name = task.config.get("planner")
     planner = PLANNERS.get(name) if isinstance(name, str) else None
     if planner is None:
-        raise ArgumentError(f"/config/planner: {name!r} is none of {', '.join(sorted(PLANNERS))}")
+        raise ArgumentError(f"/config/planner: {name!r} is not one of {', '.join(sorted(PLANNERS))}")
     done = {work_id: Ended.of(item) for work_id, item in task.dependencies().items()}
     config = {**_unpacked(task), "promoted": task.best()}
     try:
@@ -119,14 +118,14 @@ def run(task: Task) -> Outcome:
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as fault:
         # A planner is a pure function, so another attempt would end the same.
         traceback.print_exc()
-        raise ArgumentError(f"the {name} cannot go on with its config and results: {fault!r}") from fault
+        raise ArgumentError(f"the {name} cannot continue with its config and results: {fault!r}") from fault
     if len(step.spawn) > STEPS_MAX:
-        raise ArgumentError(f"the plan adds {len(step.spawn)} items at once, the most is {STEPS_MAX}")
+        raise ArgumentError(f"the plan adds {len(step.spawn)} items at once, the limit is {STEPS_MAX}")
     return _packed(task, Outcome(step.result, spawn=step.spawn, then=step.then))
 
 
 def _unpacked(task: Task) -> Mapping[str, Any]:
-    """The plan's config with what it carries. Raises ArgumentError, FileMissing."""
+    """Return the plan's config with the carried file loaded. Raises ArgumentError, FileMissing."""
     name = task.config.get(CARRIED)
     if not isinstance(name, str):
         return task.config
@@ -136,16 +135,16 @@ def _unpacked(task: Task) -> Mapping[str, Any]:
     try:
         return {**task.config, CARRIED: json.loads(path.read_bytes())}
     except ValueError as fault:
-        raise ArgumentError(f"/config/{CARRIED}: file {name} is not what a plan has made: {fault}") from fault
+        raise ArgumentError(f"/config/{CARRIED}: file {name} was not written by a plan: {fault}") from fault
 
 
 def _packed(task: Task, outcome: Outcome) -> Outcome:
-    """What the next step is to carry as an artifact of this one, which is completed when others have that too."""
+    """Store the next step's carried state as an artifact, which is replicated before this plan completes."""
     then = outcome.then
     if then is None or not isinstance(then["config"].get(CARRIED), Mapping):
         return outcome
     path = task.output_dir / f"{task.work_id}.{CARRIED}.json"
-    # The same numbers are the same bytes: a step that is worked out twice makes one file.
+    # Sorted keys make the file reproducible, so a repeated step stores the same file.
     write_durably(path, json.dumps(then["config"][CARRIED], sort_keys=True).encode())
     made = artifact(path)
     named = {**then, "config": {**then["config"], CARRIED: made["sha256"]}}

@@ -1,8 +1,7 @@
-"""Ratings: recomputed from the log of results, the same on every node and in every order.
+"""Elo ratings for two-player games, as a pure function of the set of results.
 
-Truth is the list of results, which only grows; a rating is a function of it. Strengths are the maximum
-of the Bradley-Terry likelihood, so neither the order of the games nor the node that computes matters.
-Configurations never mix: a result of three players says nothing about games of two.
+Ratings maximise the Bradley-Terry likelihood. Unlike game-by-game Elo updates, that does not depend on the order of the
+games, so every node computes the same values. Each config is rated separately.
 """
 
 from __future__ import annotations
@@ -16,28 +15,27 @@ from typing import Final
 from ringraft.training.verdict import ELO_SCALE, Z_95
 
 BASE: Final = 1500.0
-"""The rating of somebody of whom nothing is known."""
+"""The prior rating."""
 ANCHORS: Final[Mapping[str, float]] = {"random": 400.0}
-"""Ratings that are pinned, so that numbers of different months compare."""
+"""Fixed ratings, which keep the scale comparable over time."""
 PRIOR_DRAWS: Final = 1.0
-"""Imagined draws of each model against one of rating ``BASE``: keeps the unbeaten finite."""
+"""Virtual draws of each model against a rating of ``BASE``. They keep an unbeaten model's rating finite."""
 ROUNDS_MAX: Final = 200
-"""Steps of Newton's method; ten are usual."""
+"""Maximum Newton iterations. Ten are typical."""
 SOLVING_ROUNDS_MAX: Final = 2000
 SOLVED_SHARE: Final = 1e-20
-"""A step is solved for until this share of the square of what was there is left."""
+"""Conjugate gradients stop at this relative squared residual."""
 _NATURAL: Final = math.log(10) / ELO_SCALE
 SETTLED_ELO: Final = 1e-7
 SHOWN_DIGITS: Final = 2
-"""Ratings are rounded to this many digits, far above what the order of a sum can change."""
+"""Ratings are rounded to this many digits, far above any floating-point differences between nodes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Games of two models of one configuration, as one work item or one match reported them.
+    """The games between two models that one item or match reported.
 
-    ``key`` names the match: a result that comes twice counts once. ``first`` and ``second`` are models by
-    content hash, or the names of baselines.
+    ``key`` identifies the match, so a duplicate counts once. ``first`` and ``second`` are model hashes or agent names.
     """
 
     key: str
@@ -78,7 +76,7 @@ class _Pair:
     def __init__(self) -> None:
         self.games = 0
         self.points = 0.0
-        """Of the one whose name comes first."""
+        """Points of the model whose name sorts first."""
 
 
 def ratings(results: Iterable[Result], anchors: Mapping[str, float] = ANCHORS) -> list[Rating]:
@@ -87,7 +85,7 @@ def ratings(results: Iterable[Result], anchors: Mapping[str, float] = ANCHORS) -
     for result in results:
         known = by_config[result.config].setdefault(result.key, result)
         if known != result:
-            # Two different results of one name cannot both be true; the choice must not hang on who came first.
+            # Resolve conflicting results with one key independently of their order.
             by_config[result.config][result.key] = min(known, result, key=_order)
     found: list[Rating] = []
     for config in sorted(by_config):
@@ -133,10 +131,9 @@ def _rate(config: str, results: list[Result], anchors: Mapping[str, float]) -> l
 def _strengths(
     models: list[str], pairs: Mapping[tuple[str, str], _Pair], anchors: Mapping[str, float]
 ) -> dict[str, float]:
-    """Elo by model: the maximum of the likelihood, by Newton's method.
+    """Return the maximum-likelihood Elo of each model, by Newton's method.
 
-    All move at once: moved one by one, news of one end of a chain of generations would need the square of its
-    length in rounds to reach the other.
+    All ratings move together. Coordinate-wise updates would need quadratically many rounds on a chain of generations.
     """
     place = {model: number for number, model in enumerate(models)}
     games = [
@@ -149,7 +146,7 @@ def _strengths(
         slope, weights, priors = _slopes(games, is_free, elos)
         step = _solved(games, weights, priors, slope, is_free)
         longest = max(map(abs, step), default=0.0)
-        # It may overshoot where the curve is flat.
+        # Backtracking line search, since a step can overshoot where the curve is flat.
         share = min(1.0, ELO_SCALE / longest) if longest else 0.0
         while share * longest >= SETTLED_ELO:
             tried = [elo + share * each for elo, each in zip(elos, step, strict=True)]
@@ -164,11 +161,11 @@ def _strengths(
 
 
 _Games = list[tuple[int, int, float, float]]
-"""Two models by their places, how many games, how many points of the first."""
+"""For each pair: the two models' indexes, the number of games, and the first model's points."""
 
 
 def _height(games: _Games, is_free: list[bool], elos: list[float]) -> float:
-    """The logarithm of the likelihood, the prior's draws included."""
+    """Return the log-likelihood, including the prior."""
     parts = [
         -points * _softplus(elos[second] - elos[first]) - (count - points) * _softplus(elos[first] - elos[second])
         for first, second, count, points in games
@@ -182,13 +179,13 @@ def _height(games: _Games, is_free: list[bool], elos: list[float]) -> float:
 
 
 def _softplus(elo: float) -> float:
-    """Minus the logarithm of the chance of who is ``elo`` points weaker."""
+    """Return the negative log-probability that a player ``elo`` points weaker wins."""
     at = elo * _NATURAL
     return max(at, 0.0) + math.log1p(math.exp(-abs(at)))
 
 
 def _slopes(games: _Games, is_free: list[bool], elos: list[float]) -> tuple[list[float], list[float], list[float]]:
-    """Points beyond what is expected by model, how much each pair weighs, how much each model's prior does."""
+    """Return the gradient by model, and the curvature by pair and by prior."""
     slope, priors, weights = [0.0] * len(elos), [0.0] * len(elos), []
     for first, second, count, points in games:
         chance = _chance(elos[first] - elos[second])
@@ -210,7 +207,7 @@ def _chance(ahead: float) -> float:
 def _solved(
     games: _Games, weights: list[float], priors: list[float], slope: list[float], is_free: list[bool]
 ) -> list[float]:
-    """The step whose weighted differences are ``slope``, by conjugate gradients; the pinned stay."""
+    """Solve for the Newton step by preconditioned conjugate gradients. Pinned ratings do not move."""
     scale = list(priors)
     for (first, second, _, _), weight in zip(games, weights, strict=True):
         scale[first] += weight
@@ -242,7 +239,7 @@ def _product(one: list[float], other: list[float]) -> float:
 
 
 def _expectation(at: float, games: list[tuple[str, int]], elos: Mapping[str, float]) -> tuple[float, float]:
-    """Points expected at rating ``at``, and how many more for each further point of Elo."""
+    """Return the expected points at rating ``at``, and their derivative by Elo."""
     expected, weight = 0.0, 0.0
     for other, count in [*((elos[name], float(count)) for name, count in games), (BASE, PRIOR_DRAWS)]:
         chance = _chance(at - other)
@@ -257,7 +254,7 @@ def _errors(
     elos: Mapping[str, float],
     anchors: Mapping[str, float],
 ) -> dict[str, float]:
-    """Half of each 95 % interval, by the curvature of the likelihood along the model's own rating."""
+    """Return half of each 95 % interval, from the curvature of the likelihood in the model's own rating."""
     games: dict[str, list[tuple[str, int]]] = {model: [] for model in models}
     for (first, second), pair in sorted(pairs.items()):
         games[first].append((second, pair.games))

@@ -80,7 +80,7 @@ async def evaluation(cluster: Cluster, item: Item) -> Resolved:
     rivals = (known.get("model"), *newest_first, *await _baselines(cluster, item))
     opponent = config.get("opponent") or next((each for each in rivals if each and each != candidate), None)
     if opponent is None:
-        raise ArgumentError(f"{candidate} has nobody to play against: name an opponent")
+        raise ArgumentError(f"{candidate} has no opponent: name an opponent")
     return Resolved({**config, "candidate": candidate, "opponent": opponent})
 
 

@@ -1,7 +1,7 @@
-"""Results of games, as the log of results keeps them: who played whom in which configuration, and how it ended.
+"""Game results: the config, the agents and the outcome of rated games.
 
-A result is read from a final item and from nothing else, by a pure function, so every voter that has the item
-has the result. Two results of one key cannot both be true: the earlier one counts, whichever came first.
+A result is a pure function of one finished item, so every voter that has the item has the result. Of two results with
+one key, the one that finished earlier counts.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from typing import Any, Final, TypeGuard
 from ringraft.training.boards import SIMULATIONS, class_key, is_built_in
 
 RECORDED: Final = "elo_result"
-"""The type of an item that tells of games played elsewhere; all of it is in its config."""
+"""The work type that records games played elsewhere. The result is in the item's config."""
 WORK_TYPES: Final = ("evaluation", "tournament", RECORDED)
 PLAYERS_MAX: Final = 8
 GAMES_MAX: Final = 1_000_000_000
-"""Of one result: a sum of many million such still fits into 64 bits."""
+"""Maximum games in one result, so that sums of millions of results fit in 64 bits."""
 BUCKETS: Final = 256
-"""Parts that two nodes compare, so that they look only into those that differ."""
+"""Number of hash buckets. Two voters compare bucket digests and exchange only the buckets that differ."""
 NAME_CHARS_MAX: Final = 80
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*(@[1-9][0-9]{0,5})?\Z")
 MODEL: Final = re.compile(r"([0-9a-f]{64})(?:@([1-9][0-9]{0,5}))?\Z", re.IGNORECASE)
@@ -35,16 +35,16 @@ POINTS_MAX: Final = 1e9
 
 @dataclass(frozen=True, slots=True)
 class GameResult:
-    """Games of two agents with their counts, or one game of several with the points of each seat.
+    """Either the games between two agents, or one game with the points of each seat.
 
-    ``agents`` are identities (``identity``). Exactly one of ``counts`` (wins, draws and losses of the first
-    agent) and ``points`` is set.
+    ``agents`` are identities; see ``identity``. Exactly one of ``counts`` (the first agent's wins, draws and losses)
+    and ``points`` is set.
     """
 
     key: str
-    """The item's id, and its end where ids may be used again: the same on every node."""
+    """The item's id, with its finish time if ids can be reused."""
     config: str
-    """Board and number of players, such as ``hex8_2p``: nothing of one says anything about another."""
+    """The game and number of players, such as ``hex8_2p``."""
     work_id: str
     source: str
     """The type of the item."""
@@ -59,10 +59,9 @@ class GameResult:
 
     @property
     def is_rated(self) -> bool:
-        """It says something about strengths: everybody is somebody else, and who beat whom is known.
+        """True if the result can be rated: all agents are distinct and every seat's outcome is known.
 
-        An evaluation of more than two players tells who won against several copies of one opponent, and not
-        the places of the seats.
+        An evaluation with more than two players has several copies of one opponent, so it is not rated.
         """
         if len(set(self.agents)) < len(self.agents):
             return False
@@ -81,7 +80,7 @@ class GameResult:
         return hashlib.sha256(self.key.encode()).digest()[0]
 
     def body(self) -> bytes:
-        """What is kept, sent and hashed: equal results have equal bytes."""
+        """Return the canonical encoding, which is stored, sent and hashed."""
         said: dict[str, Any] = {
             "key": self.key,
             "config": self.config,
@@ -98,7 +97,7 @@ class GameResult:
 
     @classmethod
     def of_body(cls, body: str | bytes) -> GameResult | None:
-        """The reverse of ``body``; None for anything that is not a result, whoever sent it."""
+        """Decode a body from an untrusted source. Return None if it is not a valid result."""
         try:
             said = json.loads(body)
         except (ValueError, RecursionError):
@@ -107,7 +106,7 @@ class GameResult:
 
     @classmethod
     def of_map(cls, said: object) -> GameResult | None:
-        """From the members of a body; None when they make no result."""
+        """Build a result from a body's fields. Return None if they are invalid."""
         if not isinstance(said, Mapping):
             return None
         key, config, work_id = said.get("key"), said.get("config"), said.get("work_id")
@@ -132,15 +131,14 @@ class GameResult:
 
 
 def default_simulations(board_type: str, *, is_registered: bool) -> int | None:
-    """The search of a model that names none. A user's game has its own, so its models go by their hash alone."""
+    """Return a model's default simulations. It is None for a user's game, whose models are rated by hash alone."""
     return SIMULATIONS if is_built_in(board_type) and not is_registered else None
 
 
 def identity(name: str, simulations: int | None) -> str:
-    """Who ``name`` is for a rating: a model with the search it plays with, whichever way that was said.
+    """Return an agent's identity for ratings: for a model, ``HASH@SIMULATIONS``.
 
-    A model's name may end in ``@`` and its simulations, or leave them to the item's ``simulations``; the
-    identity always says them, so that both are one agent and another search is another.
+    The simulations come from the name or else from the item. The same model with another search depth is another agent.
     """
     found = MODEL.match(name)
     if found is None:
@@ -150,23 +148,20 @@ def identity(name: str, simulations: int | None) -> str:
 
 
 def model_of(agent: str) -> tuple[str | None, int | None]:
-    """The content hash and the simulations of an identity; None and None for what is no model."""
+    """Split an identity into its hash and simulations. Both are None if it is not a model."""
     found = MODEL.match(agent)
     return (None, None) if found is None else (found[1], int(found[2]) if found[2] else None)
 
 
 def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
-    """The result that a final item tells; None when it tells none.
-
-    Items and their results come from anybody who may submit or work: nothing in them is trusted.
-    """
+    """Return the result that a finished item reports, or None. The item's content is untrusted."""
     work_type, config, said = item.get("work_type"), item.get("config"), item.get("result")
     if item.get("state") != "COMPLETED" or work_type not in WORK_TYPES or not isinstance(config, Mapping):
         return None
     work_id = str(item["work_id"])
     row: dict[str, Any] = {"work_id": work_id, "source": work_type, "at_wall_ms": finished_wall_ms}
     if work_type == RECORDED:
-        # Its id is made of its name, and its name means one result for ever.
+        # The id derives from the result's name and is never reused.
         key = work_id.lower()
         return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
     is_registered = bool(item.get("game"))
@@ -181,7 +176,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         names = config.get("seats")
         row["points"] = said.get("points")
     else:
-        # An item that names only its game learns who plays when it starts, and says so in its result.
+        # An item that names only its game gets its players at start, and reports them in its result.
         names = [config.get(each, said.get(each)) for each in ("candidate", "opponent")]
         row["counts"] = [said.get(each) for each in ("wins", "draws", "losses")]
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
@@ -218,6 +213,6 @@ def _counts(counts: object) -> tuple[int, int, int] | None:
 def _points(points: object, players: int) -> tuple[float, ...] | None:
     if not isinstance(points, Sequence) or isinstance(points, str) or len(points) != players:
         return None
-    # A comparison of everything with the bounds leaves out what is not finite, too.
+    # The range check also rejects NaN and infinities.
     fits = all(type(each) in (int, float) and -POINTS_MAX <= each <= POINTS_MAX for each in points)
     return tuple(float(each) for each in points) if fits else None

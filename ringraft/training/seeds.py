@@ -1,4 +1,4 @@
-"""Chance that repeats: every random choice of an item follows from its seed."""
+"""Derives reproducible random seeds."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ SEED_BITS: Final = 31
 
 
 def derived_seed(*parts: object, bits: int = SEED_BITS) -> int:
-    """A number that follows from ``parts`` and looks random."""
+    """Return a pseudo-random number that is determined by ``parts``."""
     text = ":".join(map(str, parts)).encode()
     return int.from_bytes(hashlib.sha256(text).digest()[:8]) >> (64 - bits)

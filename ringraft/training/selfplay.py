@@ -1,9 +1,7 @@
-"""Self-play: games of tree search against itself, as training data.
+"""Self-play for the built-in games: MCTS plays itself and writes training data.
 
-Everything random comes from the item's seed: game ``i`` has its own, from which its players, its
-chance moves and its draws by temperature follow. So the same item with the same seed gives the
-same games and byte-identical arrays on any node, and an attempt that is repeated replaces its file
-by an equal one.
+All randomness derives from the item's seed. So an item gives the same games and byte-identical arrays on any node and
+in any attempt.
 """
 
 from __future__ import annotations
@@ -28,19 +26,19 @@ from ringraft.training.seeds import derived_seed
 from ringraft.worker.task import Outcome, Task, artifact
 
 GAMES: Final = DEFAULT_GAMES["selfplay"]
-"""Games of an item that names no number."""
+"""Default number of games."""
 SIMULATIONS: Final = 32
 UCT_C: Final = 1.4
 TEMPERATURE_MOVES: Final = 8
-"""The opening is drawn in proportion to visits, so that games differ; after that the most visited."""
+"""Opening moves are sampled by visit count, so that games differ. Later moves take the most visited action."""
 PROGRESS_EVERY_S: Final = 0.5
 RESULT_MOVES_MAX: Final = 6000
-"""Moves listed in the result itself; of longer items they are only in the file (``action``, ``game``)."""
+"""Maximum moves listed in the result. A longer item has them only in its file (``action``, ``game``)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What an item asks for, defaults filled in."""
+    """A self-play item's parameters, with defaults filled in."""
 
     board: Board
     games: int
@@ -52,7 +50,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """From an item's config, already checked field by field. Raises ArgumentError."""
+        """Build it from a validated config. Raises ArgumentError."""
         found = board_of(config)
         return cls(
             found,
@@ -67,10 +65,10 @@ class Plan:
 
 @dataclass(slots=True)
 class Record:
-    """The positions of the games so far, one row each in every list, and one row a game."""
+    """The training data so far: one row per position, and one row per game."""
 
     observation: list[npt.NDArray[Any]] = field(default_factory=list)
-    """A byte each where that is exact, as for planes and counts; else float32."""
+    """Stored as bytes if that is exact, as for planes and counts. Otherwise float32."""
     visits: list[npt.NDArray[np.float32]] = field(default_factory=list)
     legal: list[npt.NDArray[np.bool_]] = field(default_factory=list)
     action: list[int] = field(default_factory=list)
@@ -81,7 +79,7 @@ class Record:
     seeds: list[int] = field(default_factory=list)
 
     def arrays(self, scale: float = 1.0) -> dict[str, npt.NDArray[Any]]:
-        """What the file holds. ``returns`` are divided by ``scale``, to lie in -1 to 1; ``outcome`` is the mover's."""
+        """Return the file's arrays. ``returns`` are divided by ``scale``, and ``outcome`` is the mover's return."""
         returns = np.asarray(self.returns, dtype=np.float32) / np.float32(scale)
         game = np.asarray(self.game, dtype=np.int32)
         player = np.asarray(self.player, dtype=np.int8)
@@ -184,7 +182,7 @@ def player(game: Any, plan: Plan, seed: int, network: Network | None) -> Any:
 
 
 def drawn(draws: random.Random, actions: list[int], weights: list[float]) -> int:
-    """One of ``actions``, in proportion to ``weights``; one draw whatever their number."""
+    """Sample one of ``actions`` by ``weights``, using exactly one random number."""
     at = draws.random() * sum(weights)
     for action, weight in zip(actions, weights, strict=True):
         at -= weight
@@ -194,14 +192,14 @@ def drawn(draws: random.Random, actions: list[int], weights: list[float]) -> int
 
 
 def write(path: Path, arrays: Mapping[str, npt.NDArray[Any]]) -> None:
-    """Write an NPZ file durably, whole or not at all; equal arrays give equal bytes."""
+    """Write a reproducible NPZ file atomically."""
     buffer = io.BytesIO()
     np.savez_compressed(buffer, allow_pickle=False, **arrays)
     write_durably(path, buffer.getbuffer())
 
 
 def result(plan: Plan, record: Record, kept: Mapping[str, Any]) -> dict[str, Any]:
-    """What the cluster keeps. ``winners``: the player with the highest return, -1 for a draw."""
+    """Build the item's result. ``winners`` has each game's winning player, or -1 for a draw."""
     listed = sum(map(len, record.history)) <= RESULT_MOVES_MAX
     return {
         "board_type": plan.board.name,
@@ -221,6 +219,6 @@ def result(plan: Plan, record: Record, kept: Mapping[str, Any]) -> dict[str, Any
 
 
 def winner(returns: list[float]) -> int:
-    """The index of the one player with the highest return, -1 when there is no such one."""
+    """Return the index of the player with the highest return, or -1 for a tie."""
     best = max(returns)
     return returns.index(best) if returns.count(best) == 1 else -1

@@ -1,8 +1,7 @@
-"""The same network and the same steps on PyTorch, on a GPU where there is one.
+"""The built-in network and optimiser in PyTorch, on a GPU if there is one.
 
-The weights and the optimiser's state are the arrays of ``network``: they are taken over before the first
-epoch and written back after each, so models and checkpoints are those files, and a training goes on from
-the other's. Sums are taken in another order, so the numbers agree within rounding and not to the bit.
+Weights and optimiser state are copied from the NumPy arrays and written back after each epoch. So both backends share
+model and checkpoint files. Their results agree up to rounding.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ Tensors = dict[str, Any]
 
 
 class TorchLearner:
-    """Moves a network's weights by batches, as ``learner.NumpyLearner`` does."""
+    """The PyTorch counterpart of ``learner.NumpyLearner``."""
 
     def __init__(self, network: Network, adam: Adam, device: str | None = None) -> None:
         self.device = torch.device(device or ("cuda" if torch.cuda.is_available() else "cpu"))
@@ -34,13 +33,13 @@ class TorchLearner:
             weight.requires_grad_()
 
     def predict(self, observations: Array) -> tuple[Array, Array]:
-        """As ``Network.predict``, by the weights as they are here."""
+        """Like ``Network.predict``, with the current PyTorch weights."""
         with torch.no_grad():
             logits, values = self._forward(self._put(observations))
         return logits.cpu().numpy(), values.cpu().numpy()
 
     def epoch(self, batches: Iterable[Batch]) -> None:
-        """One step for each batch; the network and the optimiser have the outcome."""
+        """Take one step per batch, then write the result back to the network and the optimiser."""
         for batch in batches:
             self._step(*(self._put(part) for part in batch))
         with torch.no_grad():
@@ -59,7 +58,7 @@ class TorchLearner:
     def _step(self, observations: Any, policies: Any, legal: Any, values: Any) -> None:
         logits, found = self._forward(observations)
         shares = torch.log_softmax(logits.masked_fill(~legal, float("-inf")), dim=-1)
-        # What is illegal was never played: without the mask nothing times minus infinity would be no number.
+        # Mask illegal actions, because 0 times -inf is NaN.
         policy = -(policies * shares.masked_fill(~legal, 0.0)).sum(dim=1).mean()
         slopes = torch.autograd.grad(policy + ((found - values) ** 2).mean(), list(self._weights.values()))
         adam = self._adam
@@ -75,7 +74,7 @@ class TorchLearner:
                     weight.sub_(adam.learning_rate * WEIGHT_DECAY * weight)
 
     def _taken(self, arrays: dict[str, Array]) -> Tensors:
-        # A copy: a tensor that shared an array's memory would change what a checkpoint is being made of.
+        # Copy, so that training does not modify an array while it is being checkpointed.
         return {name: self._put(array.copy()) for name, array in arrays.items()}
 
     def _put(self, array: Any) -> Any:

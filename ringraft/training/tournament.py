@@ -1,7 +1,7 @@
-"""Tournaments: round robin or Swiss, for two to eight players a match; every match is an item.
+"""The tournament planner: round robin or Swiss, for two to eight players per match. Each match is an item.
 
-A match that failed is played again by the next step, never dropped and never counted as a draw; a
-tournament in which one fails again and again says so and ends without it.
+A failed match is replayed in the next step, and never counts as a draw. If it keeps failing, the tournament reports
+that and ends without it.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from ringraft.worker.task import ArgumentError
 
 BOARD_DEFAULT: Final = "hex8"
 REPLAYS: Final = 2
-"""How often a match that failed is played again, each time with all attempts of an item."""
+"""Replays of a failed match, each with all the attempts of an item."""
 CYCLES_MAX: Final = 100
 MATCHES_OF_STEP: Final = 500
 FEW_PLAYERS: Final = 4
 MATCHES_MAX: Final = 5000
-"""Results of all matches travel in the plan's config, which is bounded. Half as many above ``FEW_PLAYERS``."""
+"""Maximum matches, because all results are stored in the plan's config. Half as many above ``FEW_PLAYERS``."""
 
 BODY: Final = Object(
     {
@@ -43,30 +43,32 @@ BODY: Final = Object(
         "params": PARAMS,
         "agents": Field(
             Array(ANY_AGENT, AGENTS_MAX, 2, unique=True),
-            "Who takes part.",
+            "The participants.",
             required=True,
             refers=True,
             always_valid=Array(AGENT, AGENTS_MAX, 2, unique=True),
         ),
         "format": Field(
             Choice(("round_robin", "swiss")),
-            "round_robin when left out; swiss: neighbours in the standings.",
+            "round_robin when left out; swiss pairs neighbours in the standings.",
             refers=True,
         ),
         "cycles": Field(
-            Integer(1, CYCLES_MAX), "How often everybody meets everybody in every seat; 1 when left out.", refers=True
+            Integer(1, CYCLES_MAX), "Meetings of each group in each seating; 1 when left out.", refers=True
         ),
-        "rounds": Field(Integer(1, AGENTS_MAX), "Of a Swiss tournament; as many as find one winner when left out."),
-        "simulations": Field(Integer(1, SIMULATIONS_MAX), "Of a model that names none; 32 when left out."),
+        "rounds": Field(Integer(1, AGENTS_MAX), "Rounds of a Swiss tournament; by default enough to find one winner."),
+        "simulations": Field(
+            Integer(1, SIMULATIONS_MAX), "Simulations per move for a model without @N; 32 when left out."
+        ),
         "seed": Field(Integer(0, INTEGER_MAX), "The same seed gives the same games; from the id when left out."),
     }
 )
-"""What ``/tournament/start`` takes."""
+"""The body of ``/tournament/start``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Tournament:
-    """A tournament as it was asked for, defaults filled in."""
+    """A tournament's parameters, with defaults filled in."""
 
     game: Game
     agents: tuple[str, ...]
@@ -78,7 +80,7 @@ class Tournament:
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Tournament:
-        """From a checked body. Raises ArgumentError."""
+        """Build it from a validated body. Raises ArgumentError."""
         game = Game.of(config, BOARD_DEFAULT)
         agents = tuple(config["agents"])
         made = cls(
@@ -94,8 +96,8 @@ class Tournament:
             check(agents, game.players)
             most = MATCHES_MAX if game.players <= FEW_PLAYERS else MATCHES_MAX // 2
             if made.matches > most:
-                fix = "take fewer cycles or agents, or format=swiss"
-                raise ArgumentError(f"this makes {made.matches} matches, the most is {most}; {fix}")
+                fix = "use fewer cycles or agents, or format=swiss"
+                raise ArgumentError(f"this makes {made.matches} matches, the limit is {most}; {fix}")
         except ValueError as fault:
             raise ArgumentError(f"agents: {fault}") from fault
         return made
@@ -106,19 +108,19 @@ class Tournament:
 
     @property
     def shares(self) -> int:
-        """The parts that a point is written in, so that any number of winners can divide it."""
+        """The denominator in which points are stored. Any number of tied winners divides it."""
         return 12 if self.players <= FEW_PLAYERS else 840
 
     @property
     def matches(self) -> int:
-        """How many there are in all."""
+        """The total number of matches."""
         if self.is_swiss:
             return self.rounds * (len(self.agents) // self.players)
         return self.cycles * self.players * math.comb(len(self.agents), self.players)
 
 
 def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
-    """Take in what was played, have what failed played again, and go on to the next matches."""
+    """Process the results, replay the failed matches, and schedule the next ones."""
     tournament = Tournament.of(config)
     name, step = str(config.get("tournament", work_id)), int(config.get("step", 0))
     schedule = _schedule(tournament, config)
@@ -132,7 +134,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     report = table(tournament, played, given_up)
     if not upcoming and not played:
         why = next((done[work_id].fault("points in its result") for work_id in sorted(done)), "none was played")
-        return Step(report | {"state": "failed", "why": f"no match came to an end: {why}"})
+        return Step(report | {"state": "failed", "why": f"no match finished: {why}"})
     if not upcoming:
         return Step(report | {"state": "done"})
     shares = tournament.shares
@@ -154,7 +156,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
 
 
 def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
-    """The standings with the matches that have ended by now; ``config`` is a plan's that still waits for others."""
+    """Report the standings so far, for a plan that is still waiting."""
     tournament = Tournament.of(config)
     name = str(config.get("tournament", work_id))
     played, _ = _results(tournament, config, done, _schedule(tournament, config), name)
@@ -174,7 +176,7 @@ def _schedule(tournament: Tournament, config: Mapping[str, Any]) -> dict[int, Ma
 def _next(
     tournament: Tournament, schedule: Mapping[int, Match], played: list[Played], given_up: set[int]
 ) -> list[Match]:
-    """What is played after all of ``played``."""
+    """Return the next matches to play."""
     if tournament.is_swiss:
         rounds = 1 + max((match.round for match in schedule.values()), default=-1)
         if rounds >= tournament.rounds:
@@ -191,7 +193,7 @@ def _results(
     schedule: Mapping[int, Match],
     name: str,
 ) -> tuple[list[Played], list[Match]]:
-    """Every match with a result so far, and those that were to be played and have none."""
+    """Return the matches with a result, and the scheduled ones without one."""
     played = {
         number: Played(schedule[number], tuple(share / tournament.shares for share in shares))
         for number, shares in config.get("played", ())
@@ -207,7 +209,7 @@ def _results(
 
 
 def _points(ended: Ended | None, players: int) -> tuple[float, ...] | None:
-    """What the seats got; None when the match has no result."""
+    """Return the points by seat, or None if the match has no result."""
     points = None if ended is None else ended.said.get("points")
     fits = isinstance(points, list) and len(points) == players and all(type(each) in (int, float) for each in points)
     return tuple(points) if fits and points else None
@@ -224,7 +226,7 @@ def _item(tournament: Tournament, name: str, match: Match, tries: int) -> dict[s
 
 
 def table(tournament: Tournament, played: Iterable[Played], given_up: list[int]) -> dict[str, Any]:
-    """The standings and how far it is."""
+    """Return the standings and the progress."""
     known = list(played)
     return {
         "board_type": tournament.game.board_type,

@@ -1,8 +1,8 @@
-"""Training: a network learns from a frozen set of games, and goes on from its last checkpoint anywhere.
+"""Trains the built-in network on a fixed set of games, and resumes from its last checkpoint on any node.
 
-Everything random follows from the item's seed and the epoch, so a training that was broken off and goes on on
-another node makes the same steps as one that was not; within rounding, where one has PyTorch and the other has
-not. A checkpoint is a file like any other, named by its content in the item's progress, which the cluster keeps.
+All randomness derives from the item's seed and the epoch. So a resumed training takes the same steps as an
+uninterrupted one, up to rounding between NumPy and PyTorch. A checkpoint is a stored file whose hash is in the item's
+progress.
 """
 
 from __future__ import annotations
@@ -44,21 +44,21 @@ EPOCHS: Final = 10
 BATCH: Final = 64
 POSITIONS_MAX: Final = 200_000
 HELD_OUT: Final = 20
-"""One position in so many is not learned from, to see what the network makes of what it has not seen."""
+"""One position in this many is held out for validation."""
 LOSSES_SHOWN: Final = 200
 MISSING_SHOWN: Final = 100
 CHECKPOINTS_KEPT: Final = 3
-"""The newest, and those that may still be on their way to other nodes."""
+"""The newest checkpoint, and those that may still be in transfer."""
 CHECKPOINT_S: Final = 60.0
-"""None goes sooner: for two more renewals of the lease it may be the newest that the cluster knows."""
+"""Minimum lifetime of a checkpoint. For two lease renewals it may be the newest that the cluster knows."""
 CHECKPOINTS_MAX: Final = 64
-"""Whatever their age: epochs that are so short are soon made again."""
+"""Maximum checkpoints of any age. Such short epochs are cheap to repeat."""
 CONTENT: Final = re.compile(r"[0-9a-f]{64}\Z")
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What an item asks for, defaults filled in."""
+    """A training's parameters, with defaults filled in."""
 
     board: Board
     files: tuple[str, ...]
@@ -73,7 +73,7 @@ class Plan:
 
     @classmethod
     def of(cls, work_id: str, config: Mapping[str, Any]) -> Plan:
-        """From an item's config, already checked field by field. Raises ArgumentError."""
+        """Build it from a validated config. Raises ArgumentError."""
         found = board_of(config)
         first, second = config.get("hidden", HIDDEN)
         return cls(
@@ -92,7 +92,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Positions:
-    """What is learned from, one row each: the flat observation and whose it is, the search's shares, the ends."""
+    """The training set, with one row per position: observation, mover, policy target, legal actions and returns."""
 
     observation: npt.NDArray[Any]
     player: npt.NDArray[np.int8]
@@ -104,7 +104,7 @@ class Positions:
         return len(self.player)
 
     def take(self, rows: npt.NDArray[Any]) -> tuple[Array, Array, npt.NDArray[np.bool_], Array]:
-        """A batch as the network wants it."""
+        """Return these rows as a batch for the network."""
         size, players = self.observation.shape[1], self.returns.shape[1]
         seen = np.zeros((len(rows), players, size), dtype=np.float32)
         seen[np.arange(len(rows)), self.player[rows]] = self.observation[rows]
@@ -161,20 +161,20 @@ def judging_plan(task: Task, model: str) -> dict[str, Any] | None:
     if told is None:
         return None
     then = plan_item(task.work_id, task.work_id, told)
-    # The cluster names it: a name made of the training's could be too long.
+    # The cluster assigns the id, because one derived from the training's id could be too long.
     del then["work_id"]
     return then
 
 
 def batches(plan: Plan, positions: Positions, rows: npt.NDArray[Any], epoch: int) -> Iterator[Batch]:
-    """Every row once, in an order that follows from the seed and the epoch."""
+    """Yield every row once, in an order determined by the seed and the epoch."""
     order = np.random.default_rng((plan.seed, epoch)).permutation(rows)
     for start in range(0, len(order), plan.batch):
         yield positions.take(order[start : start + plan.batch])
 
 
 def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, list[Loss]]:
-    """The network to go on with: the last checkpoint's when its file is here, the model's, or a fresh one."""
+    """Return the starting point: the last checkpoint if it is available, else the given model, else a new network."""
     size, players = positions.observation.shape[1], plan.board.players
     shape = Shape(plan.board.variant, players, size * players, positions.policy.shape[1], plan.hidden)
     said = task.reported.get("checkpoint") if isinstance(task.reported, dict) else None
@@ -182,17 +182,15 @@ def begin(plan: Plan, task: Task, positions: Positions) -> tuple[Network, Adam, 
         try:
             return resume(task.file(said), plan)
         except (FileMissing, FileDamaged) as fault:
-            print(f"begins anew: {fault}")
+            print(f"cannot resume, starting over: {fault}")
     network = load_for(plan.board, task.file(plan.model)) if plan.model is not None else Network.fresh(shape, plan.seed)
     if (network.shape.inputs, network.shape.actions) != (shape.inputs, shape.actions):
-        raise ArgumentError(
-            f"model {plan.model} looks at {network.shape.inputs} numbers, the games have {shape.inputs}"
-        )
+        raise ArgumentError(f"model {plan.model} has {network.shape.inputs} inputs, but the games have {shape.inputs}")
     return network, Adam(network, plan.learning_rate), []
 
 
 def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], seed: int) -> Path:
-    """Write where the training stands, durably."""
+    """Write a checkpoint durably."""
     shape = network.shape
     about = {
         "board": shape.board,
@@ -212,7 +210,7 @@ def checkpoint(path: Path, network: Network, adam: Adam, losses: list[Loss], see
 
 
 def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
-    """What ``checkpoint`` wrote for this very training. Raises FileDamaged."""
+    """Load a checkpoint of this training. Raises FileDamaged."""
     about, arrays = unpack(path)
     try:
         shape = Shape(
@@ -220,7 +218,7 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
             (int(about["hidden"][0]), int(about["hidden"][1])),
         )  # fmt: skip
         if (about["seed"], shape.board) != (plan.seed, plan.board.variant):
-            raise FileDamaged(f"checkpoint {path.name} is of another training")
+            raise FileDamaged(f"checkpoint {path.name} belongs to another training")
         network = Network(shape, {name: arrays[name] for name in shape.layers()})
         adam = Adam(network, plan.learning_rate)
         adam.steps = int(about["steps"])
@@ -228,7 +226,7 @@ def resume(path: Path, plan: Plan) -> tuple[Network, Adam, list[Loss]]:
         adam.square = {name: arrays[f"square_{name}"] for name in shape.layers()}
         losses = [Loss(float(policy), float(value)) for policy, value in about["losses"]]
     except (KeyError, TypeError, ValueError, IndexError) as fault:
-        raise FileDamaged(f"{path.name} is no checkpoint: {fault!r}") from fault
+        raise FileDamaged(f"{path.name} is not a checkpoint: {fault!r}") from fault
     return network, adam, losses
 
 
@@ -246,7 +244,7 @@ def load(plan: Plan, task: Task) -> Positions:
 
 
 def read(of: Board, path: Path) -> Positions:
-    """The positions of one file of self-play. Raises FileDamaged, also when it is of another game."""
+    """Read the positions of one self-play file. Raises FileDamaged, also if the file is from another game."""
     game = load_game(of)
     arrays = read_arrays(path)
     # Files of release 0.1 have the game's own returns.
@@ -265,14 +263,14 @@ def read(of: Board, path: Path) -> Positions:
         raise FileDamaged(f"file {path.name} holds no games: {fault!r}") from fault
     wanted = (game.observation_tensor_size(), game.num_distinct_actions(), of.players)
     if shapes != wanted or found.legal.shape != found.policy.shape or not 0 <= found.player.max() < of.players:
-        raise FileDamaged(f"file {path.name} is not of {of.name}: {shapes} where {wanted} is expected")
+        raise FileDamaged(f"file {path.name} is not from {of.name}: {shapes} where {wanted} is expected")
     return found
 
 
 def result(
     plan: Plan, positions: Positions, losses: list[Loss], adam: Adam, model: Mapping[str, Any], missing: list[str]
 ) -> dict[str, Any]:
-    """What the cluster keeps of a training. ``missing`` are files of its set that nobody could give in time."""
+    """Build the item's result. ``missing`` lists the files that no node could provide in time."""
     return {
         "board_type": plan.board.name,
         "num_players": plan.board.players,

@@ -1,7 +1,7 @@
-"""What a number of games says about a strength: an interval, an Elo difference, a decision.
+"""Match statistics: score intervals, Elo differences and the sequential probability ratio test.
 
-Pure arithmetic. A draw is half a win; a game that ended in an error is no game and is not counted here.
-In a game of more than two one side has a seat and the other all the rest: who is no better wins one in ``players``.
+A draw is half a win, and games that ended in an error are not counted. With more than two players the candidate has one
+seat and the opponent has all others, so an equal candidate wins one game in ``players``.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from enum import StrEnum
 from typing import Final
 
 Z_95: Final = 1.959963984540054
-"""Standard deviations to each side that hold 95 % of a normal distribution."""
+"""The two-sided 95 % quantile of the normal distribution."""
 ELO_SCALE: Final = 400.0
 """Elo points for odds of ten to one."""
 ELO_SHOWN_MAX: Final = 1200.0
-"""A larger difference cannot be told from an infinite one by any number of games played here."""
+"""Elo differences are clamped to this. No practical number of games can measure a larger one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class Tally:
 
     def __post_init__(self) -> None:
         if min(self.wins, self.draws, self.losses) < 0:
-            raise ValueError(f"a tally counts games, so none of {self.wins}, {self.draws}, {self.losses} is below 0")
+            raise ValueError(f"game counts must not be below 0: {self.wins}, {self.draws}, {self.losses}")
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(self.wins + other.wins, self.draws + other.draws, self.losses + other.losses)
@@ -40,17 +40,17 @@ class Tally:
 
     @property
     def score(self) -> float:
-        """Points a game, 0 to 1; a half before the first."""
+        """Points per game, from 0 to 1. It is 0.5 without games."""
         return (self.wins + self.draws / 2) / self.games if self.games else 0.5
 
     def reversed(self) -> Tally:
-        """The same games as the other side counts them."""
+        """Return the tally from the other side."""
         return Tally(self.losses, self.draws, self.wins)
 
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """A value with the bounds that hold it with 95 % confidence."""
+    """A value with its 95 % confidence interval."""
 
     value: float
     low: float
@@ -58,14 +58,14 @@ class Interval:
 
 
 def wilson(tally: Tally, z: float = Z_95) -> Interval:
-    """The score with Wilson's interval. Draws vary less than wins and losses do, so with them it is too wide."""
+    """Return the score with its Wilson interval. With draws the interval is conservative."""
     if not tally.games:
         return Interval(0.5, 0.0, 1.0)
     games, score = tally.games, tally.score
     spread = z * z / games
     middle = (score + spread / 2) / (1 + spread)
     half = z / (1 + spread) * math.sqrt(score * (1 - score) / games + spread / (4 * games))
-    # Rounding may put a bound on the wrong side of a score of all or nothing.
+    # Rounding can put a bound on the wrong side of a score of 0 or 1.
     return Interval(score, max(0.0, min(score, middle - half)), min(1.0, max(score, middle + half)))
 
 
@@ -80,12 +80,12 @@ def elo_of(score: float, players: int = 2) -> float:
 
 
 def between_two(score: float, players: int) -> float:
-    """What a score in games of ``players`` would be in games of two: a half for equals."""
+    """Convert a score in games of ``players`` to the equivalent two-player score."""
     return (players - 1) * score / ((players - 1) * score + 1 - score)
 
 
 def expected_score(difference: float, players: int = 2) -> float:
-    """The score that an Elo ``difference`` over each of the others lets one expect."""
+    """Return the expected score for an Elo ``difference`` over each opponent."""
     return 1 / (1 + (players - 1) * 10 ** (-difference / ELO_SCALE))
 
 
@@ -96,7 +96,7 @@ def elo(tally: Tally, players: int = 2) -> Interval:
 
 
 class Decision(StrEnum):
-    """What a sequential test has come to."""
+    """The state of a sequential test."""
 
     BETTER = "better"
     NOT_BETTER = "not_better"
@@ -105,10 +105,10 @@ class Decision(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Sprt:
-    """A sequential probability ratio test: is the Elo difference ``elo1`` rather than ``elo0``?
+    """A sequential probability ratio test of the Elo difference ``elo1`` against ``elo0``.
 
-    ``alpha`` bounds how often one that is only ``elo0`` better is called better, ``beta`` how often one
-    that is ``elo1`` better is not. It may be asked after every game, which a fixed interval may not.
+    ``alpha`` is the false positive rate, and ``beta`` is the false negative rate. Unlike a fixed interval, the test may
+    be evaluated after every game.
     """
 
     elo0: float = 0.0
@@ -126,14 +126,14 @@ class Sprt:
 
     @property
     def bounds(self) -> tuple[float, float]:
-        """The log likelihood ratios at which it ends: not better at the lower, better at the upper."""
+        """The log-likelihood ratios at which the test ends: "not better" at the lower, and "better" at the upper."""
         return math.log(self.beta / (1 - self.alpha)), math.log((1 - self.beta) / self.alpha)
 
     def ratio(self, tally: Tally) -> float:
-        """The log likelihood ratio. Between two by the normal approximation of the score's distribution, since
-        draws make that narrower; among more, where equals win seldom and hardly a game is drawn, the exact one.
+        """Return the log-likelihood ratio.
 
-        Half a game of each result is added to know the variance before the first draw or loss.
+        Two-player games use the normal approximation, which accounts for draws. Half a game of each result is added so
+        that the variance is defined from the start. Games of more players use the exact binomial ratio.
         """
         score0, score1 = (expected_score(elo, self.players) for elo in (self.elo0, self.elo1))
         if self.players > 2:
@@ -146,7 +146,7 @@ class Sprt:
         return tally.games * (score1 - score0) * (2 * mean - score0 - score1) / (2 * variance)
 
     def decide(self, tally: Tally) -> Decision:
-        """What the games so far say."""
+        """Return the decision for the games so far."""
         low, high = self.bounds
         ratio = self.ratio(tally)
         if ratio >= high:

@@ -1,10 +1,10 @@
-"""The program that is copied to a host and does there what it is told: standard library only, one verb a run.
+"""The program that is copied to each host. It uses only the standard library, and runs one verb per call.
 
-Run as ``python3 -I onhost.pyz VERB [SSH_CONNECTION]`` with one JSON object on stdin; it prints one on stdout,
-``{"ok": true, ...}`` or ``{"ok": false, "code": ..., "detail": ...}``. Nothing it is told is read by a
-shell. Every verb may be repeated: it looks at what is there first. One runs at a time in a prefix.
+Run it as ``python3 -I onhost.pyz VERB [SSH_CONNECTION]`` with one JSON object on stdin. It prints ``{"ok": true, ...}``
+or ``{"ok": false, "code": ..., "detail": ...}``. No input passes through a shell. Every verb is idempotent, and a lock
+allows one changing verb at a time per prefix.
 
-Below the prefix: ``releases/ID`` (an environment each, finished when it has ``release.json``),
-``current`` and ``previous`` (symbolic links to one of them, replaced atomically), ``etc``, ``data``,
-``logs``, ``incoming`` (what was copied), ``node.pid``, ``restored`` (the backup that ``data`` began with).
+The prefix holds ``releases/ID`` (one virtual environment each, complete once it has ``release.json``), the symbolic
+links ``current`` and ``previous``, ``etc``, ``data``, ``logs``, ``incoming`` (uploaded files), ``node.pid``, and
+``restored`` (the hash of the backup that ``data`` was restored from).
 """

@@ -1,4 +1,4 @@
-"""One prefix on a host: what lies where, its node's process, and files that are written whole or not at all."""
+"""An installation prefix on a host: its layout, its node's process, and atomic file writes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ TOKEN_START = "rrt_"
 UNIT = "ringraft-node"
 UNIT_FILE = Path("/etc/systemd/system") / (UNIT + ".service")
 STATE_DIRECTORY = "/var/lib/ringraft"
-"""Where a node that systemd keeps has its data."""
+"""The data directory of a node under systemd."""
 
 
 class Refused(Exception):
-    """What was asked for is not done; the code says what kind of reason, the sentence which."""
+    """A verb failed. ``code`` classifies the failure, and ``detail`` explains it."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(detail)
@@ -38,13 +38,13 @@ class Here:
         self.current = self.prefix / "current"
         self.previous = self.prefix / "previous"
         self.etc = self.prefix / "etc"
-        self.authority = self.etc / "ca.pem"  # Where it is there, the node speaks TLS.
-        self.release_key = self.etc / "release.pub"  # Where it is there, only what it signed is installed.
+        self.authority = self.etc / "ca.pem"  # If this file exists, the node uses TLS.
+        self.release_key = self.etc / "release.pub"  # If this file exists, only releases signed with it are installed.
         self.pid_file = self.prefix / "node.pid"
         self.log = self.prefix / "logs" / "node.out"
 
     def linked(self, link: Path) -> str | None:
-        """The release that ``current`` or ``previous`` names; None without one."""
+        """Return the release that the link ``current`` or ``previous`` points to, or None."""
         try:
             return os.path.basename(os.readlink(link))
         except FileNotFoundError:
@@ -54,26 +54,26 @@ class Here:
         return (self.releases / release / "release.json").is_file()
 
     def has_unit(self) -> bool:
-        """Whether systemd keeps the node of this prefix."""
+        """Return True if systemd runs the node of this prefix."""
         try:
             return f"{self.prefix}/current/" in UNIT_FILE.read_text("utf-8")
         except OSError:
             return False
 
     def has_data(self) -> bool:
-        """Whether a node was started here before and its data are there still."""
+        """Return True if the node's data directory has been initialised."""
         directory = Path(STATE_DIRECTORY) if self.has_unit() else self.prefix / "data"
         return (directory / "cluster.json").is_file()
 
     def has_token(self) -> bool:
-        """Whether the credential here is a node's own token, and not the cluster's secret."""
+        """Return True if the host's credential is a worker token and not the cluster secret."""
         try:
             return read_credentials(self.etc / "secret")[0].startswith(TOKEN_START)
         except CredentialError:
             return False
 
     def pid(self) -> int | None:
-        """The node's process while it runs."""
+        """Return the node's pid, or None if it is not running."""
         if self.has_unit():
             found = systemctl("show", "--property=MainPID", "--value", UNIT).strip()
             return int(found) if found.isdigit() and int(found) > 0 else None
@@ -81,7 +81,7 @@ class Here:
             noted = json.loads(self.pid_file.read_text("utf-8"))
         except (FileNotFoundError, ValueError):
             return None
-        # A number alone may have become somebody else's; and one that had ended when it was noted was never anybody's.
+        # Compare the start time too, because pids are reused.
         return noted["pid"] if noted["born"] is not None and noted["born"] == born(noted["pid"]) else None
 
     def log_tail(self) -> str:
@@ -97,7 +97,7 @@ class Here:
 
 
 def born(pid: int) -> str | None:
-    """What tells a process from any other that had or will have its number; None when there is none."""
+    """Return the boot id and start time that identify a process, or None if it does not exist."""
     try:
         words = Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(")")[2].split()
         boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
@@ -107,7 +107,7 @@ def born(pid: int) -> str | None:
 
 
 def run(command: list[str], timeout_s: float) -> tuple[int, str]:
-    """Exit code and what it printed."""
+    """Run a command, and return its exit code and output."""
     try:
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=timeout_s,
@@ -128,14 +128,14 @@ def systemctl(*words: str) -> str:
 
 
 def is_so(path: Path, text: str | None, mode: int) -> bool:
-    """Whether a file has this content and mode; for None, whether there is none."""
+    """Return True if the file has this content and mode. A ``text`` of None means that it must not exist."""
     if text is None:
         return not path.exists()
     return path.is_file() and path.read_bytes() == text.encode() and path.stat().st_mode & 0o777 == mode
 
 
 def write(path: Path, text: str | None, mode: int) -> None:
-    """Put a file there, whole or not at all; for None, remove it."""
+    """Write a file atomically. A ``text`` of None removes it."""
     if text is None:
         return path.unlink()
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -150,7 +150,7 @@ def write(path: Path, text: str | None, mode: int) -> None:
 
 
 def link(path: Path, target: str) -> None:
-    """Point a symbolic link elsewhere in one step."""
+    """Replace a symbolic link atomically."""
     made = path.with_name(path.name + ".new")
     made.unlink(missing_ok=True)
     made.symlink_to(target)
@@ -161,7 +161,7 @@ def link(path: Path, target: str) -> None:
 
 
 def free_bytes(path: Path) -> tuple[int, float]:
-    """Bytes that may still be written below, and how full the disk is in percent."""
+    """Return the free bytes at ``path``, and the disk's usage in percent."""
     while not path.exists():
         path = path.parent
     found = os.statvfs(path)

@@ -1,4 +1,8 @@
-"""A release's environment, and the data that a new cluster begins with."""
+"""Installs a release's virtual environment, and restores a backup.
+
+A release with the same locked packages as an installed one hard-links that environment and reinstalls only ringraft.
+Otherwise all voters would compile the same packages at once while serving, and miss heartbeats.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +22,13 @@ from ringraft.fleet.onhost.here import OUTPUT_CHARS, Here, Refused, free_bytes, 
 
 PYTHON_MIN = (3, 11)
 FREE_BYTES_MIN = 64 * 1024 * 1024
-"""Below this nothing is installed: a node whose disk fills up ends."""
+"""Minimum free space for an installation. A node stops when its disk is full."""
 PIP_S = 1800
 RESTORE_S = 1800
 
 
 def install(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Make ``releases/ID`` from what was copied to ``incoming``; nothing that runs is touched."""
+    """Build ``releases/ID`` from the uploaded bundle, without touching the running release."""
     release, bundle = asked["release"], Path(asked["bundle"])
     if here.is_finished(release):
         bundle.unlink(missing_ok=True)
@@ -57,25 +61,25 @@ def install(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def keep_key(here: Here, key: str | None) -> None:
-    """From now on only what this key signed is installed; nothing changes without one."""
+    """Store the release key, if one is given. From then on only releases signed with it are installed."""
     if key is not None:
         write(here.release_key, key, 0o644)
 
 
 def unpack(bundle: Path, sha256: str, directory: Path) -> None:
-    """What was copied, file by file, once it is known to be whole."""
+    """Verify the uploaded bundle's hash and extract it."""
     with bundle.open("rb") as file:
         found = hashlib.sha256()
         while piece := file.read(1 << 20):
             found.update(piece)
     if found.hexdigest() != sha256:
-        raise Refused("copy", f"{bundle.name} did not arrive as it was sent")
+        raise Refused("copy", f"{bundle.name} was corrupted in transfer")
     directory.mkdir()
     with tarfile.open(bundle) as archive:
         for member in archive:
-            # Only what this program's other half makes is taken: plain files in one directory.
+            # Accept only regular files in the top directory, which is all that a release contains.
             if not member.isreg() or "/" in member.name or member.name.startswith("."):
-                raise Refused("copy", f"{bundle.name} holds {member.name}, which is no plain file")
+                raise Refused("copy", f"{bundle.name} holds {member.name}, which is not a regular file")
             content = archive.extractfile(member)
             assert content is not None
             with (directory / member.name).open("wb") as target:
@@ -83,19 +87,19 @@ def unpack(bundle: Path, sha256: str, directory: Path) -> None:
 
 
 def _needs(incoming: Path) -> str:
-    """Names the packages of a release, ringraft itself aside, and the Python that they are for."""
+    """Return a hash of the release's dependencies and the Python version."""
     text = (incoming / "build.txt").read_text("utf-8") + _lines(incoming)[0]
     return hashlib.sha256(f"{platform.python_version()}\n{text}".encode()).hexdigest()
 
 
 def _lines(incoming: Path) -> tuple[str, str]:
-    """What ``run.txt`` asks for: the packages, and in its last line ringraft."""
+    """Split ``run.txt`` into the dependencies and its last line, which is ringraft."""
     packages, _, own = (incoming / "run.txt").read_text("utf-8").strip().rpartition("\n")
     return packages, own
 
 
 def _alike(here: Here, needs: str) -> Path | None:
-    """The environment of a release that has the same packages."""
+    """Return the environment of an installed release with the same dependencies, or None."""
     for note in here.releases.glob("*/release.json"):
         if json.loads(note.read_text("utf-8")).get("needs") == needs:
             return note.parent / "venv"
@@ -103,7 +107,7 @@ def _alike(here: Here, needs: str) -> Path | None:
 
 
 def _share(source: str, target: str) -> None:
-    """Have a file in both environments. What is replaced in one of them becomes another file there."""
+    """Hard-link a file, or else copy it. pip replaces files and never writes into them, so sharing is safe."""
     try:
         os.link(source, target)
     except OSError:
@@ -111,8 +115,8 @@ def _share(source: str, target: str) -> None:
 
 
 def _fill(directory: Path, incoming: Path, online: bool, alike: Path | None) -> None:
-    """Make the environment of a release; of one that is ``alike`` only ringraft itself is installed anew."""
-    # The one package without a wheel is pure Python; it is built with what was installed a step before.
+    """Create the release's environment. With ``alike``, share its files and reinstall only ringraft."""
+    # pysyncobj has no wheel. It is pure Python, and is built with the tools from the previous step.
     steps = {"build.txt": [], "run.txt": ["--no-binary", "pysyncobj", "--no-build-isolation"]}
     if alike is None:
         venv.create(directory / "venv", with_pip=False, symlinks=True)
@@ -135,19 +139,19 @@ def _fill(directory: Path, incoming: Path, online: bool, alike: Path | None) -> 
             raise Refused("disk_full" if full else "install", pip_fault(said))
     code, said = run([python, "-I", "-m", "ringraft", "--version"], PIP_S)
     if code:
-        raise Refused("install", f"what was installed does not start: {said.strip()[-OUTPUT_CHARS:]}")
+        raise Refused("install", f"the installed release does not start: {said.strip()[-OUTPUT_CHARS:]}")
 
 
 def pip_fault(said: str) -> str:
-    """What pip ended with, without the warnings before, and what to do where it heard no package index."""
+    """Return pip's errors without its warnings, with a hint if it reached no package index."""
     errors = said[max(0, said.find("ERROR: ")) :].replace("ERROR: ", "").strip()[-OUTPUT_CHARS:]
-    # So it says each time that a connection does not come about.
+    # pip prints this for each failed connection.
     is_cut_off = "Retrying (" in said
-    return f"pip: {errors}" + ("; it reaches no package index: repeat with --ship-wheels" if is_cut_off else "")
+    return f"pip: {errors}" + ("; the host reaches no package index: retry with --ship-wheels" if is_cut_off else "")
 
 
 def restore(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Have a voter's data directory begin with the backup that was copied here. What has data is left alone."""
+    """Restore a voter's data directory from the uploaded backup. Existing data is never overwritten."""
     backup, data, note = Path(asked["backup"]), Path(asked["data_dir"]), here.prefix / "restored"
     try:
         if data.exists() and is_so(note, asked["sha256"], 0o644):

@@ -1,4 +1,4 @@
-"""What the program does: one function a verb, each takes what it is asked as JSON and answers with JSON."""
+"""The on-host program's verbs. Each takes a JSON request and returns a JSON response."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ SECRETS = ("secret", "node.pem")
 
 
 def probe(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """What this host is and what runs on it."""
+    """Describe this host and the node that runs on it."""
     free, percent = free_bytes(here.prefix)
     pid = here.pid()
     releases = sorted(path.name for path in here.releases.glob("*") if here.is_finished(path.name))
@@ -69,9 +69,9 @@ def probe(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def configure(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Write the files of ``etc``, and the unit where systemd keeps the node; ``dry`` only says which would change.
+    """Write the files of ``etc`` and the systemd unit. With ``dry``, only list the files that would change.
 
-    ``earlier`` has what was there before, None where nothing was, without secrets: an update can put it back.
+    ``earlier`` has each file's previous content, or None, except for secrets. An update uses it to roll back.
     """
     wanted = {here.etc / name: (text, 0o600 if name in SECRETS else 0o644) for name, text in asked["files"].items()}
     if asked["unit"] is not None:
@@ -90,7 +90,7 @@ def configure(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def switch(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Have ``current`` name another release; the earlier one becomes ``previous``."""
+    """Point ``current`` to another release. The old one becomes ``previous``."""
     release, earlier = asked["release"], here.linked(here.current)
     if not here.is_finished(release):
         raise Refused("no_release", f"release {release} is not installed below {here.prefix}")
@@ -102,7 +102,7 @@ def switch(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def revert(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Undo a switch: what did not run is not what a later rollback goes back to."""
+    """Undo a switch, so that a later rollback does not return to the failed release."""
     if not here.is_finished(asked["release"]):
         raise Refused("no_release", f"release {asked['release']} is not installed below {here.prefix}")
     link(here.current, os.path.join("releases", asked["release"]))
@@ -129,7 +129,7 @@ def start(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     for name in ("cluster.yaml", "node.yaml"):
         command += ["--config", str(here.etc / name)]
     with open(here.log, "wb") as log:
-        # The lock of this run must not live on in the node: it would keep every later verb waiting.
+        # The node must not inherit this program's lock, or it would block every later verb.
         node = subprocess.Popen(
             command, cwd=here.prefix, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             start_new_session=True, close_fds=True,
@@ -139,10 +139,10 @@ def start(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """End the node: SIGTERM, and SIGKILL when it has not ended ``wait_s`` later, which loses nothing acknowledged."""
+    """Stop the node with SIGTERM, and with SIGKILL after ``wait_s``. A kill loses no acknowledged write."""
     pid = here.pid()
     if here.has_unit():
-        # Also without a process: systemd may be about to restart a node that crashed, from the release that is left.
+        # Stop the unit even if no process runs, because systemd may be about to restart a crashed node.
         systemctl("stop", UNIT)
         return {"stopped": pid is not None, "killed": False}
     if pid is None:
@@ -160,44 +160,44 @@ def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
             while born(pid) == birth and time.monotonic() < until_s:
                 threading.Event().wait(POLL_S)
     if born(pid) == birth:
-        raise Refused("stop", f"process {pid} does not end")
+        raise Refused("stop", f"process {pid} does not exit")
     return {"stopped": True, "killed": killed}
 
 
 def health(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Wait until the node that was started is well: it answers, ready, as the version that was meant."""
+    """Wait until the node answers, is ready, and runs the expected version."""
     until_s = time.monotonic() + asked["wait_s"]
     while True:
         pid = here.pid()
         if pid is None:
-            raise Refused("unhealthy", f"the node ended: {here.log_tail().strip() or 'it said nothing'}")
+            raise Refused("unhealthy", f"the node exited: {here.log_tail().strip() or 'no output'}")
         fault = _fault(here, asked)
         if fault is None:
             return {"pid": pid, "health": fetch(here, asked["url"], "GET", "/health", None, None, 3.0)}
         if time.monotonic() >= until_s:
-            raise Refused("unhealthy", f"not well after {asked['wait_s']:g} s: {fault}")
+            raise Refused("unhealthy", f"not healthy after {asked['wait_s']:g} s: {fault}")
         threading.Event().wait(POLL_S)
 
 
 def _fault(here: Here, asked: dict[str, Any]) -> str | None:
     seen = fetch(here, asked["url"], "GET", "/health", None, None, 3.0)
     if not seen["status"]:
-        return f"it does not answer: {seen['detail']}"
+        return f"the node does not answer: {seen['detail']}"
     version = seen["body"].get("version") if isinstance(seen["body"], dict) else None
     if asked["version"] is not None and version != asked["version"]:
         return f"version {version} answers, {asked['version']} was started"
     ready = fetch(here, asked["url"], "GET", "/readyz", None, None, 3.0)
     if ready["status"] != 200:
         wrong = [line for line in str(ready.get("body", "")).splitlines() if not line.startswith("[+]")]
-        return "; ".join(wrong) or "it is not ready"
+        return "; ".join(wrong) or "the node is not ready"
     return None
 
 
 def ask(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """One request to this host's own node, with this host's own credential, which stays here."""
+    """Send one request to a node with this host's credential, which never leaves the host."""
     secret = Path(asked["secret"])
     try:
-        # The cluster secret has another line while it is changed; the first is the one to show.
+        # During a rotation the file has two secrets. The first is the one to send.
         token = read_credentials(secret)[0] if secret.is_file() else None
     except CredentialError as error:
         raise Refused("config", f"{secret} {error}") from None
@@ -205,12 +205,12 @@ def ask(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def fetch(here: Here, url: str, method: str, path: str, body: Any, token: str | None, wait_s: float) -> dict[str, Any]:
-    """``status`` 0 when nobody answers, with why in ``detail``; else the status and the body, parsed if it is JSON."""
+    """Return the status and body of a request. If there is no response, ``status`` is 0 and ``detail`` says why."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     data = None
     if body is not None:
         data, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
-    # A proxy of the host's environment is not meant for its own node.
+    # Ignore the host's proxy variables.
     handlers: list[urllib.request.BaseHandler] = [urllib.request.ProxyHandler({})]
     if here.authority.is_file():
         url = url.replace("http://", "https://", 1)
@@ -232,7 +232,7 @@ def fetch(here: Here, url: str, method: str, path: str, body: Any, token: str | 
 
 
 def prune(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
-    """Remove the releases that neither run nor are the one to go back to, but for the newest ``keep``."""
+    """Remove old releases, except for the current one, the previous one and the newest ``keep`` others."""
     kept = {here.linked(here.current), here.linked(here.previous)}
     others = sorted(
         (path for path in here.releases.glob("*") if path.name not in kept), key=lambda path: -path.stat().st_mtime
@@ -251,7 +251,7 @@ READS = frozenset({"probe", "health", "ask"})
 
 
 def do(verb: str, asked: dict[str, Any]) -> dict[str, Any]:
-    """Carry out one verb; its answer."""
+    """Run one verb and return its response."""
     here = Here(asked["prefix"])
     try:
         if verb in READS:
@@ -261,7 +261,7 @@ def do(verb: str, asked: dict[str, Any]) -> dict[str, Any]:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise Refused("busy", f"another deployment is at work below {here.prefix}") from None
+                raise Refused("busy", f"another deployment is in progress in {here.prefix}") from None
             return {"ok": True, **VERBS[verb](here, asked)}
     except Refused as refusal:
         return {"ok": False, "code": refusal.code, "detail": refusal.detail}
@@ -271,7 +271,7 @@ def do(verb: str, asked: dict[str, Any]) -> dict[str, Any]:
 
 
 def main() -> int:
-    """One verb; the answer on stdout."""
+    """Run one verb and print its response."""
     asked = json.load(sys.stdin)
     asked["connection"] = sys.argv[2] if len(sys.argv) > 2 else ""
     print(json.dumps(do(sys.argv[1], asked)), flush=True)
