@@ -81,7 +81,7 @@ class Place:
             clock=clock,
             members=lambda: members,
             voters=dict,
-            publish=self._own_state,
+            own_state=self._own_state,
             cluster_id=lambda: "c-bench",
             keep=_forget,
         )

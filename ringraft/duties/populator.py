@@ -28,7 +28,7 @@ from ringraft.state.scheduling.unmet_demand import runnable_items
 from ringraft.state.tables import Tables
 from ringraft.training.boards import players_of
 from ringraft.training.ratings import Rating
-from ringraft.training.verdict import Decision, Sprt, Tally
+from ringraft.training.statistics import Decision, Sprt, Tally
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ringraft.fleet.fanout import Crowd
+from ringraft.fleet.fanout import HostPool
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.survey import ASK_S, SECRET, ask
@@ -18,7 +18,7 @@ TO_BE_MADE = "a new token"
 
 
 async def credential_of(
-    crowd: Crowd,
+    pool: HostPool,
     host: Host,
     cluster: Cluster,
     secret: str | None,
@@ -35,33 +35,33 @@ async def credential_of(
     """
     if secret is None or host.is_voter or cluster.shares_secret:
         return secret
-    if seen["has_token"] and not is_first_tls and not await _is_refused(crowd, host, cluster.voters):
+    if seen["has_token"] and not is_first_tls and not await _is_refused(pool, host, cluster.voters):
         return None
-    return TO_BE_MADE if dry else await _new_token(crowd, host, cluster.voters)
+    return TO_BE_MADE if dry else await _new_token(pool, host, cluster.voters)
 
 
-async def _is_refused(crowd: Crowd, host: Host, voters: Sequence[Host]) -> bool:
+async def _is_refused(pool: HostPool, host: Host, voters: Sequence[Host]) -> bool:
     """Return True if a voter answers 401 to the host's token."""
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     for voter in voters:
         answer = await remote.call(
             "ask", timeout_s=2 * ASK_S, url=f"http://{voter.api_address}", method="GET", path="/status", body=None,
-            secret=f"{crowd.prefix}/{SECRET}", within_s=ASK_S,
+            secret=f"{pool.prefix}/{SECRET}", within_s=ASK_S,
         )  # fmt: skip
         if answer["status"]:
             return bool(answer["status"] == 401)
     return False
 
 
-async def _new_token(crowd: Crowd, host: Host, voters: Sequence[Host]) -> str:
+async def _new_token(pool: HostPool, host: Host, voters: Sequence[Host]) -> str:
     """Create a worker token for the host through a voter."""
     failure = HostFailed(Kind.QUORUM, "there is no voter to create this host's token")
     for voter in voters:
         try:
-            made = await ask(crowd, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})
+            made = await ask(pool, voter, "POST", "/admin/tokens", {"role": "worker", "node_id": host.name})
         except HostFailed as fault:
             failure = HostFailed(fault.kind, f"this host's token could not be created: {fault.detail}")
         else:
-            crowd.tell(host.name, f"created its token {made['token_id']}")
+            pool.report(host.name, f"created its token {made['token_id']}")
             return str(made["token"])
     raise failure

@@ -9,9 +9,9 @@ from typing import Any
 
 from ringraft.fleet.certificates import CA_FILE, NODE_FILE, Certificates, is_shared
 from ringraft.fleet.credentials import credential_of
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host, cluster_file, node_file
-from ringraft.fleet.onhost.here import STATE_DIRECTORY
+from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.signing import NotSigned, check
@@ -33,7 +33,7 @@ RELEASES_KEPT = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HostCredential:
     """A host's credential: whether it has one, whether that is a token, and its replacement if any."""
 
     is_there: bool
@@ -55,18 +55,18 @@ class Deployment:
     scheme: str | None = None
     """The scheme of the running cluster, ``http`` or ``https``. New nodes must use the same."""
 
-    def as_spoken(self, scheme: str | None) -> Deployment:
+    def for_scheme(self, scheme: str | None) -> Deployment:
         """Return this deployment adapted to a running cluster's ``scheme``, which is None if no node runs."""
         can_sign = self.certificates is not None and self.certificates.can_sign
         has_use = scheme is None or (scheme == "https" and can_sign)
         return replace(self, scheme=scheme, certificates=self.certificates if has_use else None)
 
-    def gives_first_tls(self, seen: Mapping[str, Any]) -> bool:
+    def gives_first_tls(self, probed: Mapping[str, Any]) -> bool:
         """Return True if a probed host has no certificate and will get one."""
-        return self.certificates is not None and seen["authority"] is None
+        return self.certificates is not None and probed["authority"] is None
 
     def files(
-        self, host: Host, prefix: str, held: Held, *, has_unit: bool, has_tls: bool, join: Sequence[str] = ()
+        self, host: Host, prefix: str, held: HostCredential, *, has_unit: bool, has_tls: bool, join: Sequence[str] = ()
     ) -> dict[str, str]:
         """Return the files of a host's ``etc`` by name."""
         # Under systemd the log goes to the journal, and the unit passes the secret as a credential.
@@ -97,51 +97,51 @@ def _tls(etc: str) -> dict[str, str]:
     return {"cert_file": node, "key_file": node, "ca_file": f"{etc}/{CA_FILE}"}
 
 
-async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[Result]:
+async def deploy(pool: HostPool, hosts: Sequence[Host], plan: Deployment) -> list[Result]:
     """Install, configure and start every host. A failure on one host does not stop the others.
 
     All voters are started before any is waited for, because a new cluster needs a quorum to become healthy. Workers
     follow, because the cluster creates their tokens. A voter that is new to a running cluster joins it and is added.
     """
-    living = await view(crowd, plan.cluster.voters)
-    plan = plan.as_spoken(living.scheme or await running_scheme(crowd, plan.cluster.voters))
+    living = await view(pool, plan.cluster.voters)
+    plan = plan.for_scheme(living.scheme or await running_scheme(pool, plan.cluster.voters))
     voting = [host for host in plan.cluster.voters if living.leader_id is not None and host.name in living.voters]
 
     def is_added(host: Host) -> bool:
         return bool(voting) and host.is_voter and host not in voting
 
     async def install(host: Host) -> Result:
-        return Result(host.name, "", facts={"seen": await stage(crowd, host, plan)})
+        return Result(host.name, "", facts={"seen": await stage(pool, host, plan)})
 
     async def prepare(host: Host) -> Result:
-        seen = results[host.name].facts["seen"]
-        running = seen["pid"] is not None
+        probed = results[host.name].facts["seen"]
+        running = probed["pid"] is not None
         if plan.configures:
-            _check_heard(plan, seen)
+            _check_scheme(plan, probed)
             # A voter with an empty data directory must join too. As a configured voter it would try to bootstrap.
-            joins = not running and (is_added(host) or (host in voting and not seen["has_data"]))
+            joins = not running and (is_added(host) or (host in voting and not probed["has_data"]))
             join = [other.api_address for other in voting if other != host] if joins else []
-            done = await configure(crowd, host, plan, seen, join=join)
+            done = await configure(pool, host, plan, probed, join=join)
             if done["changed"]:
-                crowd.tell(host.name, f"wrote {', '.join(done['changed'])}")
+                pool.report(host.name, f"wrote {', '.join(done['changed'])}")
         if not running:
-            await begin(crowd, host, plan.release)
-        return Result(host.name, "", facts={"running": running, "release": seen["current"]})
+            await begin(pool, host, plan.release)
+        return Result(host.name, "", facts={"running": running, "release": probed["current"]})
 
     async def settle(host: Host) -> Result:
         facts = results[host.name].facts
         if is_added(host):
-            crowd.tell(host.name, "being added to the voters")
-            await add_voter(crowd, voting[0], host, plan.health_s)
+            pool.report(host.name, "being added to the voters")
+            await add_voter(pool, voting[0], host, plan.health_s)
         wanted = plan.release.version if plan.release is not None and not facts["running"] else None
-        await wait_healthy(crowd, host, plan.health_s, wanted)
+        await wait_healthy(pool, host, plan.health_s, wanted)
         if facts["running"]:
             old = plan.release is not None and facts["release"] != plan.release.release_id
-            said = f"runs {facts['release']}; update restarts it" if old else "already runs this release"
+            message = f"runs {facts['release']}; update restarts it" if old else "already runs this release"
         else:
-            said = f"started {plan.release.release_id}" if plan.release else f"started {facts['release']}"
-        crowd.tell(host.name, said)
-        return Result(host.name, said)
+            message = f"started {plan.release.release_id}" if plan.release else f"started {facts['release']}"
+        pool.report(host.name, message)
+        return Result(host.name, message)
 
     results: dict[str, Result] = {}
     steps = [(install, hosts)]
@@ -149,75 +149,77 @@ async def deploy(crowd: Crowd, hosts: Sequence[Host], plan: Deployment) -> list[
               for step in (prepare, settle)]  # fmt: skip
     for step, whose in steps:
         left = [host for host in whose if host.name not in results or results[host.name].is_ok]
-        for result in await crowd.each(left, step):
+        for result in await pool.each(left, step):
             before_s = results[result.name].took_s if result.name in results else 0.0
             results[result.name] = replace(result, took_s=before_s + result.took_s)
     return [results[host.name] for host in hosts]
 
 
-async def stage(crowd: Crowd, host: Host, plan: Deployment) -> dict[str, Any]:
+async def stage(pool: HostPool, host: Host, plan: Deployment) -> dict[str, Any]:
     """Install the release on a host without touching its node. Return the host's probe result from before."""
-    seen = await probe(crowd, host)
-    remote = await crowd.remote(host)
+    probed = await probe(pool, host)
+    remote = await pool.remote(host)
     release = plan.release
     # An installed release is sent again if the host does not have the release key yet.
-    if release is not None and (release.release_id not in seen["releases"] or _brings_key(release, seen)):
-        _check_python(release, seen)
-        _check_signed(release, seen)
-        crowd.tell(host.name, f"copying {release.release_id}, {release.bundle.stat().st_size / 1e6:.1f} MB")
-        incoming = f"{crowd.prefix}/incoming/{release.bundle.name}"
+    if release is not None and (release.release_id not in probed["releases"] or _brings_key(release, probed)):
+        _check_python(release, probed)
+        _check_signed(release, probed)
+        pool.report(host.name, f"copying {release.release_id}, {release.bundle.stat().st_size / 1e6:.1f} MB")
+        incoming = f"{pool.prefix}/incoming/{release.bundle.name}"
         await remote.put(release.bundle, incoming)
-        crowd.tell(host.name, "installing")
+        pool.report(host.name, "installing")
         await remote.call(
             "install", timeout_s=INSTALL_S, release=release.release_id, bundle=incoming, sha256=release.sha256,
             wheel=release.wheel, online=release.is_online, key=release.key,
         )  # fmt: skip
-    if release is None and seen["current"] is None:
+    if release is None and probed["current"] is None:
         raise HostFailed(Kind.FAILED, "nothing is installed on this host; deploy first")
-    return seen
+    return probed
 
 
 async def configure(
-    crowd: Crowd,
+    pool: HostPool,
     host: Host,
     plan: Deployment,
-    seen: Mapping[str, Any],
+    probed: Mapping[str, Any],
     *,
     dry: bool = False,
     join: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Write a host's settings, which its node reads at the next start.
 
-    ``seen`` is the host's probe result. An existing secret is kept if the plan has none. The result lists the
+    ``probed`` is the host's probe result. An existing secret is kept if the plan has none. The result lists the
     ``changed`` files and their ``earlier`` content.
     """
-    remote = await crowd.remote(host)
-    has_tls = plan.certificates is not None or seen["authority"] is not None
+    remote = await pool.remote(host)
+    has_tls = plan.certificates is not None or probed["authority"] is not None
     if plan.scheme == "https" and not has_tls:
         raise HostFailed(
             Kind.FAILED,
             "the cluster uses TLS, but its certificate authority is not on this machine; pass its directory "
             "with --tls DIR",
         )
-    if plan.scheme == "http" and seen["authority"] is not None:
+    if plan.scheme == "http" and probed["authority"] is not None:
         raise HostFailed(
             Kind.FAILED,
             "this host uses TLS but the rest of the cluster does not; remove "
-            f"{crowd.prefix}/etc/{CA_FILE} on this host, or stop all nodes and redeploy",
+            f"{pool.prefix}/etc/{CA_FILE} on this host, or stop all nodes and redeploy",
         )
-    is_first_tls = plan.gives_first_tls(seen)
-    new = await credential_of(crowd, host, plan.cluster, plan.secret, seen, is_first_tls=is_first_tls, dry=dry)
-    held = Held(new is not None or seen["has_secret"], seen["has_token"] if new is None else new != plan.secret, new)
-    has_unit = bool(seen["has_systemd"])
+    is_first_tls = plan.gives_first_tls(probed)
+    new = await credential_of(pool, host, plan.cluster, plan.secret, probed, is_first_tls=is_first_tls, dry=dry)
+    held = HostCredential(
+        new is not None or probed["has_secret"], probed["has_token"] if new is None else new != plan.secret, new
+    )
+    has_unit = bool(probed["has_systemd"])
     unit = None
     if has_unit:
         credentials = {"has_secret": held.is_there, "has_token": held.is_token, "has_tls": has_tls}
-        unit = unit_text(crowd.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
+        unit = unit_text(pool.prefix, only_votes=host.is_voter and not plan.cluster.voters_work, **credentials)
     try:
-        files = plan.files(host, crowd.prefix, held, has_unit=has_unit, has_tls=has_tls, join=join)
+        files = plan.files(host, pool.prefix, held, has_unit=has_unit, has_tls=has_tls, join=join)
     except (OSError, InvalidAuthority) as fault:
         raise HostFailed(Kind.FAILED, f"this host's certificate cannot be issued: {fault}") from fault
-    if seen["authority"] is not None and not is_shared(files.get(CA_FILE, seen["authority"]), seen["authority"]):
+    if probed["authority"] is not None and not is_shared(files.get(CA_FILE, probed["authority"]), probed["authority"]):
         raise HostFailed(
             Kind.FAILED,
             "this host trusts a different certificate authority than the one on this machine; pass the directory of "
@@ -226,30 +228,30 @@ async def configure(
     return await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=unit, dry=dry)
 
 
-async def put_back(crowd: Crowd, host: Host, earlier: Mapping[str, str | None]) -> None:
+async def restore_settings(pool: HostPool, host: Host, earlier: Mapping[str, str | None]) -> None:
     """Restore the settings that ``configure`` replaced, and remove the files that it added."""
     files = {name: text for name, text in earlier.items() if name != UNIT_FILE}
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     await remote.call("configure", timeout_s=CONFIGURE_S, files=files, unit=earlier.get(UNIT_FILE), dry=False)
 
 
-def _check_heard(plan: Deployment, seen: Mapping[str, Any]) -> None:
+def _check_scheme(plan: Deployment, probed: Mapping[str, Any]) -> None:
     """Refuse to add certificates beside a node running without TLS, since later probes would misjudge its scheme."""
-    if seen["pid"] is not None and plan.gives_first_tls(seen):
+    if probed["pid"] is not None and plan.gives_first_tls(probed):
         raise HostFailed(
             Kind.FAILED,
-            f"its node ({seen['current']}) runs without TLS, unlike the rest of the cluster; ringraft fleet update gives "
-            "it a certificate and restarts it",
+            f"its node ({probed['current']}) runs without TLS, unlike the rest of the cluster; "
+            "ringraft fleet update gives it a certificate and restarts it",
         )
 
 
-def _brings_key(release: Release, seen: Mapping[str, Any]) -> bool:
-    return release.key is not None and seen["release_key"] is None
+def _brings_key(release: Release, probed: Mapping[str, Any]) -> bool:
+    return release.key is not None and probed["release_key"] is None
 
 
-def _check_signed(release: Release, seen: Mapping[str, Any]) -> None:
+def _check_signed(release: Release, probed: Mapping[str, Any]) -> None:
     """Verify the release against the host's release key. A signed release needs a key to verify it with."""
-    key = seen["release_key"] or release.key
+    key = probed["release_key"] or release.key
     try:
         if key is not None:
             check(release, key)
@@ -259,8 +261,8 @@ def _check_signed(release: Release, seen: Mapping[str, Any]) -> None:
         raise HostFailed(Kind.FAILED, f"not installed: {fault}") from None
 
 
-def _check_python(release: Release, seen: Mapping[str, Any]) -> None:
-    there = f"{seen['python']} {seen['machine']}"
+def _check_python(release: Release, probed: Mapping[str, Any]) -> None:
+    there = f"{probed['python']} {probed['machine']}"
     if release.python is not None and release.python != there:
         raise HostFailed(
             Kind.PYTHON,
@@ -269,30 +271,30 @@ def _check_python(release: Release, seen: Mapping[str, Any]) -> None:
         )
 
 
-async def begin(crowd: Crowd, host: Host, release: Release | None) -> str | None:
+async def begin(pool: HostPool, host: Host, release: Release | None) -> str | None:
     """Switch to the release and start the node without waiting. Return the previous release."""
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     earlier: str | None = None
     if release is not None:
         earlier = (await remote.call("switch", timeout_s=SWITCH_S, release=release.release_id))["earlier"]
-    crowd.tell(host.name, "starting")
+    pool.report(host.name, "starting")
     await remote.call("start", timeout_s=START_S)
     return earlier
 
 
-async def wait_healthy(crowd: Crowd, host: Host, health_s: float, version: str | None) -> None:
+async def wait_healthy(pool: HostPool, host: Host, health_s: float, version: str | None) -> None:
     """Wait until the node is healthy. Raises HostFailed with the end of its log otherwise."""
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     asked = {"url": host.own_url, "wait_s": health_s, "version": version}
     await remote.call("health", timeout_s=health_s + ANSWER_S, **asked)
 
 
-async def add_voter(crowd: Crowd, through: Host, host: Host, wait_s: float) -> None:
+async def add_voter(pool: HostPool, through: Host, host: Host, wait_s: float) -> None:
     """Add a host as a voter and wait for its promotion. Raises HostFailed after ``wait_s``."""
     until_s = time.monotonic() + wait_s
     while True:
         path = f"/raft/members/{host.name}?wait_s={ADD_LOOK_S:g}"
-        row = await ask(crowd, through, "POST", path, {"address": host.api_address}, timeout_s=2 * ADD_LOOK_S)
+        row = await ask(pool, through, "POST", path, {"address": host.api_address}, timeout_s=2 * ADD_LOOK_S)
         if row["role"] == "voter":
             return
         if time.monotonic() >= until_s:
@@ -301,21 +303,21 @@ async def add_voter(crowd: Crowd, through: Host, host: Host, wait_s: float) -> N
             )
 
 
-async def end(crowd: Crowd, host: Host) -> None:
+async def end(pool: HostPool, host: Host) -> None:
     """Stop the node gracefully."""
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     done = await remote.call("stop", timeout_s=STOP_S + ANSWER_S, wait_s=STOP_S)
     if done["killed"]:
-        crowd.tell(host.name, f"did not stop within {STOP_S:.0f} s and was killed")
+        pool.report(host.name, f"did not stop within {STOP_S:.0f} s and was killed")
 
 
-async def covered(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
+async def covered(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
     """Report which hosts run a healthy node."""
 
     async def look(host: Host) -> Result:
-        seen = await probe(crowd, host)
-        if not is_healthy(seen):
-            raise HostFailed(Kind.UNHEALTHY, "no node runs" if seen["pid"] is None else "its node is unhealthy")
-        return Result(host.name, f"runs {seen['current']}")
+        probed = await probe(pool, host)
+        if not is_healthy(probed):
+            raise HostFailed(Kind.UNHEALTHY, "no node runs" if probed["pid"] is None else "its node is unhealthy")
+        return Result(host.name, f"runs {probed['current']}")
 
-    return await crowd.each(hosts, look, is_quiet=True)
+    return await pool.each(hosts, look, is_quiet=True)

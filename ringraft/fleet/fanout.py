@@ -13,7 +13,7 @@ from ringraft.fleet.hosts import Host
 from ringraft.fleet.remote import HostFailed, Kind, Remote
 
 Connect = Callable[[Host], Awaitable[Remote]]
-Tell = Callable[[str, str], None]
+Progress = Callable[[str, str], None]
 """A progress callback, called with a host's name and a message."""
 
 BROKEN = frozenset({Kind.UNREACHABLE, Kind.TIMEOUT})
@@ -41,20 +41,20 @@ class Result:
         }  # fmt: skip
 
 
-class Crowd:
+class HostPool:
     """A pool of lazily opened connections, one per host. At most ``concurrency`` hosts are worked on at once."""
 
-    def __init__(self, connect: Connect, concurrency: int, tell: Tell, prefix: str) -> None:
+    def __init__(self, connect: Connect, concurrency: int, report: Progress, prefix: str) -> None:
         assert concurrency >= 1
         self._connect = connect
         self._slots = asyncio.Semaphore(concurrency)
         self._remotes: dict[str, Remote] = {}
         self._entering: dict[str, asyncio.Lock] = {}
-        self.tell = tell
+        self.report = report
         self.prefix = prefix
         """The installation directory on each host."""
 
-    async def __aenter__(self) -> Crowd:
+    async def __aenter__(self) -> HostPool:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
@@ -93,7 +93,7 @@ class Crowd:
                     result = await work(host)
                 except HostFailed as failure:
                     if not is_quiet:
-                        self.tell(host.name, f"FAILED: {failure.detail}")
+                        self.report(host.name, f"FAILED: {failure.detail}")
                     if failure.kind in BROKEN:
                         await self.forget(host)
                     result = Result(host.name, failure.detail, failure.kind.value)

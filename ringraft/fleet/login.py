@@ -156,8 +156,8 @@ def _ask_openssh(arguments: Mapping[str, Any], scratch: Path, timeout_s: float, 
     except subprocess.TimeoutExpired:
         raise HostFailed(Kind.SSH_CONFIG, f"{fault}; ssh -G did not read it within {timeout_s:g} s") from None
     if done.returncode:
-        said = "; ".join(done.stderr.strip().splitlines())
-        raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {said}; correct it")
+        message = "; ".join(done.stderr.strip().splitlines())
+        raise HostFailed(Kind.SSH_CONFIG, f"{CONFIG} cannot be used: {message}; correct it")
     lines = []
     for option, _, value in (line.partition(" ") for line in done.stdout.splitlines()):
         if option in RESOLVED_OPTIONS:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, read_view
@@ -24,24 +24,24 @@ ADVICE_BY_KIND: Mapping[str, str] = {
 }
 
 
-async def survey(crowd: Crowd, hosts: Sequence[Host]) -> list[Result]:
+async def survey(pool: HostPool, hosts: Sequence[Host]) -> list[Result]:
     """Probe all hosts concurrently, and add a recommendation to each result."""
 
     async def look(host: Host) -> Result:
-        seen = await probe(crowd, host)
-        return Result(host.name, "", facts=seen)
+        probed = await probe(pool, host)
+        return Result(host.name, "", facts=probed)
 
-    found = await crowd.each(hosts, look)
+    found = await pool.each(hosts, look)
     newest = newest_release(result.facts.get("current") for result in found)
     return [replace(result, facts={**result.facts, "advice": advice(result, newest)}) for result in found]
 
 
-async def probe(crowd: Crowd, host: Host) -> dict[str, Any]:
+async def probe(pool: HostPool, host: Host) -> dict[str, Any]:
     """Return one host's description of itself. Raises HostFailed."""
-    remote = await crowd.remote(host)
-    seen = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
-    seen.pop("ok")
-    return {**seen, "reached_at": remote.address}
+    remote = await pool.remote(host)
+    probed = await remote.call("probe", timeout_s=PROBE_S, url=host.own_url)
+    probed.pop("ok")
+    return {**probed, "reached_at": remote.address}
 
 
 def newest_release(currents: Iterable[str | None]) -> str | None:
@@ -78,37 +78,37 @@ def is_healthy(facts: Mapping[str, Any]) -> bool:
     return health.get("status") == 200 and isinstance(body, Mapping) and bool(body.get("has_quorum", True))
 
 
-async def ask(crowd: Crowd, host: Host, method: str, path: str, body: Any = None, *, timeout_s: float = ASK_S) -> Any:
+async def ask(pool: HostPool, host: Host, method: str, path: str, body: Any = None, *, timeout_s: float = ASK_S) -> Any:
     """Send a request to a host's node from that host, and return the body of a 2xx response. Raises HostFailed."""
-    remote = await crowd.remote(host)
+    remote = await pool.remote(host)
     answer = await remote.call(
         "ask", timeout_s=timeout_s + ASK_S, url=host.own_url, method=method, path=path, body=body,
-        secret=f"{crowd.prefix}/{SECRET}", within_s=timeout_s,
+        secret=f"{pool.prefix}/{SECRET}", within_s=timeout_s,
     )  # fmt: skip
     if not 200 <= answer["status"] < 300:
-        said = answer["body"].get("detail") if isinstance(answer["body"], Mapping) else answer.get("detail")
+        message = answer["body"].get("detail") if isinstance(answer["body"], Mapping) else answer.get("detail")
         raise HostFailed(
-            Kind.UNHEALTHY, f"{host.name}: {method} {path}: {answer['status'] or 'no answer'} {said or ''}"
+            Kind.UNHEALTHY, f"{host.name}: {method} {path}: {answer['status'] or 'no answer'} {message or ''}"
         )
     return answer["body"]
 
 
-async def statuses(crowd: Crowd, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
+async def statuses(pool: HostPool, hosts: Sequence[Host], *, is_nested: bool = False) -> dict[str, Any]:
     """``/status`` of each host whose node answers."""
 
     async def look(host: Host) -> Result:
-        return Result(host.name, "", facts={"status": await ask(crowd, host, "GET", "/status")})
+        return Result(host.name, "", facts={"status": await ask(pool, host, "GET", "/status")})
 
-    found = await crowd.each(hosts, look, is_quiet=True, is_nested=is_nested)
+    found = await pool.each(hosts, look, is_quiet=True, is_nested=is_nested)
     return {result.name: result.facts["status"] for result in found if result.is_ok}
 
 
-async def view(crowd: Crowd, voters: Sequence[Host]) -> View:
+async def view(pool: HostPool, voters: Sequence[Host]) -> View:
     """Query all voters concurrently and return the leader's view."""
-    return read_view(await statuses(crowd, voters, is_nested=True))
+    return read_view(await statuses(pool, voters, is_nested=True))
 
 
-async def running_scheme(crowd: Crowd, voters: Sequence[Host]) -> str | None:
+async def running_scheme(pool: HostPool, voters: Sequence[Host]) -> str | None:
     """Return the scheme of the running voters, even if they do not respond. None if no voter runs.
 
     A cluster that does not respond is not a new cluster. A node configured with another scheme would be cut off at its
@@ -116,9 +116,9 @@ async def running_scheme(crowd: Crowd, voters: Sequence[Host]) -> str | None:
     """
 
     async def look(host: Host) -> Result:
-        return Result(host.name, "", facts=await probe(crowd, host))
+        return Result(host.name, "", facts=await probe(pool, host))
 
-    found = [result.facts for result in await crowd.each(voters, look, is_quiet=True) if result.is_ok]
+    found = [result.facts for result in await pool.each(voters, look, is_quiet=True) if result.is_ok]
     return min(("https" if one["authority"] else "http" for one in found if one["pid"] is not None), default=None)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringraft.fleet.onhost.here import STATE_DIRECTORY
+from ringraft.fleet.onhost.prefix import STATE_DIRECTORY
 
 STOP_S = 90
 """Longer than ``worker.drain_s`` plus a leadership transfer."""

@@ -20,11 +20,11 @@ from ringraft.fleet.deploy import (
     begin,
     configure,
     end,
-    put_back,
+    restore_settings,
     stage,
     wait_healthy,
 )
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host, names
 from ringraft.fleet.remote import HostFailed, Kind
 from ringraft.fleet.rollout import View, Wave, is_caught_up, obstacle, successor, waves
@@ -32,7 +32,7 @@ from ringraft.fleet.survey import ask, running_scheme, view
 
 LOOK_S = 0.5
 TRANSFER_S = 10.0
-HANDOVERS_MAX = 5
+TRANSFERS_MAX = 5
 LOCK = "ringraft-fleet"
 LOCK_SLACK_S = 60.0
 LOCK_TTL_MAX_S = 86400.0
@@ -55,7 +55,7 @@ class Pace:
 class Update:
     """One rolling update. ``results`` has an entry for every host, including those not reached."""
 
-    crowd: Crowd
+    pool: HostPool
     hosts: Sequence[Host]
     plan: Deployment
     pace: Pace
@@ -85,9 +85,9 @@ class Update:
     async def run(self) -> list[Result]:
         """Install everywhere, then restart wave by wave. Return a result for every host."""
         if self.plan.configures:
-            answered = (await view(self.crowd, self.voters)).scheme
-            self.plan = self.plan.as_spoken(answered or await running_scheme(self.crowd, self.voters))
-        staged = await self.crowd.each(self.hosts, self._stage)
+            answered = (await view(self.pool, self.voters)).scheme
+            self.plan = self.plan.for_scheme(answered or await running_scheme(self.pool, self.voters))
+        staged = await self.pool.each(self.hosts, self._stage)
         self.results = {result.name: result for result in staged}
         if self.pace.restarts and all(result.is_ok for result in staged):
             due = [host for host in self.hosts if self._is_due(host)]
@@ -103,7 +103,7 @@ class Update:
         return [self.results[host.name] for host in self.hosts]
 
     async def _stage(self, host: Host) -> Result:
-        seen = await stage(self.crowd, host, self.plan)
+        seen = await stage(self.pool, host, self.plan)
         if self.plan.release is not None:
             target: str = self.plan.release.release_id
         elif self.stays:
@@ -117,7 +117,7 @@ class Update:
         runs = seen["pid"] is not None and seen["current"] == target and not self.stays
         facts = {"from": seen["current"], "to": target}
         if runs and self.plan.configures:
-            planned = await configure(self.crowd, host, self.plan, seen, dry=True)
+            planned = await configure(self.pool, host, self.plan, seen, dry=True)
             runs = not planned["changed"]
         facts["is_current"] = runs
         return Result(host.name, f"already runs {target}" if runs else f"has {target}", facts=facts)
@@ -127,7 +127,7 @@ class Update:
         return not left_out and not self.results[host.name].facts["is_current"]
 
     async def _restart_all(self, due: Sequence[Host]) -> None:
-        seen = await view(self.crowd, self.voters)
+        seen = await view(self.pool, self.voters)
         plan = waves(due, seen.leader_id, self.pace.batch_size)
         left = list(due)
         try:
@@ -152,38 +152,38 @@ class Update:
 
         async def one(host: Host) -> Result:
             if wave.is_voter:
-                await self._make_way(host)
+                await self._prepare_voter_restart(host)
             return await self._replace(host)
 
-        for result in await self.crowd.each(wave.hosts, one):
+        for result in await self.pool.each(wave.hosts, one):
             self._note(result)
 
-    async def _make_way(self, voter: Host) -> None:
+    async def _prepare_voter_restart(self, voter: Host) -> None:
         """Wait until the other voters are a caught-up majority, and move leadership away. Raises HostFailed."""
         until_s = time.monotonic() + self.pace.settle_s
-        handed_over = 0
+        transfers = 0
         while True:
-            seen = await view(self.crowd, self.voters)
+            seen = await view(self.pool, self.voters)
             reason = obstacle(seen, voter.name)
             if reason is None and (seen.leader_id != voter.name or len(seen.voters) == 1):
                 return
-            if reason is None and handed_over == HANDOVERS_MAX:
+            if reason is None and transfers == TRANSFERS_MAX:
                 reason = "leadership keeps returning to it; does it have the highest priority?"
             if reason is None:
-                reason = await self._hand_over(voter, seen)
-                handed_over += 1
+                reason = await self._transfer_leadership(voter, seen)
+                transfers += 1
                 if reason is None:
                     continue
             if time.monotonic() >= until_s:
                 raise HostFailed(Kind.QUORUM, f"not restarted: {reason}")
             await asyncio.sleep(LOOK_S)
 
-    async def _hand_over(self, leader: Host, seen: View) -> str | None:
+    async def _transfer_leadership(self, leader: Host, seen: View) -> str | None:
         """Transfer leadership. Return the reason if that fails."""
         to = successor(seen)
-        self.crowd.tell(leader.name, f"transferring leadership to {to}")
+        self.pool.report(leader.name, f"transferring leadership to {to}")
         try:
-            await ask(self.crowd, leader, "POST", "/election/transfer", {"to": to}, timeout_s=TRANSFER_S)
+            await ask(self.pool, leader, "POST", "/election/transfer", {"to": to}, timeout_s=TRANSFER_S)
         except HostFailed as failure:
             return f"it is the leader, and the leadership transfer failed: {failure.detail}"
         return None
@@ -193,54 +193,54 @@ class Update:
         target, seen = self.targets[host.name], self._seen[host.name]
         earlier: str | None = seen["current"]
         settings: dict[str, str | None] = {}
-        self.crowd.tell(host.name, "stopping")
-        await end(self.crowd, host)
-        remote = await self.crowd.remote(host)
+        self.pool.report(host.name, "stopping")
+        await end(self.pool, host)
+        remote = await self.pool.remote(host)
         try:
             await remote.call("switch", timeout_s=SWITCH_S, release=target)
             if self.plan.configures:
-                settings = (await configure(self.crowd, host, self.plan, seen))["earlier"]
-            await begin(self.crowd, host, None)
+                settings = (await configure(self.pool, host, self.plan, seen))["earlier"]
+            await begin(self.pool, host, None)
             version = self.plan.release.version if self.plan.release is not None else None
             await self._wait(host, version)
         except HostFailed as failure:
             if earlier is None or failure.kind in (Kind.UNREACHABLE, Kind.TIMEOUT, Kind.BUSY):
                 raise
-            await self._go_back(host, settings, failure)
-        remote = await self.crowd.remote(host)
+            await self._roll_back(host, settings, failure)
+        remote = await self.pool.remote(host)
         try:
             await remote.call("prune", timeout_s=SWITCH_S, keep=RELEASES_KEPT)
         except HostFailed as failure:
-            self.crowd.tell(host.name, f"older releases were not removed: {failure.detail}")
-        self.crowd.tell(host.name, f"runs {target}")
+            self.pool.report(host.name, f"older releases were not removed: {failure.detail}")
+        self.pool.report(host.name, f"runs {target}")
         return Result(
             host.name, f"runs {target}, " + ("restarted" if earlier == target else f"before {earlier or 'nothing'}")
         )
 
-    async def _go_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
+    async def _roll_back(self, host: Host, settings: Mapping[str, str | None], failure: HostFailed) -> None:
         """Roll a host back to its previous release and settings. Always raises HostFailed, with the outcome."""
         earlier, previous = self._seen[host.name]["current"], self._seen[host.name]["previous"]
-        self.crowd.tell(host.name, f"unhealthy on {self.targets[host.name]}, rolling back to {earlier}")
-        remote = await self.crowd.remote(host)
+        self.pool.report(host.name, f"unhealthy on {self.targets[host.name]}, rolling back to {earlier}")
+        remote = await self.pool.remote(host)
         try:
-            await end(self.crowd, host)
+            await end(self.pool, host)
             await remote.call("revert", timeout_s=SWITCH_S, release=earlier, previous=previous)
-            await put_back(self.crowd, host, settings)
-            await begin(self.crowd, host, None)
+            await restore_settings(self.pool, host, settings)
+            await begin(self.pool, host, None)
             await self._wait(host, None)
         except HostFailed as second:
-            said = f"{failure.detail}; and rolling back to {earlier} failed too: {second.detail}"
-            raise HostFailed(failure.kind, said) from None
+            message = f"{failure.detail}; and rolling back to {earlier} failed too: {second.detail}"
+            raise HostFailed(failure.kind, message) from None
         raise HostFailed(failure.kind, f"rolled back to {earlier}: {failure.detail}")
 
     async def _wait(self, host: Host, version: str | None) -> None:
         """Wait until the node is healthy and, if it is a voter, has caught up."""
-        await wait_healthy(self.crowd, host, self.plan.health_s, version)
+        await wait_healthy(self.pool, host, self.plan.health_s, version)
         if not host.is_voter:
             return
         until_s = time.monotonic() + self.pace.settle_s
         while True:
-            seen = await view(self.crowd, self.voters)
+            seen = await view(self.pool, self.voters)
             row = seen.voters.get(host.name)
             if seen.leader_id is not None and row is not None and is_caught_up(row):
                 return
@@ -265,14 +265,14 @@ class Update:
             try:
                 await self._ask_any("/lease/release", {"token": token})
             except HostFailed as failure:
-                self.crowd.tell("lock", f"could not be released, and will expire: {failure.detail}")
+                self.pool.report("lock", f"could not be released, and will expire: {failure.detail}")
 
     async def _ask_any(self, path: str, body: dict[str, Any]) -> Any:
         """Send a request to the first voter that answers. Any voter forwards it to the leader."""
         failure = HostFailed(Kind.FAILED, "no voter is listed")
         for voter in self.voters:
             try:
-                return await ask(self.crowd, voter, "POST", path, {"name": LOCK, "holder": self.holder, **body})
+                return await ask(self.pool, voter, "POST", path, {"name": LOCK, "holder": self.holder, **body})
             except HostFailed as error:
                 failure = error
         raise HostFailed(Kind.QUORUM, f"the update lock ({LOCK}): {failure.detail}")
@@ -286,4 +286,4 @@ class Update:
         for host in hosts:
             self._note(Result(host.name, why, "not_reached"))
         if hosts:
-            self.crowd.tell(names(hosts), why)
+            self.pool.report(names(hosts), why)

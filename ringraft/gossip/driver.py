@@ -59,12 +59,12 @@ class Gossiper:
         clock: Clock,
         members: Callable[[], Mapping[str, Member]],
         voters: Callable[[], Mapping[str, str]],
-        publish: Callable[[], Mapping[str, Any]],
+        own_state: Callable[[], Mapping[str, Any]],
         cluster_id: Callable[[], str | None],
         keep: Callable[[SavedPeers], Awaitable[None]],
         is_guest: bool = False,
     ) -> None:
-        """``voters`` returns the voters' addresses, and ``publish`` returns this node's state.
+        """``voters`` returns the voters' addresses, and ``own_state`` returns this node's state.
 
         ``is_guest`` is True if this node may gossip only with voters.
         """
@@ -74,7 +74,7 @@ class Gossiper:
         self._clock = clock
         self._members = members
         self._voters = voters
-        self._own_state = publish
+        self._own_state = own_state
         self._cluster_id = cluster_id
         self._keep = keep
         self._is_guest = is_guest

@@ -400,6 +400,7 @@ class Node:
         follow_files(self.channel, self.loops)
         self._begin_loops()
         self._run_once_admitted("announce", self.announcer.run)
+        assert self._own_client is not None
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
         if self.worker is not None:
             await self.worker.start()

@@ -203,7 +203,7 @@ def build_gossip(network: Network, peers: PeersFile, own_state: Callable[[], dic
         clock=network.clock,
         members=network.membership.members,
         voters=network.voter_addresses,
-        publish=own_state,
+        own_state=own_state,
         cluster_id=lambda: network.identity().cluster_id,
         keep=peers.store,
         is_guest=whole.auth.secret is None and whole.auth.token is not None,

@@ -11,7 +11,7 @@ import pyspiel
 from open_spiel.python.algorithms import mcts
 
 from ringraft.training.boards import Board
-from ringraft.training.network import Glance, Network
+from ringraft.training.network import FastPredictor, Network
 from ringraft.worker.task import ArgumentError
 
 SEARCH_MEMORY_MB: Final = 256
@@ -66,7 +66,7 @@ class NetworkEvaluator:
 
     def __init__(self, network: Network, scale: float = 1.0) -> None:
         self._scale = scale
-        self._look_at = Glance(network)
+        self._look_at = FastPredictor(network)
         self._known: dict[tuple[int, ...], tuple[list[tuple[int, float]], Any]] = {}
 
     def evaluate(self, state: Any) -> Any:

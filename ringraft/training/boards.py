@@ -241,8 +241,8 @@ def _variant(board_type: str, game: openspiel.Playable, players: int, params: Ma
     suffix = "".join(f".{name}-{value}" for name, value in changed.items())
     if len(board_type + suffix) > VARIANT_CHARS_MAX or not _is_id(board_type + suffix):
         suffix = "." + hashlib.sha256(suffix.encode("utf-8", "replace")).hexdigest()[:12]
-    told = changed | ({openspiel.PLAYERS_PARAMETER: players} if game.takes_players else {})
-    listed = ",".join(f"{name}={value}" for name, value in told.items())
+    fields = changed | ({openspiel.PLAYERS_PARAMETER: players} if game.takes_players else {})
+    listed = ",".join(f"{name}={value}" for name, value in fields.items())
     return Board(board_type, players, f"{board_type}({listed})" if listed else board_type, suffix)
 
 

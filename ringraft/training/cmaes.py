@@ -18,9 +18,9 @@ from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer,
 from ringraft.games.work_types import DEFAULT_GAMES
 from ringraft.training.boards import PARAMS, PLAYERS
 from ringraft.training.game import Game
-from ringraft.training.planning import CARRIED, Ended, Step, plan_item
 from ringraft.training.seeds import derived_seed
-from ringraft.training.verdict import Tally, wilson
+from ringraft.training.statistics import Tally, wilson
+from ringraft.training.steps import CARRIED, FinishedItem, Step, plan_item
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
 FEATURES: Final = (
@@ -120,7 +120,7 @@ class Search:
         )
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Update the optimiser with the generation's scores, and create the next generation's items."""
     if absent := missing_extra("selfplay", "numpy", "cmaes"):
         # No ArgumentError: the next attempt may go to a worker that has the extra.
@@ -184,7 +184,7 @@ def _shortened(shown: list[Any]) -> list[Any]:
     return [each if each is best else [*each[:3], None] for each in kept]
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
     """Report the progress of a search whose next plan is still waiting."""
     name = str(config.get("search", work_id))
     search = Search.of(config, name)
@@ -219,14 +219,14 @@ def _place(state: Mapping[str, Any] | None) -> dict[str, Any] | None:
 
 
 def _scores(
-    search: Search, config: Mapping[str, Any], done: Mapping[str, Ended], name: str
+    search: Search, config: Mapping[str, Any], done: Mapping[str, FinishedItem], name: str
 ) -> tuple[list[float | None], list[int]]:
     """Return each candidate's score or None, and the indexes of the candidates without one."""
     generation = config.get("generation", 0)
     scores: list[float | None] = list(config.get("scores", [None] * (search.population if generation else 0)))
     for place in range(len(scores)):
         ended = done.get(f"{name}.g{generation}.c{place}.{config.get('tries', 0)}")
-        score = None if ended is None else ended.said.get("fitness", ended.said.get("score"))
+        score = None if ended is None else ended.reported.get("fitness", ended.reported.get("score"))
         if isinstance(score, int | float) and not isinstance(score, bool):
             scores[place] = float(score)
     return scores, [place for place, score in enumerate(scores) if score is None]

@@ -20,7 +20,7 @@ from ringraft.training.network import Network, load_for
 from ringraft.training.pairing import points_of
 from ringraft.training.seeds import derived_seed
 from ringraft.training.selfplay import drawn, winner
-from ringraft.training.verdict import Tally
+from ringraft.training.statistics import Tally
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
 GAMES: Final = DEFAULT_GAMES["evaluation"]
@@ -86,7 +86,7 @@ def run(task: Task) -> Outcome:
     game = load_game(plan.board)
     networks = load_networks(plan.board, (plan.candidate, plan.opponent), task)
     tally, lengths, errors = Tally(), [], []
-    said_s = time.monotonic()
+    reported_s = time.monotonic()
     for index in range(plan.games):
         number = plan.first_game + index
         try:
@@ -98,9 +98,9 @@ def run(task: Task) -> Outcome:
         print(f"game {index + 1} of {plan.games}: {WORDS[won]} after {length} moves")
         tally += Tally(won > 0, won == 0, won < 0)
         lengths.append(length)
-        if time.monotonic() - said_s >= PROGRESS_EVERY_S:
+        if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
             task.progress({"games": index + 1, "of": plan.games, "score": round(tally.score, 3)})
-            said_s = time.monotonic()
+            reported_s = time.monotonic()
     if not tally.games:
         raise RuntimeError(f"none of {plan.games} games finished: {errors[0]}")
     return Outcome(result(plan, tally, lengths, errors, task.config))

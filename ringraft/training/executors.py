@@ -17,8 +17,8 @@ from ringraft.state.scheduling.games import OPEN_SPIEL
 from ringraft.training import openspiel, resolve
 from ringraft.training.boards import BOARDS
 from ringraft.training.cmaes import BUILT_IN_GAME
-from ringraft.training.planning import CARRIED, WORK_TYPE
 from ringraft.training.stages import STAGES
+from ringraft.training.steps import CARRIED, WORK_TYPE
 from ringraft.worker.executors import Executor, Executors, Resolved
 from ringraft.worker.reports import Cluster
 

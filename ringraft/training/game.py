@@ -62,11 +62,11 @@ class Game:
 
     def item(self, work_id: str, group: str, work_type: str, config: Mapping[str, Any]) -> dict[str, Any]:
         """An item of one of the game's stages. Members of ``config`` that are None are left out."""
-        told = {"board_type": self.board_type, "num_players": self.players, "params": self.params or None, **config}
+        fields = {"board_type": self.board_type, "num_players": self.players, "params": self.params or None, **config}
         item = {
             "work_id": work_id,
             "work_type": work_type,
-            "config": {name: value for name, value in told.items() if value is not None},
+            "config": {name: value for name, value in fields.items() if value is not None},
             "group": group,
             "priority": PRIORITY,
         }

@@ -18,8 +18,8 @@ from typing import Any, Final
 from ringraft.base.schema import INTEGER_MAX, Array, Boolean, Field, Integer, Object
 from ringraft.training.boards import AGENT, ANY_AGENT, BOARD, JUDGEMENT, PARAMS, PLAYERS, SIMULATIONS
 from ringraft.training.game import Game
-from ringraft.training.planning import TALLY, Ended, Step, check_step, plan_item
-from ringraft.training.verdict import Decision, Interval, Sprt, Tally, elo, wilson
+from ringraft.training.statistics import Decision, Interval, Sprt, Tally, elo, wilson
+from ringraft.training.steps import TALLY, FinishedItem, Step, check_step, plan_item
 from ringraft.worker.task import ArgumentError
 
 OPPONENTS_MAX: Final = 16
@@ -109,7 +109,7 @@ class Gauntlet:
         return made
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Count the results, then decide or play another round against the undecided opponents."""
     gauntlet, round_number = Gauntlet.of(config), int(config.get("round", 0))
     name = str(config.get("gauntlet", work_id))
@@ -150,9 +150,9 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
 
 def _opponents(config: Mapping[str, Any], game: Game) -> tuple[str, ...]:
     """Return the requested or the default opponents, plus the best model where it applies."""
-    said, best = config.get("opponents"), config.get("promoted")
-    chosen = [agent for agent in game.baselines if agent != config["candidate"]] if said is None else list(said)
-    is_new = "round" not in config and (said is None or config.get("promote"))
+    reported, best = config.get("opponents"), config.get("promoted")
+    chosen = [agent for agent in game.baselines if agent != config["candidate"]] if reported is None else list(reported)
+    is_new = "round" not in config and (reported is None or config.get("promote"))
     if is_new and best not in (None, model_name(config["candidate"]), *map(model_name, chosen)):
         chosen.append(best)
     return tuple(chosen or game.baselines[:1])
@@ -180,7 +180,7 @@ def _against(best: str, name: str, config: Mapping[str, Any], report: Mapping[st
     return Step({**report, "state": "running", "next": then["work_id"]}, (), then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
     """Report the results so far, for a plan that is still waiting."""
     gauntlet = Gauntlet.of(config)
     return verdict(gauntlet, counted(gauntlet, config, done)) | {
@@ -214,7 +214,7 @@ class Count:
     first_error: str | None
 
 
-def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Count:
+def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Count:
     """Add the results in ``done`` to those of earlier rounds, which are in the plan's ``config``."""
     before = config.get("tallies") or {}
     tallies = {opponent: Tally(*before.get(opponent, (0, 0, 0))) for opponent in gauntlet.opponents}
@@ -225,7 +225,7 @@ def counted(gauntlet: Gauntlet, config: Mapping[str, Any], done: Mapping[str, En
             continue
         if each.tally is not None:
             tallies[gauntlet.opponents[int(match[1])]] += each.tally
-            broken, error = each.said.get("errors"), str(each.said.get("first_error") or "a game broke")
+            broken, error = each.reported.get("errors"), str(each.reported.get("first_error") or "a game broke")
             broken = broken if type(broken) is int else 0
         else:
             broken, error = min(gauntlet.games_per_item, config["asked"] - int(match[2])), each.fault(TALLY)

@@ -14,7 +14,7 @@ from openskill.models import PlackettLuce
 
 from ringraft.training.ratings import ANCHORS, BASE, SHOWN_DIGITS, Rating
 from ringraft.training.results import GameResult
-from ringraft.training.verdict import ELO_SCALE, Z_95
+from ringraft.training.statistics import ELO_SCALE, Z_95
 
 SIGMA: Final = 350.0
 """Standard deviation of a new agent's rating, as in Glicko."""

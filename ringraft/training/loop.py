@@ -19,9 +19,9 @@ from ringraft.base.schema import INTEGER_MAX, Field, Integer, Nullable, Number, 
 from ringraft.state.training import game_files, games_played, trained_model
 from ringraft.training.boards import BOARD, CONTENT, GAMES_MAX, PARAMS, PLAYERS, SIMULATIONS_MAX
 from ringraft.training.game import GAME_KEYS, Game
-from ringraft.training.planning import STEPS_MAX, TALLY, Ended, Step, check_step, plan_item
 from ringraft.training.seeds import derived_seed
-from ringraft.training.verdict import Tally, between_two, elo, wilson
+from ringraft.training.statistics import Tally, between_two, elo, wilson
+from ringraft.training.steps import STEPS_MAX, TALLY, FinishedItem, Step, check_step, plan_item
 
 GENERATIONS_MAX: Final = 200
 GENERATIONS_SHOWN: Final = 100
@@ -97,7 +97,7 @@ class Loop:
         return made
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Process the last step's results and create the next step."""
     name = str(config.get("loop", work_id))
     steps: Mapping[str, Callable[..., Step]] = {
@@ -110,7 +110,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     return steps[config.get("step", "play")](Loop.of(config, name), name, dict(config), done)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
     """Report the progress of a loop whose next plan is still waiting."""
     return _report(Loop.of(config, str(config.get("loop", work_id))), config) | {"state": "running"}
 
@@ -129,7 +129,7 @@ def _report(loop: Loop, config: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _go_on(loop: Loop, name: str, config: Mapping[str, Any], step: str, spawn: Iterable[Mapping[str, Any]]) -> Step:
+def _next_step(loop: Loop, name: str, config: Mapping[str, Any], step: str, spawn: Iterable[Mapping[str, Any]]) -> Step:
     number = config.get("plan", 0) + 1
     following = {**config, "loop": name, "step": step, "plan": number}
     then = plan_item(f"{name}.{number}", name, following)
@@ -140,24 +140,24 @@ def _failed(loop: Loop, config: Mapping[str, Any], why: str) -> Step:
     return Step(_report(loop, config) | {"state": "failed", "why": why})
 
 
-def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
+def _play(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Create the first generation's self-play items."""
     start = config.get("model", None if loop.game.is_built_in else config.get("promoted"))
     if start is not None:
         config |= {"best": start, "first": start}
-    return _go_on(loop, name, config, "train", _games(loop, name, 0, start))
+    return _next_step(loop, name, config, "train", _games(loop, name, 0, start))
 
 
 def _games(loop: Loop, name: str, generation: int, best: str | None) -> list[dict[str, Any]]:
     """The games of a generation, played with the best model there is."""
     items = []
     for first in range(0, loop.games, loop.games_per_item):
-        told = {
+        fields = {
             "num_games": min(loop.games_per_item, loop.games - first),
             "simulations": loop.simulations if best else loop.first_simulations,
             "seed": derived_seed(loop.seed, generation, first, bits=53),
         }
-        items.append(_with_model(loop, _item(loop, name, f"g{generation}.play.{first}", "selfplay", told), best))
+        items.append(_with_model(loop, _item(loop, name, f"g{generation}.play.{first}", "selfplay", fields), best))
     return items
 
 
@@ -168,7 +168,7 @@ def _with_model(loop: Loop, item: dict[str, Any], model: str | None) -> dict[str
     return item
 
 
-def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
+def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Fix the training set and start the first training."""
     gathered = _gathered(loop, config, _of_part(done, name, "g0.play"))
     if isinstance(gathered, str):
@@ -176,7 +176,9 @@ def _train(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, End
     return _begin_training(loop, name, config | gathered[0] | {"played": gathered[1], "tries": 0})
 
 
-def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]) -> tuple[dict[str, Any], int] | str:
+def _gathered(
+    loop: Loop, config: Mapping[str, Any], played: Mapping[str, FinishedItem]
+) -> tuple[dict[str, Any], int] | str:
     """Return the training window with these items' files, and their game count. Return an error if none has a file."""
     files: list[str] = []
     games = 0
@@ -194,24 +196,26 @@ def _gathered(loop: Loop, config: Mapping[str, Any], played: Mapping[str, Ended]
     return {"files": kept, **({"files_left_out": left_out} if left_out else {})}, games
 
 
-def _begin_training(loop: Loop, name: str, config: dict[str, Any], beside: Iterable[Mapping[str, Any]] = ()) -> Step:
+def _begin_training(loop: Loop, name: str, config: dict[str, Any], extra: Iterable[Mapping[str, Any]] = ()) -> Step:
     """Add a training and, on its first attempt, the next generation's games.
 
-    The items in ``beside`` are added too, as far as the step's limit allows.
+    The items in ``extra`` are added too, as far as the step's limit allows.
     """
     generation, tries = config.get("generation", 0), config["tries"]
-    told = {
+    fields = {
         "files": config["files"],
         "epochs": loop.epochs,
         "seed": derived_seed(loop.seed, "train", generation, bits=53),
     }
-    items = [_with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", told), config.get("best"))]
+    items = [
+        _with_model(loop, _item(loop, name, f"g{generation}.train.{tries}", "training", fields), config.get("best"))
+    ]
     if tries == 0 and generation + 1 < loop.generations:
         items += _games(loop, name, generation + 1, config.get("best"))
-    return _go_on(loop, name, config, "judge", (*items, *beside)[:STEPS_MAX])
+    return _next_step(loop, name, config, "judge", (*items, *extra)[:STEPS_MAX])
 
 
-def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
+def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Play the new model against the best one. The first model is promoted without a match."""
     generation = config.get("generation", 0)
     gathered = _gathered(loop, config, _of_part(done, name, f"g{generation + 1}.play"))
@@ -219,28 +223,28 @@ def _judge(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, End
         return _failed(loop, config, gathered)
     config |= gathered[0] | {"ahead": config.get("ahead", 0) + gathered[1]}
     training = f"{name}.g{generation}.train.{config['tries']}"
-    ended = done.get(training) or Ended("gone")
+    ended = done.get(training) or FinishedItem("gone")
     model = trained_model(ended.result, ended.artifacts) if ended.state == "COMPLETED" else None
     if model is None:
         if ended.state == "COMPLETED" or config["tries"] + 1 >= TRIES_MAX:
             fault = ended.fault("a model: leave one artifact, or name the model in the result")
             return _failed(loop, config, f"the training failed: {training}: {fault}")
         return _begin_training(loop, name, config | {"tries": config["tries"] + 1})
-    losses = [_number(ended.said.get(loss)) for loss in ("policy_loss", "value_loss")]
-    known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.said.get("positions"))}
+    losses = [_number(ended.reported.get(loss)) for loss in ("policy_loss", "value_loss")]
+    known = config | {"candidate": model.hex(), "tries": 0, "positions": _number(ended.reported.get("positions"))}
     known["losses"] = None if losses == [None, None] else losses
     best = config.get("best")
     if best is None or best == model.hex():
         return _promote(loop, name, known, {})
     items = _match(loop, name, f"g{generation}.judge", model.hex(), best, loop.judge_games)
-    return _go_on(loop, name, known, "promote", items)
+    return _next_step(loop, name, known, "promote", items)
 
 
 def _number(value: Any) -> float | None:
     return value if type(value) in (int, float) else None
 
 
-def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
+def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Promote the candidate if its score is high enough. Then start the next generation or the final match."""
     tally, errors = _count(done, loop.judge_games)
     if done and not tally.games:
@@ -272,18 +276,18 @@ def _promote(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, E
     return replace(step, result={**step.result, **promotion})
 
 
-def _next_generation(loop: Loop, name: str, config: dict[str, Any], beside: list[dict[str, Any]]) -> Step:
+def _next_generation(loop: Loop, name: str, config: dict[str, Any], extra: list[dict[str, Any]]) -> Step:
     if config["generation"] < loop.generations:
-        return _begin_training(loop, name, config | {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}, beside)
+        return _begin_training(loop, name, config | {"played": config.get("ahead", 0), "ahead": 0, "tries": 0}, extra)
     final = [] if config["best"] == config["first"] else _match(
         loop, name, "final", config["best"], config["first"], loop.final_games
     )  # fmt: skip
-    if final or beside:
-        return _go_on(loop, name, config, "end", (*final, *beside))
+    if final or extra:
+        return _next_step(loop, name, config, "end", (*final, *extra))
     return _end(loop, name, config, {})
 
 
-def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended]) -> Step:
+def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Report how much stronger the last model is than the first."""
     # A loop of one generation has only the first model's rating match here.
     if done and not _count(done, 0)[0].games:
@@ -296,8 +300,8 @@ def _end(loop: Loop, name: str, config: dict[str, Any], done: Mapping[str, Ended
     if config["promoted"] == config["best"]:
         return Step(report)
     about_game = {key: config[key] for key in GAME_KEYS if key in config}
-    told = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
-    challenge = plan_item(f"{name}.promote", name, told)
+    fields = about_game | {"planner": "gauntlet", "candidate": config["best"], "opponents": [], "promote": True}
+    challenge = plan_item(f"{name}.promote", name, fields)
     return Step(report | {"gauntlet": challenge["work_id"]}, (challenge,))
 
 
@@ -318,7 +322,7 @@ def _final(loop: Loop, config: Mapping[str, Any], tally: Tally, errors: int) -> 
 
 def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, games: int) -> list[dict[str, Any]]:
     """Evaluation items for a match of so many games."""
-    told = {
+    fields = {
         "candidate": candidate,
         "opponent": opponent,
         "simulations": loop.simulations,
@@ -326,7 +330,7 @@ def _match(loop: Loop, name: str, part: str, candidate: str, opponent: str, game
     }
     sizes = {first: min(loop.games_per_item, games - first) for first in range(0, games, loop.games_per_item)}
     return [
-        _item(loop, name, f"{part}.{first}", "evaluation", told | {"num_games": size, "first_game": first})
+        _item(loop, name, f"{part}.{first}", "evaluation", fields | {"num_games": size, "first_game": first})
         for first, size in sizes.items()
     ]
 
@@ -335,11 +339,11 @@ def _item(loop: Loop, name: str, part: str, work_type: str, config: Mapping[str,
     return loop.game.item(f"{name}.{part}", name, work_type, config)
 
 
-def _of_part(done: Mapping[str, Ended], name: str, part: str) -> dict[str, Ended]:
+def _of_part(done: Mapping[str, FinishedItem], name: str, part: str) -> dict[str, FinishedItem]:
     return {work_id: each for work_id, each in done.items() if work_id.startswith(f"{name}.{part}.")}
 
 
-def _no_match(done: Mapping[str, Ended]) -> str:
+def _no_match(done: Mapping[str, FinishedItem]) -> str:
     return f"no game of the match finished: {min(done)}: {done[min(done)].fault(TALLY)}"
 
 
@@ -349,7 +353,7 @@ def _bars(loop: Loop, tally: Tally) -> dict[str, float]:
     return {"value": round(found.value, 1), "low": round(found.low, 1), "high": round(found.high, 1)}
 
 
-def _count(done: Mapping[str, Ended], games: int) -> tuple[Tally, int]:
+def _count(done: Mapping[str, FinishedItem], games: int) -> tuple[Tally, int]:
     """Return the candidate's tally in a match of ``games``, and the number of games that did not finish."""
     tally = sum((each.tally or Tally() for each in done.values()), Tally())
     return tally, games - tally.games if done else 0

@@ -173,7 +173,7 @@ class Network:
         return cls(shape, weights)
 
 
-class Glance:
+class FastPredictor:
     """Fast inference for a single position, which the search needs thousands of times a second.
 
     The first layer skips the zero slots of the players who are not moving.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from ringraft.training.verdict import ELO_SCALE, Z_95
+from ringraft.training.statistics import ELO_SCALE, Z_95
 
 BASE: Final = 1500.0
 """The prior rating."""
@@ -141,22 +141,22 @@ def _strengths(
     ]
     is_free = [model not in anchors for model in models]
     elos = [anchors.get(model, BASE) for model in models]
-    height = _height(games, is_free, elos)
+    likelihood = _log_likelihood(games, is_free, elos)
     for _ in range(ROUNDS_MAX):
-        slope, weights, priors = _slopes(games, is_free, elos)
-        step = _solved(games, weights, priors, slope, is_free)
+        slope, weights, priors = _derivatives(games, is_free, elos)
+        step = _newton_step(games, weights, priors, slope, is_free)
         longest = max(map(abs, step), default=0.0)
         # Backtracking line search, since a step can overshoot where the curve is flat.
         share = min(1.0, ELO_SCALE / longest) if longest else 0.0
         while share * longest >= SETTLED_ELO:
             tried = [elo + share * each for elo, each in zip(elos, step, strict=True)]
-            found = _height(games, is_free, tried)
-            if found > height:
+            found = _log_likelihood(games, is_free, tried)
+            if found > likelihood:
                 break
             share /= 2
         else:
             break
-        elos, height = tried, found
+        elos, likelihood = tried, found
     return dict(zip(models, elos, strict=True))
 
 
@@ -164,7 +164,7 @@ _Games = list[tuple[int, int, float, float]]
 """For each pair: the two models' indexes, the number of games, and the first model's points."""
 
 
-def _height(games: _Games, is_free: list[bool], elos: list[float]) -> float:
+def _log_likelihood(games: _Games, is_free: list[bool], elos: list[float]) -> float:
     """Return the log-likelihood, including the prior."""
     parts = [
         -points * _softplus(elos[second] - elos[first]) - (count - points) * _softplus(elos[first] - elos[second])
@@ -184,27 +184,27 @@ def _softplus(elo: float) -> float:
     return max(at, 0.0) + math.log1p(math.exp(-abs(at)))
 
 
-def _slopes(games: _Games, is_free: list[bool], elos: list[float]) -> tuple[list[float], list[float], list[float]]:
+def _derivatives(games: _Games, is_free: list[bool], elos: list[float]) -> tuple[list[float], list[float], list[float]]:
     """Return the gradient by model, and the curvature by pair and by prior."""
     slope, priors, weights = [0.0] * len(elos), [0.0] * len(elos), []
     for first, second, count, points in games:
-        chance = _chance(elos[first] - elos[second])
+        chance = _win_probability(elos[first] - elos[second])
         slope[first] += points - count * chance
         slope[second] -= points - count * chance
         weights.append(count * chance * (1 - chance) * _NATURAL)
     for number, free in enumerate(is_free):
-        chance = _chance(elos[number] - BASE)
+        chance = _win_probability(elos[number] - BASE)
         slope[number] = slope[number] + PRIOR_DRAWS * (0.5 - chance) if free else 0.0
         priors[number] = PRIOR_DRAWS * chance * (1 - chance) * _NATURAL
     return slope, weights, priors
 
 
-def _chance(ahead: float) -> float:
+def _win_probability(ahead: float) -> float:
     at = math.exp(-abs(ahead) * _NATURAL)
     return 1 / (1 + at) if ahead >= 0 else at / (1 + at)
 
 
-def _solved(
+def _newton_step(
     games: _Games, weights: list[float], priors: list[float], slope: list[float], is_free: list[bool]
 ) -> list[float]:
     """Solve for the Newton step by preconditioned conjugate gradients. Pinned ratings do not move."""
@@ -214,7 +214,7 @@ def _solved(
         scale[second] += weight
     step, left = [0.0] * len(slope), list(slope)
     near = [each / by for each, by in zip(left, scale, strict=True)]
-    way, size = list(near), _product(left, near)
+    way, size = list(near), _dot(left, near)
     enough = size * SOLVED_SHARE
     for _ in range(SOLVING_ROUNDS_MAX):
         if size <= enough or size == 0.0:
@@ -225,16 +225,16 @@ def _solved(
             pull[first] += tension
             pull[second] -= tension
         pull = [each if free else 0.0 for each, free in zip(pull, is_free, strict=True)]
-        share = size / _product(way, pull)
+        share = size / _dot(way, pull)
         step = [at + share * each for at, each in zip(step, way, strict=True)]
         left = [at - share * each for at, each in zip(left, pull, strict=True)]
         near = [each / by for each, by in zip(left, scale, strict=True)]
-        before, size = size, _product(left, near)
+        before, size = size, _dot(left, near)
         way = [each + size / before * at for each, at in zip(near, way, strict=True)]
     return step
 
 
-def _product(one: list[float], other: list[float]) -> float:
+def _dot(one: list[float], other: list[float]) -> float:
     return sum(a * b for a, b in zip(one, other, strict=True))
 
 
@@ -242,7 +242,7 @@ def _expectation(at: float, games: list[tuple[str, int]], elos: Mapping[str, flo
     """Return the expected points at rating ``at``, and their derivative by Elo."""
     expected, weight = 0.0, 0.0
     for other, count in [*((elos[name], float(count)) for name, count in games), (BASE, PRIOR_DRAWS)]:
-        chance = _chance(at - other)
+        chance = _win_probability(at - other)
         expected += count * chance
         weight += count * chance * (1 - chance)
     return expected, weight * _NATURAL

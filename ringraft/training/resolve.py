@@ -13,7 +13,7 @@ from typing import Any, Final
 from ringraft.client import ApiError
 from ringraft.training.boards import class_key, players_of
 from ringraft.training.game import BASELINES, BUNDLE
-from ringraft.training.planning import plan_item
+from ringraft.training.steps import plan_item
 from ringraft.worker.executors import Resolved
 from ringraft.worker.reports import Cluster
 from ringraft.worker.task import ArgumentError
@@ -97,9 +97,9 @@ async def tournament(cluster: Cluster, item: Item) -> Resolved:
     agents += (await _baselines(cluster, item))[: max(0, players - len(agents))]
     if len(agents) < players:
         raise ArgumentError(f"{len(agents)} models and agents are too few for {players} players: train more first")
-    told = {**config, "planner": "tournament", "agents": agents, "requirements": item.get("requirements")}
+    fields = {**config, "planner": "tournament", "agents": agents, "requirements": item.get("requirements")}
     name = f"tournament-{item['lease']['token']:x}"
-    then = plan_item(name, name, _without_null(told | {"source": BUNDLE if item.get("game") else None}))
+    then = plan_item(name, name, _without_null(fields | {"source": BUNDLE if item.get("game") else None}))
     return Resolved(config, completion={"result": {"tournament": name, "agents": agents}, "then": then})
 
 

@@ -81,7 +81,7 @@ class GameResult:
 
     def body(self) -> bytes:
         """Return the canonical encoding, which is stored, sent and hashed."""
-        said: dict[str, Any] = {
+        reported: dict[str, Any] = {
             "key": self.key,
             "config": self.config,
             "work_id": self.work_id,
@@ -90,42 +90,42 @@ class GameResult:
             "agents": list(self.agents),
         }
         if self.counts is not None:
-            said["counts"] = list(self.counts)
+            reported["counts"] = list(self.counts)
         if self.points is not None:
-            said["points"] = list(self.points)
-        return json.dumps(said, sort_keys=True, separators=(",", ":")).encode()
+            reported["points"] = list(self.points)
+        return json.dumps(reported, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def of_body(cls, body: str | bytes) -> GameResult | None:
         """Decode a body from an untrusted source. Return None if it is not a valid result."""
         try:
-            said = json.loads(body)
+            reported = json.loads(body)
         except (ValueError, RecursionError):
             return None
-        return cls.of_map(said)
+        return cls.of_map(reported)
 
     @classmethod
-    def of_map(cls, said: object) -> GameResult | None:
+    def of_map(cls, reported: object) -> GameResult | None:
         """Build a result from a body's fields. Return None if they are invalid."""
-        if not isinstance(said, Mapping):
+        if not isinstance(reported, Mapping):
             return None
-        key, config, work_id = said.get("key"), said.get("config"), said.get("work_id")
-        source, at_wall_ms = said.get("source"), said.get("at_wall_ms")
+        key, config, work_id = reported.get("key"), reported.get("config"), reported.get("work_id")
+        source, at_wall_ms = reported.get("source"), reported.get("at_wall_ms")
         if not (_is_text(key, KEY_CHARS_MAX) and _is_text(config, CONFIG_CHARS_MAX) and CONFIG.match(config)):
             return None
         if not (_is_text(work_id, KEY_CHARS_MAX) and source in WORK_TYPES and _is_count(at_wall_ms, WALL_MS_MAX)):
             return None
-        agents, counts, points = _agents(said.get("agents")), None, None
+        agents, counts, points = _agents(reported.get("agents")), None, None
         if agents is None:
             return None
         players = int(config[-2])
-        if said.get("points") is None:
-            counts = _counts(said.get("counts"))
+        if reported.get("points") is None:
+            counts = _counts(reported.get("counts"))
             if counts is None or len(agents) != 2:
                 return None
         else:
-            points = _points(said["points"], players)
-            if points is None or len(agents) != players or said.get("counts") is not None:
+            points = _points(reported["points"], players)
+            if points is None or len(agents) != players or reported.get("counts") is not None:
                 return None
         return cls(key, config, work_id, source, at_wall_ms, agents, counts, points)
 
@@ -155,7 +155,7 @@ def model_of(agent: str) -> tuple[str | None, int | None]:
 
 def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | None:
     """Return the result that a finished item reports, or None. The item's content is untrusted."""
-    work_type, config, said = item.get("work_type"), item.get("config"), item.get("result")
+    work_type, config, reported = item.get("work_type"), item.get("config"), item.get("result")
     if item.get("state") != "COMPLETED" or work_type not in WORK_TYPES or not isinstance(config, Mapping):
         return None
     work_id = str(item["work_id"])
@@ -166,7 +166,7 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         return GameResult.of_map({**row, "key": key, **_picked(config, ("config", "agents", "counts", "points"))})
     is_registered = bool(item.get("game"))
     key = class_key(config, is_registered=is_registered)
-    if not key or not isinstance(said, Mapping):
+    if not key or not isinstance(reported, Mapping):
         return None
     row |= {"key": f"{work_id.lower()}@{finished_wall_ms}", "config": key}
     simulations = config.get("simulations", default_simulations(config["board_type"], is_registered=is_registered))
@@ -174,11 +174,11 @@ def result_of(item: Mapping[str, Any], finished_wall_ms: int) -> GameResult | No
         return None
     if work_type == "tournament":
         names = config.get("seats")
-        row["points"] = said.get("points")
+        row["points"] = reported.get("points")
     else:
         # An item that names only its game gets its players at start, and reports them in its result.
-        names = [config.get(each, said.get(each)) for each in ("candidate", "opponent")]
-        row["counts"] = [said.get(each) for each in ("wins", "draws", "losses")]
+        names = [config.get(each, reported.get(each)) for each in ("candidate", "opponent")]
+        row["counts"] = [reported.get(each) for each in ("wins", "draws", "losses")]
     if not isinstance(names, Sequence) or not all(isinstance(name, str) for name in names):
         return None
     return GameResult.of_map({**row, "agents": [identity(name, simulations) for name in names]})

@@ -107,14 +107,14 @@ def run(task: Task) -> Outcome:
     game = load_game(plan.board)
     network = load_for(plan.board, task.file(plan.model)) if plan.model is not None else None
     record = Record()
-    said_s = time.monotonic()
+    reported_s = time.monotonic()
     for i in range(plan.games):
         play(game, plan, i, record, network)
         won, moves = winner(record.returns[-1]), len(record.history[-1])
         print(f"game {i + 1} of {plan.games}: {'a draw' if won < 0 else f'player {won} won'} after {moves} moves")
-        if time.monotonic() - said_s >= PROGRESS_EVERY_S:
+        if time.monotonic() - reported_s >= PROGRESS_EVERY_S:
             task.progress({"games": i + 1, "of": plan.games, "positions": len(record.action)})
-            said_s = time.monotonic()
+            reported_s = time.monotonic()
     directory = task.output_dir / plan.board.config
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{task.work_id}.npz"

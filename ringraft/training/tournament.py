@@ -24,7 +24,7 @@ from ringraft.training.pairing import (
     swiss_round,
     swiss_rounds,
 )
-from ringraft.training.planning import Ended, Step, plan_item
+from ringraft.training.steps import FinishedItem, Step, plan_item
 from ringraft.worker.task import ArgumentError
 
 BOARD_DEFAULT: Final = "hex8"
@@ -119,7 +119,7 @@ class Tournament:
         return self.cycles * self.players * math.comb(len(self.agents), self.players)
 
 
-def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> Step:
+def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> Step:
     """Process the results, replay the failed matches, and schedule the next ones."""
     tournament = Tournament.of(config)
     name, step = str(config.get("tournament", work_id)), int(config.get("step", 0))
@@ -155,7 +155,7 @@ def plan(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> 
     return Step(report | {"state": "running", "next": then["work_id"]}, spawn, then)
 
 
-def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, Ended]) -> dict[str, Any]:
+def report(work_id: str, config: Mapping[str, Any], done: Mapping[str, FinishedItem]) -> dict[str, Any]:
     """Report the standings so far, for a plan that is still waiting."""
     tournament = Tournament.of(config)
     name = str(config.get("tournament", work_id))
@@ -189,7 +189,7 @@ def _next(
 def _results(
     tournament: Tournament,
     config: Mapping[str, Any],
-    done: Mapping[str, Ended],
+    done: Mapping[str, FinishedItem],
     schedule: Mapping[int, Match],
     name: str,
 ) -> tuple[list[Played], list[Match]]:
@@ -208,9 +208,9 @@ def _results(
     return [played[number] for number in sorted(played)], failed
 
 
-def _points(ended: Ended | None, players: int) -> tuple[float, ...] | None:
+def _points(ended: FinishedItem | None, players: int) -> tuple[float, ...] | None:
     """Return the points by seat, or None if the match has no result."""
-    points = None if ended is None else ended.said.get("points")
+    points = None if ended is None else ended.reported.get("points")
     fits = isinstance(points, list) and len(points) == players and all(type(each) in (int, float) for each in points)
     return tuple(points) if fits and points else None
 

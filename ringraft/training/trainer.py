@@ -36,8 +36,8 @@ from ringraft.training.network import (
     read_arrays,
     unpack,
 )
-from ringraft.training.planning import plan_item
 from ringraft.training.seeds import derived_seed
+from ringraft.training.steps import plan_item
 from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task, artifact
 
 EPOCHS: Final = 10
@@ -157,10 +157,10 @@ def run(task: Task) -> Outcome:
 
 def judging_plan(task: Task, model: str) -> dict[str, Any] | None:
     """The plan that judges the model. Voters of command version 6 add it for any trainer; older ones do not."""
-    told = judgement(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
-    if told is None:
+    fields = judgement(task.config, bytes.fromhex(model), is_of_campaign=task.campaign is not None)
+    if fields is None:
         return None
-    then = plan_item(task.work_id, task.work_id, told)
+    then = plan_item(task.work_id, task.work_id, fields)
     # The cluster assigns the id, because one derived from the training's id could be too long.
     del then["work_id"]
     return then

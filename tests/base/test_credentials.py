@@ -19,7 +19,7 @@ from ringraft.cli.support.exits import CommandFailed
 from ringraft.client import Client
 from ringraft.client.webhook import Webhook, make_secret
 from ringraft.config import ConfigError, load_settings
-from ringraft.fleet.onhost.here import Here
+from ringraft.fleet.onhost.prefix import Prefix
 from ringraft.fleet.ssh import program
 from ringraft.settings import secret as secret_module
 from tests.cli.fake_node import FakeNode
@@ -120,7 +120,7 @@ def test_the_fleet_writes_the_secret_without_comments_and_reads_it_on_a_host(sav
     assert read_secret(saved) == SECRET
     (tmp_path / "etc").mkdir()
     saved.replace(tmp_path / "etc" / "secret")
-    assert Here(str(tmp_path)).has_token()
+    assert Prefix(str(tmp_path)).has_token()
 
 
 def test_the_program_on_a_host_shows_the_credential(node, tmp_path):

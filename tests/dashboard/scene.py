@@ -9,8 +9,8 @@ from typing import Any
 from ringraft.membership.base import Member, MemberState
 from ringraft.state.commands import NodeStatus, RegisterNode
 from ringraft.state.model import FINAL, Command
-from ringraft.training.planners import PLANNERS
-from ringraft.training.planning import WORK_TYPE, Ended
+from ringraft.training.planning import PLANNERS
+from ringraft.training.steps import WORK_TYPE, FinishedItem
 from tests.api.fake_node import Asker, FakeNode
 
 MODELS = [f"{number:x}" * 64 for number in range(1, 9)]
@@ -78,7 +78,7 @@ async def work(node: FakeNode, ask: Asker) -> None:
 
 
 def plan(node: FakeNode, item: dict[str, Any]) -> dict[str, Any]:
-    done = {name: Ended.of(node.replica.machine.item(name)) for name in item["depends_on"]}
+    done = {name: FinishedItem.of(node.replica.machine.item(name)) for name in item["depends_on"]}
     step = PLANNERS[item["config"]["planner"]](item["work_id"], {**item["config"], "promoted": None}, done)
     return {"result": step.result, "spawn": list(step.spawn)} | ({"then": step.then} if step.then else {})
 

@@ -64,34 +64,34 @@ def test_a_machine_has_one_for_its_name_address_and_role_until_one_of_them_chang
 
 async def test_a_new_cluster_speaks_tls_unless_that_is_refused(tmp_path: Path) -> None:
     machine = Machine()
-    told = await machine.deploy(plan(tmp_path / "tls").as_spoken(None))
+    told = await machine.deploy(plan(tmp_path / "tls").for_scheme(None))
     assert told["tls"]["cert_file"] == "/opt/ringraft/etc/node.pem"
     assert "insecure_transport" not in told["auth"]
     assert (await Machine().deploy(plan(None)))["auth"]["insecure_transport"] is True
 
 
 async def test_a_cluster_that_lives_is_spoken_to_as_it_speaks(tmp_path: Path) -> None:
-    told = await Machine().deploy(plan(tmp_path / "tls").as_spoken("http"))
+    told = await Machine().deploy(plan(tmp_path / "tls").for_scheme("http"))
     assert "tls" not in told
     machine = Machine()
     await machine.deploy(plan(tmp_path / "tls"))
     before = dict(machine.files)
-    told = await machine.deploy(plan(tmp_path / "elsewhere").as_spoken("https"))
+    told = await machine.deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
     assert told["tls"]["ca_file"] == "/opt/ringraft/etc/ca.pem"
     assert machine.files == before, "without its authority its certificates stay"
     assert not (tmp_path / "elsewhere").exists()
 
 
 async def test_no_node_is_given_what_the_others_would_not_believe(tmp_path: Path) -> None:
-    with pytest.raises(HostFailed, match="the others speak TLS"):
-        await Machine().deploy(plan(tmp_path / "elsewhere").as_spoken("https"))
+    with pytest.raises(HostFailed, match="the cluster uses TLS"):
+        await Machine().deploy(plan(tmp_path / "elsewhere").for_scheme("https"))
     machine = Machine()
     await machine.deploy(plan(tmp_path / "tls"))
     Certificates(tmp_path / "other").files(N1)
-    with pytest.raises(HostFailed, match="believes another authority"):
-        await machine.deploy(plan(tmp_path / "other").as_spoken("https"))
+    with pytest.raises(HostFailed, match="trusts a different certificate authority"):
+        await machine.deploy(plan(tmp_path / "other").for_scheme("https"))
     with pytest.raises(HostFailed, match=r"others speak without.*remove /opt/ringraft/etc/ca\.pem"):
-        await machine.deploy(plan(tmp_path / "tls").as_spoken("http"))
+        await machine.deploy(plan(tmp_path / "tls").for_scheme("http"))
 
 
 def test_authorities_overlap_while_one_is_replaced(tmp_path: Path) -> None:

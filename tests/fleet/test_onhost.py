@@ -19,7 +19,7 @@ import pytest
 from ringraft.base import credentials
 from ringraft.fleet import onhost
 from ringraft.fleet.onhost import verbs
-from ringraft.fleet.onhost.here import born
+from ringraft.fleet.onhost.prefix import born
 from ringraft.fleet.ssh import program
 from tests.cli.fake_node import FakeNode
 
@@ -172,7 +172,7 @@ def test_a_node_that_ended_is_unhealthy_with_its_last_words(host: Host) -> None:
     host.ok("start")
     code, detail = host.refused("health", url=NOWHERE, wait_s=20, version=None)
     assert code == "unhealthy"
-    assert detail == "the node ended: the port is taken"
+    assert detail == "the node exited: the port is taken"
 
 
 def test_a_node_that_does_not_answer_is_unhealthy_in_time(host: Host) -> None:
@@ -216,7 +216,7 @@ def test_a_copy_that_is_not_whole_is_not_installed(host: Host, tmp_path: Path) -
     path = tmp_path / "a.tar"
     bundle(path)
     code, detail = install(host, path, "0" * 64)
-    assert (code, detail) == ("copy", "a.tar did not arrive as it was sent")
+    assert (code, detail) == ("copy", "a.tar was corrupted in transfer")
     assert list((host.prefix / "releases").iterdir()) == []
     assert not path.exists()
 
@@ -226,7 +226,7 @@ def test_only_plain_files_are_unpacked(host: Host, tmp_path: Path, name: str, ki
     path = tmp_path / "a.tar"
     code, detail = install(host, path, bundle(path, name, kind))
     assert code == "copy"
-    assert "no plain file" in detail
+    assert "not a regular file" in detail
     assert list((host.prefix / "releases").iterdir()) == []
 
 

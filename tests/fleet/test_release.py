@@ -73,7 +73,7 @@ def test_a_commit_is_built_as_it_was(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "change, sentence", [("wheel", "is no wheel of ringraft"), ("locks", "run.txt is missing"), ("wheels", "no wheels")]
+    "change, sentence", [("wheel", "is not a ringraft wheel"), ("locks", "run.txt is missing"), ("wheels", "no wheels")]
 )
 def test_what_is_missing_is_named(tmp_path: Path, change: str, sentence: str) -> None:
     locks, wheels = make_locks(tmp_path)
@@ -128,7 +128,7 @@ def test_where_no_package_index_is_heard_it_says_what_to_do() -> None:
     heard = "WARNING: Retrying (Retry(total=0)) after connection broken by 'NameResolutionError': /simple/yarl/\n"
     assert pip_fault(missing) == "pip: No matching distribution found for yarl==1.20"
     assert pip_fault(heard + missing).startswith(pip_fault(missing) + "; ")
-    assert pip_fault(heard + missing).endswith("repeat with --ship-wheels")
+    assert pip_fault(heard + missing).endswith("retry with --ship-wheels")
 
 
 @pytest.mark.long

@@ -72,7 +72,7 @@ def test_a_release_that_does_not_run_is_put_back_and_a_lost_machine_restored(alo
     assert said.returncode == 1
     result = outcome(said)["n1"]
     assert result["kind"] == "unhealthy"
-    assert result["detail"].startswith(f"rolled back to {first}: the node ended:")
+    assert result["detail"].startswith(f"rolled back to {first}: the node exited:")
     assert result["detail"].endswith("RuntimeError: this release is broken")
     assert alone.running("n1") == first
     restore(alone, "--wheel", str(alone.directory / "ringraft-7.0.0-py3-none-any.whl"), *options)
@@ -104,7 +104,7 @@ def test_a_machine_that_was_given_a_key_takes_signed_releases_only(alone: Machin
     whole = (alone.directory / second).read_bytes()
     (alone.directory / second).write_bytes(whole[:-1] + b"x")
     said = alone.fleet("update", "--release", second, *secret, "--json")
-    assert "is not what was signed" in outcome(said)["n1"]["detail"]
+    assert "has an invalid signature" in outcome(said)["n1"]["detail"]
     assert alone.running("n1") == running
     (alone.directory / second).write_bytes(whole)
     assert alone.fleet("update", "--release", second, *secret).returncode == 0
@@ -145,7 +145,7 @@ def test_updates_under_load_fail_no_write_and_a_bad_one_goes_back(four: Machines
         after = {name: str(four.running(name)) for name in four.names}
         assert all(release.startswith("7.0.1-") for release in after.values())
         stopped = re.findall(r"^(\w+): stopping$", said.stderr, re.MULTILINE)
-        (hands_over,) = re.findall(r"^(\w+): handing leadership to", said.stderr, re.MULTILINE)
+        (hands_over,) = re.findall(r"^(\w+): transferring leadership to", said.stderr, re.MULTILINE)
         assert stopped[0] == "w1"
         assert sorted(stopped[1:]) == sorted(voters)
         assert stopped[-1] == hands_over

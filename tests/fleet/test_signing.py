@@ -64,13 +64,13 @@ def take_its_signature(bundle: Path) -> Path:
 @pytest.mark.parametrize(
     "harm, sentence",
     [
-        (change, "1.0-abc is not what was signed"),
-        (claim_another_version, "1.0-abc is not what was signed"),
-        (take_its_signature, "2.0-abc is not what was signed"),
-        (lose_signature, "a release and its signature belong together"),
+        (change, "1.0-abc has an invalid signature"),
+        (claim_another_version, "1.0-abc has an invalid signature"),
+        (take_its_signature, "2.0-abc has an invalid signature"),
+        (lose_signature, "keep a release and its signature together"),
         (pass_as_another, "2.0-abc.tar has the signature of 1.0-abc"),
-        (lambda bundle: built(bundle.parent, "1.0", OTHER_KEY), "somebody else signed it"),
-        (lambda bundle: (note_of(bundle).write_text("[]"), bundle)[1], "is no signature"),
+        (lambda bundle: built(bundle.parent, "1.0", OTHER_KEY), "signed with another key"),
+        (lambda bundle: (note_of(bundle).write_text("[]"), bundle)[1], "is not a release signature"),
     ],
 )
 def test_a_release_is_taken_as_it_was_signed_only(tmp_path: Path, harm: Callable[[Path], Path], sentence: str) -> None:
@@ -92,14 +92,14 @@ async def test_machines_keep_the_key_and_take_nothing_else_from_then_on(tmp_path
     stage = Stage(tmp_path, "n1", "w1")
     signed = sign(stage.release, KEY)
     results = await stage.update(release=signed)
-    assert "name it with --release-key" in results["n1"].detail
+    assert "pass --release-key" in results["n1"].detail
     results = await stage.update(release=replace(signed, key=PUBLIC.decode()))
     assert all(result.is_ok for result in results.values())
     assert stage.release_keys == dict.fromkeys(("n1", "w1"), PUBLIC.decode())
     newer = replace(stage.release, release_id="1.2-newer", version="1.2")
     for refused, why in (
         (newer, "1.2-newer is not signed"),
-        (replace(sign(newer, OTHER_KEY), key=OTHER_PUBLIC.decode()), "somebody else signed it"),
+        (replace(sign(newer, OTHER_KEY), key=OTHER_PUBLIC.decode()), "signed with another key"),
     ):
         results = await stage.update(release=refused)
         assert {why in result.detail for result in results.values()} == {True}

@@ -13,7 +13,7 @@ import yaml
 
 from ringraft.fleet.certificates import Certificates
 from ringraft.fleet.deploy import Deployment, deploy
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host
 from ringraft.fleet.release import Release
 from ringraft.fleet.remote import HostFailed, Kind
@@ -57,20 +57,22 @@ class Stage:
         self.release = Release(NEW, "1.1", "ringraft.whl", bundle, "00", True, None)
         self.told: list[str] = []
 
-    def crowd(self) -> Crowd:
+    def pool(self) -> HostPool:
         async def connect(host: Host) -> Played:
             if kind := self.faults.get((host.name, "connect")):
                 raise HostFailed(kind, "cannot be entered")
             return Played(self, host.name)
 
-        return Crowd(connect, self.concurrency, lambda name, said: self.told.append(f"{name}: {said}"), "/opt/ringraft")
+        return HostPool(
+            connect, self.concurrency, lambda name, said: self.told.append(f"{name}: {said}"), "/opt/ringraft"
+        )
 
     async def update(self, **more: Any) -> dict[str, Any]:
         release = more.pop("release", self.release)
         pace = Pace(**{"batch_size": 2, "settle_s": 0.0, **more.pop("pace", {})})
         plan = Deployment(Cluster(self.hosts, {}, ()), release, None, 1.0, certificates=more.pop("certificates", None))
-        async with self.crowd() as crowd:
-            update = Update(crowd, self.hosts, plan, pace, "me-1", **more)
+        async with self.pool() as pool:
+            update = Update(pool, self.hosts, plan, pace, "me-1", **more)
             return {result.name: result for result in await update.run()}
 
     @property
@@ -337,14 +339,14 @@ async def test_a_machine_is_entered_once_and_again_only_when_its_connection_brok
         return Played(stage, host.name)
 
     async def look(host: Host) -> Result:
-        await crowd.remote(host)
+        await pool.remote(host)
         if faults.get(host.name):
             raise HostFailed(faults[host.name].pop(), "broke")
         raise HostFailed(Kind.UNHEALTHY, "its node is away")
 
-    crowd = Crowd(connect, 10, lambda name, said: None, "/opt/ringraft")
-    await asyncio.gather(crowd.each(stage.hosts, look), crowd.each(stage.hosts, look))
-    await crowd.each(stage.hosts, look)
+    pool = HostPool(connect, 10, lambda name, said: None, "/opt/ringraft")
+    await asyncio.gather(pool.each(stage.hosts, look), pool.each(stage.hosts, look))
+    await pool.each(stage.hosts, look)
     assert sorted(entered) == sorted([host.name for host in stage.hosts] + ["n3"])
 
 
@@ -360,9 +362,9 @@ async def test_a_broken_connection_is_no_reason_to_go_back(stage: Stage) -> None
 async def test_deploying_never_restarts_what_runs(stage: Stage) -> None:
     stage.running["w1"] = None
     stage.faults[("w2", "connect")] = Kind.REFUSED
-    async with stage.crowd() as crowd:
+    async with stage.pool() as pool:
         plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, None, 1.0)
-        results = {result.name: result for result in await deploy(crowd, stage.hosts, plan)}
+        results = {result.name: result for result in await deploy(pool, stage.hosts, plan)}
     assert stage.restarts == []
     assert stage.running["w1"] == NEW
     assert stage.running["n1"] == OLD
@@ -376,9 +378,9 @@ async def test_a_voter_that_lost_its_data_joins_the_others(stage: Stage) -> None
     stage.running |= {"n2": None, "n3": None}
     stage.emptied = {"n2"}
     stage.behind = {"n1": 0, "n2": 0, "n3": 0}
-    async with stage.crowd() as crowd:
+    async with stage.pool() as pool:
         plan = Deployment(Cluster(stage.hosts, {"node.roles": ["voter", "worker"]}, ()), stage.release, None, 1.0)
-        assert all(result.is_ok for result in await deploy(crowd, stage.hosts, plan))
+        assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
     told = {name: yaml.safe_load(stage.settings[name]) for name in ("n2", "n3")}
     assert told["n2"]["cluster"] == {"voters": {}, "join": ["n1:8770", "n3:8770"]}
     assert told["n2"]["node"]["roles"] == ["voter", "worker"], "as the list has it"
@@ -391,12 +393,12 @@ async def test_nodes_that_run_and_do_not_answer_keep_speaking_as_they_do(stage: 
         Cluster(stage.hosts, {}, ()), stage.release, None, 1.0, certificates=Certificates(tmp_path / "tls")
     )
     voters = stage.hosts[:3]
-    async with stage.crowd() as crowd:
-        assert all(result.is_ok for result in await deploy(crowd, voters, plan))
+    async with stage.pool() as pool:
+        assert all(result.is_ok for result in await deploy(pool, voters, plan))
     assert all("insecure_transport: true" in stage.settings[host.name] for host in voters)
     stage.running = dict.fromkeys(stage.running)
-    async with stage.crowd() as crowd:
-        assert all(result.is_ok for result in await deploy(crowd, voters, plan))
+    async with stage.pool() as pool:
+        assert all(result.is_ok for result in await deploy(pool, voters, plan))
     assert all("cert_file" in stage.settings[host.name] for host in voters), "nobody would be left alone"
 
 
@@ -406,8 +408,8 @@ async def test_a_worker_of_an_earlier_deployment_without_tls_is_told_of_and_then
     stage.running |= {"n1": None, "n2": None, "n3": None, "w2": None}
     certificates = Certificates(tmp_path / "tls")
     plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, None, 1.0, certificates=certificates)
-    async with stage.crowd() as crowd:
-        results = {result.name: result for result in await deploy(crowd, stage.hosts, plan)}
+    async with stage.pool() as pool:
+        results = {result.name: result for result in await deploy(pool, stage.hosts, plan)}
     assert [name for name, result in results.items() if not result.is_ok] == ["w1", "w3"]
     assert "runs without TLS" in results["w1"].detail
     assert "fleet update" in results["w1"].detail
@@ -429,17 +431,17 @@ async def test_a_token_from_before_tls_is_replaced(stage: Stage, tmp_path: Path)
     certificates = Certificates(tmp_path / "tls")
     plan = Deployment(Cluster(stage.hosts, {}, ()), stage.release, "the-secret\n", 1.0, certificates=certificates)
     for _ in range(2):
-        async with stage.crowd() as crowd:
-            assert all(result.is_ok for result in await deploy(crowd, stage.hosts, plan))
+        async with stage.pool() as pool:
+            assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
         assert {name: stage.secrets[name] for name in ("w1", "w2", "w3")} == stage.tokens
-    assert len([said for said in stage.told if "has a token of its own" in said]) == 3, "once each"
+    assert len([said for said in stage.told if "created its token" in said]) == 3, "once each"
 
 
 async def test_the_secret_goes_to_voters_and_a_token_of_its_own_to_each_worker(stage: Stage) -> None:
     async def run(settings: dict[str, str]) -> dict[str, str]:
-        async with stage.crowd() as crowd:
+        async with stage.pool() as pool:
             plan = Deployment(Cluster(stage.hosts, settings, ()), stage.release, "the-secret\n", 1.0)
-            assert all(result.is_ok for result in await deploy(crowd, stage.hosts, plan))
+            assert all(result.is_ok for result in await deploy(pool, stage.hosts, plan))
         return dict(stage.secrets)
 
     stage.running = dict.fromkeys(stage.running)

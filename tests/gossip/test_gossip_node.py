@@ -202,7 +202,8 @@ async def test_a_worker_answers_for_itself_only_and_one_with_a_token_asks_voters
     gossip = Gossiper(
         Gossip("w1", 1, random.Random(1)), transport=Gossips(), book=AddressBook(lambda: 0.0), clock=ManualClock(),
         members=lambda: {node_id: member(node_id, role) for node_id, role in roles.items()},
-        voters=lambda: {"n2": "n2.example:1"}, publish=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
+        voters=lambda: {"n2": "n2.example:1"},
+        own_state=dict, cluster_id=lambda: "c-test", keep=keep, is_guest=is_guest,
     )  # fmt: skip
     await gossip.step()
     await asyncio.gather(*gossip._asks)
@@ -222,7 +223,7 @@ def test_where_a_voter_is_nobody_else_says() -> None:
     clock, book = ManualClock(), AddressBook(lambda: 0.0)
     gossip = Gossiper(
         Gossip("n1", 1, random.Random(1)), transport=Nowhere(), book=book, clock=clock, members=lambda: members,
-        voters=lambda: {"n2": "n2.example:1"}, publish=dict, cluster_id=lambda: "c-test", keep=keep,
+        voters=lambda: {"n2": "n2.example:1"}, own_state=dict, cluster_id=lambda: "c-test", keep=keep,
     )  # fmt: skip
     gossip.look(0.0)
     entries = [{**ENTRY, "node_id": name, "addresses": ["203.0.113.9:1"]} for name in members]

@@ -13,7 +13,7 @@ from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.cli.demo.selfplay import leader
 from ringraft.client import Client
 from ringraft.training import cmaes
-from ringraft.training.planning import Ended, plan_item
+from ringraft.training.steps import FinishedItem, plan_item
 from ringraft.worker.task import Task
 from tests.integration.waiting import until
 from tests.training.queue_model import PlanQueue
@@ -28,8 +28,8 @@ TOLD = ("state", "generation", "best", "mean_weights", "sigma", "history")
 def undisturbed(directory: Path) -> dict[str, Any]:
     """What it comes to without a cluster."""
 
-    def play(item: Mapping[str, Any]) -> Ended:
-        return Ended("COMPLETED", cmaes.run(Task("x", "cmaes", 1, item["config"], directory, directory)).result)
+    def play(item: Mapping[str, Any]) -> FinishedItem:
+        return FinishedItem("COMPLETED", cmaes.run(Task("x", "cmaes", 1, item["config"], directory, directory)).result)
 
     queue = PlanQueue(play)
     queue.add(plan_item("one", "one", {**ASKED, "planner": "cmaes"}))

@@ -67,7 +67,7 @@ def test_a_death_half_way_leaves_what_no_node_starts_on(data_dir: Path, deaths_a
     with pytest.raises(StartRefused, match="its owner is unknown"):
         directory.identify(node_id="n1", cluster_id=None)
     directory.close()
-    with pytest.raises(RescueRefused, match="cut short"):
+    with pytest.raises(RescueRefused, match="was interrupted"):
         StoppedNode(data_dir)
     (kept,) = data_dir.parent.glob("n1.before-recover-*")
     left = {path.relative_to(data_dir): path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
@@ -82,7 +82,7 @@ def test_a_disk_that_is_full_changes_nothing(data_dir: Path, monkeypatch: pytest
     def full(*_: object, **__: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("ringraft.rescue.recover.lay", full)
+    monkeypatch.setattr("ringraft.rescue.recover.write_log", full)
     with pytest.raises(OSError, match="No space"):
         stopped.recover(address="10.0.0.1:1", learners={}, gap=1000)
     stopped.close()

@@ -121,7 +121,7 @@ def test_a_directory_in_use_is_left_alone(tmp_path: Path, what: str) -> None:
     else:
         target.mkdir()
         (target / ("log" if what == "left over" else "data.txt")).write_text("precious")
-    with pytest.raises(RescueRefused, match=r"no directory|not empty"):
+    with pytest.raises(RescueRefused, match=r"not a directory|not empty"):
         restored(path, target)
     assert [p.read_text() for p in tmp_path.rglob("*") if p.is_file() and p != path] == ["precious"]
 

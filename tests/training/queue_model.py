@@ -10,10 +10,10 @@ from typing import Any
 
 import msgpack
 
-from ringraft.training.planners import PLANNERS
-from ringraft.training.planning import STEPS_MAX, WORK_TYPE, Ended, Step
+from ringraft.training.planning import PLANNERS
+from ringraft.training.steps import STEPS_MAX, WORK_TYPE, FinishedItem, Step
 
-Play = Callable[[Mapping[str, Any]], Ended]
+Play = Callable[[Mapping[str, Any]], FinishedItem]
 CONFIG_BYTES_MAX = 65_536
 RESULT_CHARS_MAX = 65_536
 
@@ -25,7 +25,7 @@ class PlanQueue:
     play: Play
     chance: random.Random = field(default_factory=lambda: random.Random(0))
     items: dict[str, dict[str, Any]] = field(default_factory=dict)
-    ended: dict[str, Ended] = field(default_factory=dict)
+    ended: dict[str, FinishedItem] = field(default_factory=dict)
     planned: int = 0
     best: str | None = None
     """The promoted model."""
@@ -55,7 +55,7 @@ class PlanQueue:
                     self.add(each)
                 if step.then is not None:
                     self.add(step.then, tuple(each["work_id"] for each in step.spawn))
-                self.ended[name] = Ended("COMPLETED", dict(step.result))
+                self.ended[name] = FinishedItem("COMPLETED", dict(step.result))
                 self.planned += 1
             else:
                 self.ended[name] = self.play(item)

@@ -14,7 +14,7 @@ import pytest
 from ringraft.base.schema import Checker
 from ringraft.data.store import Store
 from ringraft.training import cmaes, planning
-from ringraft.training.planning import CARRIED, Ended, plan_item
+from ringraft.training.steps import CARRIED, FinishedItem, plan_item
 from ringraft.worker.task import SURROUNDINGS_FILE, FileMissing, Task
 from tests.training.queue_model import PlanQueue
 
@@ -26,11 +26,11 @@ from ringraft.training.linear import BASELINE, LinearPlayer, features  # noqa: E
 TARGET = (3.0, 1.0, 0.0, -2.0, -1.0, 0.0, 1.0, -1.0)
 
 
-def near(item: Mapping[str, Any]) -> Ended:
+def near(item: Mapping[str, Any]) -> FinishedItem:
     """The nearer the weights are to the target, the higher the score."""
     assert Checker(cmaes.ARGUMENTS).faults(item["config"]) == []
     away = sum((a - b) ** 2 for a, b in zip(item["config"]["weights"], TARGET, strict=True))
-    return Ended("COMPLETED", {"score": 1 / (1 + away)})
+    return FinishedItem("COMPLETED", {"score": 1 / (1 + away)})
 
 
 def search(play: Any = near, seed: int = 1, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
@@ -87,12 +87,12 @@ def test_the_same_seed_gives_the_same_numbers() -> None:
 def test_what_fails_is_played_again_and_then_counts_as_the_worst() -> None:
     chance = random.Random(0)
 
-    def flaky(item: Mapping[str, Any]) -> Ended:
-        return Ended("FAILED") if chance.random() < 0.3 else near(item)
+    def flaky(item: Mapping[str, Any]) -> FinishedItem:
+        return FinishedItem("FAILED") if chance.random() < 0.3 else near(item)
 
     _, report = search(flaky, generations=15)
     assert report["state"] == "done" and report["best"]["score"] > report["history"][0]["best"]
-    queue, report = search(lambda item: Ended("FAILED"), generations=2)
+    queue, report = search(lambda item: FinishedItem("FAILED"), generations=2)
     assert (report["state"], report["best"]) == ("failed", None)
     assert sum(item["work_type"] == "cmaes" for item in queue.items.values()) == 12 * (1 + cmaes.REPLAYS)
 
@@ -143,7 +143,7 @@ def test_the_optimiser_goes_from_step_to_step_as_a_file(tmp_path: Path) -> None:
     with pytest.raises(FileMissing):
         planning.run(following)
     store.keep(Path(made["path"]))
-    ended = {name: Ended.of(item) for name, item in done.items()}
+    ended = {name: FinishedItem.of(item) for name, item in done.items()}
     after = cmaes.plan(following.work_id, inline.then["config"], ended)
     assert planning.run(following).result == after.result
 
@@ -163,19 +163,23 @@ def tune(dimensions, fitness, **body):
 @pytest.mark.parametrize("dimensions", [1, 3])
 def test_a_game_of_ones_own_is_tuned_in_any_number_of_weights_and_on_any_scale(dimensions):
     def fitness(weights):
-        return Ended("COMPLETED", {"fitness": -sum((weight - 900) ** 2 for weight in weights)})
+        return FinishedItem("COMPLETED", {"fitness": -sum((weight - 900) ** 2 for weight in weights)})
 
     report = tune(dimensions, fitness, sigma=300, generations=40)
     assert report["best"]["weights"] == pytest.approx([900] * dimensions, abs=5)
 
 
 def test_many_weights_fit_into_a_plan():
-    report = tune(200, lambda weights: Ended("COMPLETED", {"fitness": sum(weights)}), population=64, generations=2)
+    report = tune(
+        200, lambda weights: FinishedItem("COMPLETED", {"fitness": sum(weights)}), population=64, generations=2
+    )
     assert (report["state"], len(report["best"]["weights"])) == ("done", 200)
 
 
 def test_a_failed_candidate_is_the_worst_and_a_search_without_any_score_fails():
-    report = tune(2, lambda weights: Ended("FAILED") if weights[0] > 0 else Ended("COMPLETED", {"fitness": -5}))
+    report = tune(
+        2, lambda weights: FinishedItem("FAILED") if weights[0] > 0 else FinishedItem("COMPLETED", {"fitness": -5})
+    )
     assert report["best"]["score"] == -5 and report["best"]["weights"][0] <= 0
-    report = tune(2, lambda weights: Ended("FAILED", None, "no engine"))
+    report = tune(2, lambda weights: FinishedItem("FAILED", None, "no engine"))
     assert (report["state"], report["why"]) == ("failed", "no candidate has a score: no engine")

@@ -20,7 +20,7 @@ pytest.importorskip("pyspiel")
 
 from ringraft.training import evaluation, selfplay, trainer  # noqa: E402 - need the extra
 from ringraft.training import network as network_module  # noqa: E402
-from ringraft.training.network import Adam, FileDamaged, Glance, Network, Shape, softmax  # noqa: E402
+from ringraft.training.network import Adam, FastPredictor, FileDamaged, Network, Shape, softmax  # noqa: E402
 
 SCHEMAS = {"selfplay": ARGUMENTS, "training": TRAINING, "evaluation": EVALUATION}
 RUNS = {"selfplay": selfplay.run, "training": trainer.run, "evaluation": evaluation.run}
@@ -199,7 +199,7 @@ def test_what_is_missing_or_of_another_game_is_said(bench: Bench, tmp_path: Path
         bench.run("training", board_type="hex5", files=[four])
     (tmp_path / "noise").write_bytes(b"PK\x03\x04 not really")
     noise = bench.store.keep(tmp_path / "noise").sha256
-    with pytest.raises(FileDamaged, match="no archive of arrays"):
+    with pytest.raises(FileDamaged, match="not an NPZ archive"):
         bench.run("training", board_type="hex5", files=[noise])
     with pytest.raises(FileDamaged):
         bench.run("selfplay", board_type="hex5", model=noise)
@@ -259,7 +259,7 @@ def test_a_glance_sees_what_the_network_says() -> None:
     network = Network.fresh(Shape("any", 3, 30, 5, (8, 6)), 1)
     for name, array in network.weights.items():
         network.weights[name] = chance.standard_normal(array.shape).astype(np.float32)
-    glance, legal = Glance(network), [0, 2, 3]
+    glance, legal = FastPredictor(network), [0, 2, 3]
     for mover in range(3):
         observation = chance.standard_normal(10)
         shown = np.zeros((1, 30), np.float32)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from ringraft.base.schema import Checker
 from ringraft.training import loop
 from ringraft.training.boards import ARGUMENTS, EVALUATION, TRAINING
-from ringraft.training.planning import Ended, plan_item
+from ringraft.training.steps import FinishedItem, plan_item
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 
@@ -34,23 +34,23 @@ class Players:
         self.strength: dict[str, int] = {"random": 0}
         self.trained: list[tuple[str, ...]] = []
 
-    def __call__(self, item: Mapping[str, Any]) -> Ended:
+    def __call__(self, item: Mapping[str, Any]) -> FinishedItem:
         kind, config = item["work_type"], item["config"]
         assert Checker(SCHEMAS[kind]).faults(config) == []
         if self.chance.random() < self.fails:
-            return Ended("FAILED", None, "no GPU")
+            return FinishedItem("FAILED", None, "no GPU")
         if kind == "selfplay":
             assert "model" not in config or config["model"] in self.strength
-            return Ended("COMPLETED", {"sha256": content(item["work_id"]), "games": config["num_games"]})
+            return FinishedItem("COMPLETED", {"sha256": content(item["work_id"]), "games": config["num_games"]})
         if kind == "training":
             self.trained.append(tuple(config["files"]))
             model = content(config["files"], config.get("model"))
             self.strength[model] = self.strength.get(config.get("model", ""), 0) + 1
-            return Ended("COMPLETED", {"model": model, "policy_loss": 1.0, "value_loss": 0.5, "positions": 100})
+            return FinishedItem("COMPLETED", {"model": model, "policy_loss": 1.0, "value_loss": 0.5, "positions": 100})
         is_stronger = self.strength[config["candidate"]] > self.strength[config["opponent"]]
         odds = self.edge if is_stronger else 1 - self.edge
         wins = sum(self.chance.random() < odds for _ in range(config["num_games"]))
-        return Ended("COMPLETED", {"wins": wins, "draws": 0, "losses": config["num_games"] - wins, "errors": 0})
+        return FinishedItem("COMPLETED", {"wins": wins, "draws": 0, "losses": config["num_games"] - wins, "errors": 0})
 
 
 def run(players: Players, **body: Any) -> tuple[PlanQueue, dict[str, Any]]:
@@ -170,7 +170,7 @@ def plain_programs(item):
         "training": (None, [{"name": "model.pt", "sha256": content(name)}]),
         "evaluation": ({"wins": 15, "draws": 0, "losses": 5}, None),
     }[item["work_type"]]
-    return Ended("COMPLETED", made[0], None, made[1], item["config"])
+    return FinishedItem("COMPLETED", made[0], None, made[1], item["config"])
 
 
 def run_own(play, best=None, **body):
@@ -213,11 +213,15 @@ def test_a_loop_asks_for_gpus_for_all_stages_or_for_one():
 @pytest.mark.parametrize(
     ("work_type", "ending", "why"),
     [
-        ("selfplay", Ended("COMPLETED", {"games": 20}), "it completed without a file of games"),
-        ("training", Ended("COMPLETED", {"loss": 1}), "it completed without a model"),
-        ("training", Ended("FAILED", None, "out of memory"), "the training failed: loop-1.g0.train.2: out of memory"),
-        ("evaluation", Ended("COMPLETED", {"wins": "many"}), "it completed without wins, draws and losses"),
-        ("evaluation", Ended("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
+        ("selfplay", FinishedItem("COMPLETED", {"games": 20}), "it completed without a file of games"),
+        ("training", FinishedItem("COMPLETED", {"loss": 1}), "it completed without a model"),
+        (
+            "training",
+            FinishedItem("FAILED", None, "out of memory"),
+            "the training failed: loop-1.g0.train.2: out of memory",
+        ),
+        ("evaluation", FinishedItem("COMPLETED", {"wins": "many"}), "it completed without wins, draws and losses"),
+        ("evaluation", FinishedItem("FAILED", None, "no engine"), "loop-1.g1.judge.0: no engine"),
     ],
 )
 def test_a_loop_that_cannot_go_on_fails_and_says_why(work_type, ending, why):
@@ -235,7 +239,7 @@ def test_a_loop_whose_first_model_is_never_beaten_promotes_it():
 def test_a_loop_that_was_under_way_before_loops_promoted_promotes_its_best():
     best = "ee" * 32
     config = {"board_type": "hex5", "loop": "l", "step": "end", "generation": 3, "best": best, "first": "ff" * 32}
-    done = {"l.final.0": Ended("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
+    done = {"l.final.0": FinishedItem("COMPLETED", {"wins": 15, "draws": 0, "losses": 5})}
     assert loop.plan("l.9", config | {"promoted": None}, done).result["promote"] == {"model": best, "over": None}
 
 
@@ -246,7 +250,7 @@ def test_a_loop_says_how_many_files_were_too_many_to_train_on():
 
 
 def test_a_loop_of_one_generation_fails_when_its_only_match_does():
-    broken = Ended("FAILED", None, "no engine")
+    broken = FinishedItem("FAILED", None, "no engine")
     _, report = run_own(
         lambda item: broken if item["work_type"] == "evaluation" else plain_programs(item), generations=1
     )

@@ -15,7 +15,7 @@ from ringraft.base.schema import Checker
 from ringraft.training import gauntlet, tournament
 from ringraft.training.boards import EVALUATION, MATCH
 from ringraft.training.game import BASELINES
-from ringraft.training.planning import Ended, plan_item
+from ringraft.training.steps import FinishedItem, plan_item
 from ringraft.worker.task import ArgumentError
 from tests.training.queue_model import PlanQueue
 
@@ -25,14 +25,14 @@ MODEL = "ab" * 32
 def evaluator(score: Mapping[str, float], chance: random.Random, errors: float = 0.0) -> Any:
     """Plays evaluation items: the candidate wins with the opponent's ``score``; some games break."""
 
-    def play(item: Mapping[str, Any]) -> Ended:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
         config = item["config"]
         assert item["work_type"] == "evaluation" and Checker(EVALUATION).faults(config) == []
         broken = sum(chance.random() < errors for _ in range(config["num_games"]))
         wins = sum(chance.random() < score[config["opponent"]] for _ in range(config["num_games"] - broken))
         losses = config["num_games"] - broken - wins
         counts = {"wins": wins, "draws": 0, "losses": losses, "errors": broken}
-        return Ended("COMPLETED", {"opponent": config["opponent"], "games": wins + losses, **counts})
+        return FinishedItem("COMPLETED", {"opponent": config["opponent"], "games": wins + losses, **counts})
 
     return play
 
@@ -76,7 +76,7 @@ def test_a_model_promoted_meanwhile_has_to_be_beaten_too() -> None:
     first, second = "cd" * 32, "ef" * 32
     good = evaluator({first: 0.8, second: 0.75}, random.Random(2))
 
-    def play(item: Mapping[str, Any]) -> Ended:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
         if item["config"]["opponent"] == first:
             queue.best = second
         return good(item)
@@ -94,7 +94,7 @@ def test_no_games_are_spent_on_a_model_that_is_the_best_no_more() -> None:
     equal = evaluator(dict.fromkeys(models, 0.5), random.Random(2))
     met: list[str] = []
 
-    def play(item: Mapping[str, Any]) -> Ended:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
         if item["config"]["opponent"] not in met:
             met.append(item["config"]["opponent"])
             queue.best = models[min(len(met), 29)]
@@ -135,8 +135,8 @@ def test_games_of_items_that_failed_are_errors() -> None:
     chance = random.Random(3)
     good = evaluator({"random": 0.9}, chance)
 
-    def play(item: Mapping[str, Any]) -> Ended:
-        return Ended("FAILED", None, "no GPU") if chance.random() < 0.4 else good(item)
+    def play(item: Mapping[str, Any]) -> FinishedItem:
+        return FinishedItem("FAILED", None, "no GPU") if chance.random() < 0.4 else good(item)
 
     _, verdict = run_gauntlet(play, board_type="hex5", candidate=MODEL, opponents=["random"])
     assert verdict["state"] == "done" and verdict["passed"]
@@ -146,10 +146,10 @@ def test_games_of_items_that_failed_are_errors() -> None:
 
 @pytest.mark.parametrize(("games", "items"), [(400, 3 * 3 * 2), (30, 3 * 2)])
 def test_a_gauntlet_without_a_game_ends_and_says_why(games: int, items: int) -> None:
-    broken = lambda item: Ended("FAILED", None, "no such file")  # noqa: E731 - a table of one line
+    broken = lambda item: FinishedItem("FAILED", None, "no such file")  # noqa: E731 - a table of one line
     queue, verdict = run_gauntlet(broken, board_type="hex5", candidate=MODEL, num_games=games)
     assert (verdict["state"], verdict["passed"], verdict["games"]) == ("failed", False, 0)
-    assert verdict["why"] == "no game came to an end: no such file"
+    assert verdict["why"] == "no game finished: no such file"
     assert verdict["errors"] == 3 * min(games, 120)
     assert sum(item["work_type"] == "evaluation" for item in queue.items.values()) == items
 
@@ -158,7 +158,7 @@ def test_no_game_is_played_twice() -> None:
     seen: Counter[tuple[str, int]] = Counter()
     good = evaluator({"random": 0.5, "mcts-16": 0.52}, random.Random(5))
 
-    def play(item: Mapping[str, Any]) -> Ended:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
         config = item["config"]
         seen.update((config["opponent"], config["first_game"] + game) for game in range(config["num_games"]))
         return good(item)
@@ -173,7 +173,7 @@ def test_no_game_is_played_twice() -> None:
         ({"opponents": [MODEL]}, "against itself"),
         ({"elo0": 5, "elo1": 1}, "must be below"),
         ({"num_players": 3}, "for 2 players"),
-        ({"candidate": "mcts-8", "promote": True}, "no model that could be promoted"),
+        ({"candidate": "mcts-8", "promote": True}, "cannot be promoted"),
         ({"num_games": 700, "games_per_round": 700, "games_per_item": 2}, "makes 1050 items at once"),
     ],
 )
@@ -185,13 +185,13 @@ def test_what_only_the_fields_together_show_is_said(body: dict[str, Any], told: 
 def player(chance: random.Random, fails: float = 0.0) -> Any:
     """Plays matches: the agent with the higher number wins, and some matches fail."""
 
-    def play(item: Mapping[str, Any]) -> Ended:
+    def play(item: Mapping[str, Any]) -> FinishedItem:
         config = item["config"]
         assert item["work_type"] == "tournament" and Checker(MATCH).faults(config) == []
         if chance.random() < fails:
-            return Ended("FAILED", None, "out of memory")
+            return FinishedItem("FAILED", None, "out of memory")
         strengths = [int(agent.removeprefix("mcts-")) for agent in config["seats"]]
-        return Ended("COMPLETED", {"points": [float(each == max(strengths)) for each in strengths]})
+        return FinishedItem("COMPLETED", {"points": [float(each == max(strengths)) for each in strengths]})
 
     return play
 
@@ -240,7 +240,7 @@ def test_swiss_rounds_find_the_best_of_many(board: str, players: int) -> None:
 
 def test_what_fails_for_ever_is_said_and_ends() -> None:
     queue, table = run_tournament(
-        lambda item: Ended("FAILED"), board_type="hex5", agents=["mcts-1", "mcts-2", "mcts-3"]
+        lambda item: FinishedItem("FAILED"), board_type="hex5", agents=["mcts-1", "mcts-2", "mcts-3"]
     )
     assert (table["state"], table["played"], len(table["given_up"])) == ("failed", 0, 6)
     assert sum(".m" in name for name in queue.items) == 6 * (1 + tournament.REPLAYS)
@@ -249,7 +249,7 @@ def test_what_fails_for_ever_is_said_and_ends() -> None:
 def test_the_largest_tournament_fits_into_its_items() -> None:
     agents = [f"{number:064x}@64" for number in range(1, 65)]
     body: dict[str, Any] = {"board_type": "hex5", "agents": agents}
-    play = lambda item: Ended("COMPLETED", {"points": [0.5, 0.5]})  # noqa: E731 - a table of one line
+    play = lambda item: FinishedItem("COMPLETED", {"points": [0.5, 0.5]})  # noqa: E731 - a table of one line
     _, table = run_tournament(play, **body)
     assert table["played"] == table["matches"] == 64 * 63
 
@@ -266,7 +266,7 @@ def test_nobody_is_named_twice() -> None:
     [
         ({"board_type": "maedn4", "format": "swiss"}, "3 agents are too few for 4 players"),
         ({"board_type": "maedn4"}, "3 agents are too few for 4 players"),
-        ({"board_type": "hex5", "cycles": 100, "agents": [f"mcts-{n}" for n in range(1, 20)]}, "take fewer cycles"),
+        ({"board_type": "hex5", "cycles": 100, "agents": [f"mcts-{n}" for n in range(1, 20)]}, "use fewer cycles"),
     ],
 )
 def test_an_impossible_tournament_is_explained(body: dict[str, Any], told: str) -> None:
@@ -277,7 +277,7 @@ def test_an_impossible_tournament_is_explained(body: dict[str, Any], told: str) 
 @pytest.mark.parametrize("players", [5, 7, 8])
 @pytest.mark.parametrize("form", ["round_robin", "swiss"])
 def test_a_tournament_seats_up_to_eight_and_shared_points_add_up(players, form):
-    queue = PlanQueue(lambda item: Ended("COMPLETED", {"points": [1 / players] * players}))
+    queue = PlanQueue(lambda item: FinishedItem("COMPLETED", {"points": [1 / players] * players}))
     config = {"board_type": "mine", "source": "bundle", "num_players": players, "planner": "tournament"}
     agents = [f"a{number}" for number in range(players + 1)]
     queue.add(plan_item("t", "t", config | {"agents": agents, "format": form}))

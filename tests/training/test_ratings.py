@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringraft.training.ratings import Result, ratings
-from ringraft.training.verdict import expected_score
+from ringraft.training.statistics import expected_score
 
 names = st.sampled_from(["random", "a", "b", "c", "d"])
 

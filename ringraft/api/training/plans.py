@@ -30,7 +30,7 @@ from ringraft.state.scheduling.policy import unsatisfiable_because
 from ringraft.state.tables import Tables
 from ringraft.training import cmaes, gauntlet, loop, tournament
 from ringraft.training.game import BUNDLE, EXECUTOR, Game
-from ringraft.training.planning import WORK_TYPE, Ended, Reporter, plan_item
+from ringraft.training.steps import WORK_TYPE, FinishedItem, Reporter, plan_item
 from ringraft.worker.task import ArgumentError
 
 ID_DIGITS = 12
@@ -161,7 +161,7 @@ class Plans:
     async def _progress(self, call: Call, waiting: Mapping[str, Any]) -> dict[str, Any]:
         """The report of a waiting step, computed from its dependencies that have finished."""
         items = [call.node.replica.machine.item(work_id) for work_id in waiting["depends_on"]]
-        done = {item["work_id"]: Ended.of(item) for item in items if item is not None and item["state"] in FINAL}
+        done = {item["work_id"]: FinishedItem.of(item) for item in items if item is not None and item["state"] in FINAL}
         counts = Counter(item["state"] for item in items if item is not None)
         try:
             report = self._kind.report(waiting["work_id"], waiting["config"], done)

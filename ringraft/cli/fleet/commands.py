@@ -26,10 +26,10 @@ from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, options, with_output_options
 from ringraft.fleet.certificates import Certificates
 from ringraft.fleet.deploy import Deployment, covered, deploy, end
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Cluster, Host, names, read_cluster
-from ringraft.fleet.refound import refound
 from ringraft.fleet.remote import CONNECT_S, Access
+from ringraft.fleet.restore import restore_cluster
 from ringraft.fleet.rollout import coverage_percent, waves
 from ringraft.fleet.survey import differences, running_scheme, statuses, survey, view
 from ringraft.fleet.unit import unit_text
@@ -60,7 +60,7 @@ class Operator:
     is_verbose: bool
 
     @asynccontextmanager
-    async def crowd(self) -> AsyncIterator[Crowd]:
+    async def pool(self) -> AsyncIterator[HostPool]:
         """The machines; connections are closed at the end."""
         from ringraft.fleet.ssh import connect
 
@@ -72,8 +72,10 @@ class Operator:
                 echo(name, sentence)
 
         chatter = keep_quiet if self.as_json else echo
-        async with Crowd(partial(connect, access=self.access), self.concurrency, chatter, self.access.prefix) as crowd:
-            yield crowd
+        async with HostPool(
+            partial(connect, access=self.access), self.concurrency, chatter, self.access.prefix
+        ) as pool:
+            yield pool
 
 
 def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
@@ -189,8 +191,8 @@ fleet.add_command(build)
 @fleet_command
 async def status(operator: Operator, issues_only: bool) -> int:
     """All nodes at once: does SSH answer, does the node, its release, its disk, what to do."""
-    async with operator.crowd() as crowd:
-        found = await survey(crowd, operator.hosts)
+    async with operator.pool() as pool:
+        found = await survey(pool, operator.hosts)
     print_survey(wanting(found) if issues_only else found, as_json=operator.as_json)
     return ExitCode.OK if all(result.facts.get("advice") == "OK" for result in found) else ExitCode.ERROR
 
@@ -200,9 +202,9 @@ async def status(operator: Operator, issues_only: bool) -> int:
 @fleet_command
 async def check(operator: Operator, issues_only: bool) -> int:
     """The list beside what the nodes say: who is missing or too many, who leads, what to do. Exit 5: nobody leads."""
-    async with operator.crowd() as crowd:
-        found = await survey(crowd, operator.hosts)
-        told = await statuses(crowd, [host for host, seen in zip(operator.hosts, found, strict=True) if seen.is_ok])
+    async with operator.pool() as pool:
+        found = await survey(pool, operator.hosts)
+        told = await statuses(pool, [host for host, seen in zip(operator.hosts, found, strict=True) if seen.is_ok])
     wrong = differences(operator.cluster.hosts, told)
     leaders = {told_by["leader_id"] for told_by in told.values()} - {None}
     print_survey(
@@ -240,24 +242,24 @@ async def deploy_command(
         raise click.UsageError("--restore is for all voters of the list at once; leave out --nodes")
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = await release_of(source, Path(workspace))
-        async with operator.crowd() as crowd:
+        async with operator.pool() as pool:
             if dry_run:
                 return await _rehearse(
-                    operator, crowd, f"would install {release.release_id} and start what does not run"
+                    operator, pool, f"would install {release.release_id} and start what does not run"
                 )
             signed = certificates(tls_directory, insecure_transport)
             plan = Deployment(operator.cluster, release, secret, health_s, not skip_config_sync, signed)
             if backup is not None:
-                if await running_scheme(crowd, operator.cluster.voters) is not None:
+                if await running_scheme(pool, operator.cluster.voters) is not None:
                     raise CommandFailed(
                         ExitCode.ERROR,
                         "voters run, and --restore is for a cluster of which none is left: nothing was done",
                     )
-                restored = await refound(crowd, plan, backup)
+                restored = await restore_cluster(pool, plan, backup)
                 if not all(result.is_ok for result in restored):
                     echo_err("nothing was started: every voter must have the backup first; then repeat this")
                     return conclude(operator, restored, release=release.release_id)
-            results = await deploy(crowd, operator.hosts, plan)
+            results = await deploy(pool, operator.hosts, plan)
     return conclude(operator, results, release=release.release_id)
 
 
@@ -282,16 +284,16 @@ async def cover(
         number = 0
         while True:
             number += 1
-            async with operator.crowd() as crowd:
-                results = await covered(crowd, operator.hosts)
+            async with operator.pool() as pool:
+                results = await covered(pool, operator.hosts)
                 lacking = [host for host, seen in zip(operator.hosts, results, strict=True) if not seen.is_ok]
                 if lacking and release is not None:
                     signed = certificates(tls_directory, insecure_transport)
                     plan = Deployment(operator.cluster, release, secret, health_s, certificates=signed)
                     if restart:
-                        await restart_unwell(crowd, lacking)
-                    await deploy(crowd, lacking, plan)
-                    results = await covered(crowd, operator.hosts)
+                        await restart_unwell(pool, lacking)
+                    await deploy(pool, lacking, plan)
+                    results = await covered(pool, operator.hosts)
             percent = coverage_percent(sum(result.is_ok for result in results), len(results))
             is_enough = percent >= min_coverage
             echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node, {min_coverage:g} % are asked for")
@@ -310,13 +312,13 @@ async def cover(
 async def start(operator: Operator, check: bool, restart: bool, health_s: float) -> int:
     """Start the nodes that do not run, with what is installed."""
     plan = Deployment(operator.cluster, None, None, health_s, configures=False)
-    async with operator.crowd() as crowd:
+    async with operator.pool() as pool:
         if check:
-            return conclude(operator, await covered(crowd, operator.hosts))
+            return conclude(operator, await covered(pool, operator.hosts))
         if restart:
-            update = Update(crowd, operator.hosts, plan, Pace(batch_size=operator.concurrency), holder(), stays=True)
+            update = Update(pool, operator.hosts, plan, Pace(batch_size=operator.concurrency), holder(), stays=True)
             return conclude(operator, await update.run())
-        return conclude(operator, await deploy(crowd, operator.hosts, plan))
+        return conclude(operator, await deploy(pool, operator.hosts, plan))
 
 
 @fleet.command()
@@ -349,16 +351,14 @@ async def update(
     pace = read_pace(given)
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = await release_of(given, Path(workspace))
-        async with operator.crowd() as crowd:
+        async with operator.pool() as pool:
             if dry_run:
-                seen = await view(crowd, operator.cluster.voters)
+                seen = await view(pool, operator.cluster.voters)
                 steps = [names(wave.hosts) for wave in waves(operator.hosts, seen.leader_id, pace.batch_size)]
-                return await _rehearse(
-                    operator, crowd, f"would update to {release.release_id}: {', then '.join(steps)}"
-                )
+                return await _rehearse(operator, pool, f"would update to {release.release_id}: {', then '.join(steps)}")
             signed = certificates(tls_directory, insecure_transport)
             plan = Deployment(operator.cluster, release, read_secret(secret_file), health_s, configures, signed)
-            results = await Update(crowd, operator.hosts, plan, pace, holder()).run()
+            results = await Update(pool, operator.hosts, plan, pace, holder()).run()
     return conclude(operator, results, release=release.release_id)
 
 
@@ -370,8 +370,8 @@ async def update(
 async def rollback(operator: Operator, batch_size: int, settle_s: float, health_s: float) -> int:
     """Put every node back on the release before the present one, in the order of an update."""
     plan = Deployment(operator.cluster, None, None, health_s, configures=False)
-    async with operator.crowd() as crowd:
-        results = await Update(crowd, operator.hosts, plan, Pace(batch_size, settle_s=settle_s), holder()).run()
+    async with operator.pool() as pool:
+        results = await Update(pool, operator.hosts, plan, Pace(batch_size, settle_s=settle_s), holder()).run()
     return conclude(operator, results)
 
 
@@ -430,19 +430,19 @@ def holder() -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "-", words)[:64]
 
 
-async def restart_unwell(crowd: Crowd, hosts: Sequence[Host]) -> None:
+async def restart_unwell(pool: HostPool, hosts: Sequence[Host]) -> None:
     """End nodes that run and are not well; deploying starts them again."""
 
     async def stop(host: Host) -> Result:
-        await end(crowd, host)
+        await end(pool, host)
         return Result(host.name, "ended")
 
-    await crowd.each(hosts, stop, is_quiet=True)
+    await pool.each(hosts, stop, is_quiet=True)
 
 
-async def _rehearse(operator: Operator, crowd: Crowd, intent: str) -> int:
+async def _rehearse(operator: Operator, pool: HostPool, intent: str) -> int:
     echo_err(intent)
-    found = await survey(crowd, operator.hosts)
+    found = await survey(pool, operator.hosts)
     print_survey(found, as_json=operator.as_json, intent=intent)
     return ExitCode.OK if all(result.is_ok for result in found) else ExitCode.ERROR
 

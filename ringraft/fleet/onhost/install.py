@@ -18,7 +18,7 @@ import zipfile
 from pathlib import Path
 from typing import Any
 
-from ringraft.fleet.onhost.here import OUTPUT_CHARS, Here, Refused, free_bytes, is_so, run, write
+from ringraft.fleet.onhost.prefix import OUTPUT_CHARS, Prefix, Refused, free_bytes, has_content, run, write
 
 PYTHON_MIN = (3, 11)
 FREE_BYTES_MIN = 64 * 1024 * 1024
@@ -27,12 +27,12 @@ PIP_S = 1800
 RESTORE_S = 1800
 
 
-def install(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def install(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Build ``releases/ID`` from the uploaded bundle, without touching the running release."""
-    release, bundle = asked["release"], Path(asked["bundle"])
+    release, bundle = params["release"], Path(params["bundle"])
     if here.is_finished(release):
         bundle.unlink(missing_ok=True)
-        keep_key(here, asked["key"])
+        keep_key(here, params["key"])
         return {"installed": False}
     if sys.version_info[:2] < PYTHON_MIN:
         raise Refused("python", f"{sys.executable} is {platform.python_version()}, 3.11 or newer is needed")
@@ -45,12 +45,12 @@ def install(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
         shutil.rmtree(directory)
     directory.mkdir(parents=True)
     try:
-        unpack(bundle, asked["sha256"], incoming)
+        unpack(bundle, params["sha256"], incoming)
         needs = _needs(incoming)
-        _fill(directory, incoming, asked["online"], _alike(here, needs))
-        note = {"release": release, "python": platform.python_version(), "wheel": asked["wheel"], "needs": needs}
+        _fill(directory, incoming, params["online"], _alike(here, needs))
+        note = {"release": release, "python": platform.python_version(), "wheel": params["wheel"], "needs": needs}
         write(directory / "release.json", json.dumps(note), 0o644)
-        keep_key(here, asked["key"])
+        keep_key(here, params["key"])
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise
@@ -60,7 +60,7 @@ def install(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     return {"installed": True}
 
 
-def keep_key(here: Here, key: str | None) -> None:
+def keep_key(here: Prefix, key: str | None) -> None:
     """Store the release key, if one is given. From then on only releases signed with it are installed."""
     if key is not None:
         write(here.release_key, key, 0o644)
@@ -98,7 +98,7 @@ def _lines(incoming: Path) -> tuple[str, str]:
     return packages, own
 
 
-def _alike(here: Here, needs: str) -> Path | None:
+def _alike(here: Prefix, needs: str) -> Path | None:
     """Return the environment of an installed release with the same dependencies, or None."""
     for note in here.releases.glob("*/release.json"):
         if json.loads(note.read_text("utf-8")).get("needs") == needs:
@@ -133,35 +133,35 @@ def _fill(directory: Path, incoming: Path, online: bool, alike: Path | None) -> 
     command += ["--no-cache-dir", "--require-hashes", "--no-deps", "--only-binary", ":all:"]
     command += ["--find-links", str(incoming), *([] if online else ["--no-index"])]
     for lock, more in steps.items():
-        code, said = run([*command, *more, "--requirement", str(incoming / lock)], PIP_S)
+        code, output = run([*command, *more, "--requirement", str(incoming / lock)], PIP_S)
         if code:
-            full = "No space left" in said or free_bytes(directory)[0] < 1024 * 1024
-            raise Refused("disk_full" if full else "install", pip_fault(said))
-    code, said = run([python, "-I", "-m", "ringraft", "--version"], PIP_S)
+            full = "No space left" in output or free_bytes(directory)[0] < 1024 * 1024
+            raise Refused("disk_full" if full else "install", pip_fault(output))
+    code, output = run([python, "-I", "-m", "ringraft", "--version"], PIP_S)
     if code:
-        raise Refused("install", f"the installed release does not start: {said.strip()[-OUTPUT_CHARS:]}")
+        raise Refused("install", f"the installed release does not start: {output.strip()[-OUTPUT_CHARS:]}")
 
 
-def pip_fault(said: str) -> str:
+def pip_fault(output: str) -> str:
     """Return pip's errors without its warnings, with a hint if it reached no package index."""
-    errors = said[max(0, said.find("ERROR: ")) :].replace("ERROR: ", "").strip()[-OUTPUT_CHARS:]
+    errors = output[max(0, output.find("ERROR: ")) :].replace("ERROR: ", "").strip()[-OUTPUT_CHARS:]
     # pip prints this for each failed connection.
-    is_cut_off = "Retrying (" in said
+    is_cut_off = "Retrying (" in output
     return f"pip: {errors}" + ("; the host reaches no package index: retry with --ship-wheels" if is_cut_off else "")
 
 
-def restore(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def restore(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Restore a voter's data directory from the uploaded backup. Existing data is never overwritten."""
-    backup, data, note = Path(asked["backup"]), Path(asked["data_dir"]), here.prefix / "restored"
+    backup, data, note = Path(params["backup"]), Path(params["data_dir"]), here.prefix / "restored"
     try:
-        if data.exists() and is_so(note, asked["sha256"], 0o644):
+        if data.exists() and has_content(note, params["sha256"], 0o644):
             return {"restored": False}
-        python = str(here.releases / asked["release"] / "venv" / "bin" / "python")
+        python = str(here.releases / params["release"] / "venv" / "bin" / "python")
         command = [python, "-I", "-m", "ringraft", "backup", "restore", str(backup), "--data-dir", str(data)]
-        code, said = run([*command, "--node-id", asked["node_id"], "--peers", asked["peers"]], RESTORE_S)
+        code, output = run([*command, "--node-id", params["node_id"], "--peers", params["peers"]], RESTORE_S)
         if code:
-            raise Refused("restore", said.strip()[-OUTPUT_CHARS:])
-        write(note, asked["sha256"], 0o644)
+            raise Refused("restore", output.strip()[-OUTPUT_CHARS:])
+        write(note, params["sha256"], 0o644)
     finally:
         backup.unlink(missing_ok=True)
     return {"restored": True}

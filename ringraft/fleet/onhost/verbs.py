@@ -20,26 +20,26 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.base.credentials import CredentialError, read_credentials
-from ringraft.fleet.onhost.here import (
+from ringraft.fleet.onhost.install import install, restore
+from ringraft.fleet.onhost.prefix import (
     UNIT,
     UNIT_FILE,
-    Here,
+    Prefix,
     Refused,
     born,
     free_bytes,
-    is_so,
+    has_content,
     link,
     systemctl,
     write,
 )
-from ringraft.fleet.onhost.install import install, restore
 
 POLL_S = 0.1
 ANSWER_BYTES_MAX = 8 * 1024 * 1024
 SECRETS = ("secret", "node.pem")
 
 
-def probe(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def probe(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Describe this host and the node that runs on it."""
     free, percent = free_bytes(here.prefix)
     pid = here.pid()
@@ -59,39 +59,39 @@ def probe(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
         "has_token": here.has_token(),
         "authority": here.authority.read_text("ascii") if here.authority.is_file() else None,
         "release_key": here.release_key.read_text("ascii") if here.release_key.is_file() else None,
-        "address": asked["connection"].split()[2] if asked["connection"] else None,
+        "address": params["connection"].split()[2] if params["connection"] else None,
         "current": here.linked(here.current),
         "previous": here.linked(here.previous),
         "releases": releases,
         "pid": pid,
-        "health": fetch(here, asked["url"], "GET", "/health", None, None, 3.0) if pid else None,
+        "health": fetch(here, params["url"], "GET", "/health", None, None, 3.0) if pid else None,
     }
 
 
-def configure(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def configure(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Write the files of ``etc`` and the systemd unit. With ``dry``, only list the files that would change.
 
     ``earlier`` has each file's previous content, or None, except for secrets. An update uses it to roll back.
     """
-    wanted = {here.etc / name: (text, 0o600 if name in SECRETS else 0o644) for name, text in asked["files"].items()}
-    if asked["unit"] is not None:
-        wanted[UNIT_FILE] = (asked["unit"], 0o644)
+    wanted = {here.etc / name: (text, 0o600 if name in SECRETS else 0o644) for name, text in params["files"].items()}
+    if params["unit"] is not None:
+        wanted[UNIT_FILE] = (params["unit"], 0o644)
     earlier, changed = {}, []
     for path, (text, mode) in wanted.items():
         if mode == 0o644:
             earlier[path.name] = path.read_text("utf-8") if path.is_file() else None
-        if not is_so(path, text, mode):
+        if not has_content(path, text, mode):
             changed.append(path.name)
-            if not asked["dry"]:
+            if not params["dry"]:
                 write(path, text, mode)
-    if UNIT_FILE.name in changed and not asked["dry"]:
+    if UNIT_FILE.name in changed and not params["dry"]:
         systemctl("daemon-reload")
     return {"changed": changed, "earlier": earlier}
 
 
-def switch(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def switch(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Point ``current`` to another release. The old one becomes ``previous``."""
-    release, earlier = asked["release"], here.linked(here.current)
+    release, earlier = params["release"], here.linked(here.current)
     if not here.is_finished(release):
         raise Refused("no_release", f"release {release} is not installed below {here.prefix}")
     if earlier != release:
@@ -101,19 +101,19 @@ def switch(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     return {"earlier": earlier}
 
 
-def revert(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def revert(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Undo a switch, so that a later rollback does not return to the failed release."""
-    if not here.is_finished(asked["release"]):
-        raise Refused("no_release", f"release {asked['release']} is not installed below {here.prefix}")
-    link(here.current, os.path.join("releases", asked["release"]))
-    if asked["previous"] is None:
+    if not here.is_finished(params["release"]):
+        raise Refused("no_release", f"release {params['release']} is not installed below {here.prefix}")
+    link(here.current, os.path.join("releases", params["release"]))
+    if params["previous"] is None:
         here.previous.unlink(missing_ok=True)
     else:
-        link(here.previous, os.path.join("releases", asked["previous"]))
+        link(here.previous, os.path.join("releases", params["previous"]))
     return {}
 
 
-def start(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def start(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Start the node unless it runs."""
     pid = here.pid()
     if pid is not None:
@@ -138,7 +138,7 @@ def start(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     return {"started": True, "pid": node.pid}
 
 
-def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def stop(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Stop the node with SIGTERM, and with SIGKILL after ``wait_s``. A kill loses no acknowledged write."""
     pid = here.pid()
     if here.has_unit():
@@ -149,7 +149,7 @@ def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
         return {"stopped": False, "killed": False}
     birth = born(pid)
     killed = False
-    for number, wait_s in ((signal.SIGTERM, asked["wait_s"]), (signal.SIGKILL, 10.0)):
+    for number, wait_s in ((signal.SIGTERM, params["wait_s"]), (signal.SIGKILL, 10.0)):
         if born(pid) == birth:
             killed = number == signal.SIGKILL
             try:
@@ -164,47 +164,49 @@ def stop(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
     return {"stopped": True, "killed": killed}
 
 
-def health(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def health(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Wait until the node answers, is ready, and runs the expected version."""
-    until_s = time.monotonic() + asked["wait_s"]
+    until_s = time.monotonic() + params["wait_s"]
     while True:
         pid = here.pid()
         if pid is None:
             raise Refused("unhealthy", f"the node exited: {here.log_tail().strip() or 'no output'}")
-        fault = _fault(here, asked)
+        fault = _fault(here, params)
         if fault is None:
-            return {"pid": pid, "health": fetch(here, asked["url"], "GET", "/health", None, None, 3.0)}
+            return {"pid": pid, "health": fetch(here, params["url"], "GET", "/health", None, None, 3.0)}
         if time.monotonic() >= until_s:
-            raise Refused("unhealthy", f"not healthy after {asked['wait_s']:g} s: {fault}")
+            raise Refused("unhealthy", f"not healthy after {params['wait_s']:g} s: {fault}")
         threading.Event().wait(POLL_S)
 
 
-def _fault(here: Here, asked: dict[str, Any]) -> str | None:
-    seen = fetch(here, asked["url"], "GET", "/health", None, None, 3.0)
+def _fault(here: Prefix, params: dict[str, Any]) -> str | None:
+    seen = fetch(here, params["url"], "GET", "/health", None, None, 3.0)
     if not seen["status"]:
         return f"the node does not answer: {seen['detail']}"
     version = seen["body"].get("version") if isinstance(seen["body"], dict) else None
-    if asked["version"] is not None and version != asked["version"]:
-        return f"version {version} answers, {asked['version']} was started"
-    ready = fetch(here, asked["url"], "GET", "/readyz", None, None, 3.0)
+    if params["version"] is not None and version != params["version"]:
+        return f"version {version} answers, {params['version']} was started"
+    ready = fetch(here, params["url"], "GET", "/readyz", None, None, 3.0)
     if ready["status"] != 200:
         wrong = [line for line in str(ready.get("body", "")).splitlines() if not line.startswith("[+]")]
         return "; ".join(wrong) or "the node is not ready"
     return None
 
 
-def ask(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def ask(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Send one request to a node with this host's credential, which never leaves the host."""
-    secret = Path(asked["secret"])
+    secret = Path(params["secret"])
     try:
         # During a rotation the file has two secrets. The first is the one to send.
         token = read_credentials(secret)[0] if secret.is_file() else None
     except CredentialError as error:
         raise Refused("config", f"{secret} {error}") from None
-    return fetch(here, asked["url"], asked["method"], asked["path"], asked["body"], token, asked["within_s"])
+    return fetch(here, params["url"], params["method"], params["path"], params["body"], token, params["within_s"])
 
 
-def fetch(here: Here, url: str, method: str, path: str, body: Any, token: str | None, wait_s: float) -> dict[str, Any]:
+def fetch(
+    here: Prefix, url: str, method: str, path: str, body: Any, token: str | None, wait_s: float
+) -> dict[str, Any]:
     """Return the status and body of a request. If there is no response, ``status`` is 0 and ``detail`` says why."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     data = None
@@ -231,13 +233,13 @@ def fetch(here: Here, url: str, method: str, path: str, body: Any, token: str | 
         return {"status": status, "body": text}
 
 
-def prune(here: Here, asked: dict[str, Any]) -> dict[str, Any]:
+def prune(here: Prefix, params: dict[str, Any]) -> dict[str, Any]:
     """Remove old releases, except for the current one, the previous one and the newest ``keep`` others."""
     kept = {here.linked(here.current), here.linked(here.previous)}
     others = sorted(
         (path for path in here.releases.glob("*") if path.name not in kept), key=lambda path: -path.stat().st_mtime
     )
-    removed = others[asked["keep"] :]
+    removed = others[params["keep"] :]
     for path in removed:
         shutil.rmtree(path, ignore_errors=True)
     return {"removed": sorted(path.name for path in removed)}
@@ -250,19 +252,19 @@ VERBS = {
 READS = frozenset({"probe", "health", "ask"})
 
 
-def do(verb: str, asked: dict[str, Any]) -> dict[str, Any]:
+def do(verb: str, params: dict[str, Any]) -> dict[str, Any]:
     """Run one verb and return its response."""
-    here = Here(asked["prefix"])
+    here = Prefix(params["prefix"])
     try:
         if verb in READS:
-            return {"ok": True, **VERBS[verb](here, asked)}
+            return {"ok": True, **VERBS[verb](here, params)}
         here.prefix.mkdir(parents=True, exist_ok=True)
         with (here.prefix / "lock").open("a") as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise Refused("busy", f"another deployment is in progress in {here.prefix}") from None
-            return {"ok": True, **VERBS[verb](here, asked)}
+            return {"ok": True, **VERBS[verb](here, params)}
     except Refused as refusal:
         return {"ok": False, "code": refusal.code, "detail": refusal.detail}
     except OSError as error:
@@ -272,7 +274,7 @@ def do(verb: str, asked: dict[str, Any]) -> dict[str, Any]:
 
 def main() -> int:
     """Run one verb and print its response."""
-    asked = json.load(sys.stdin)
-    asked["connection"] = sys.argv[2] if len(sys.argv) > 2 else ""
-    print(json.dumps(do(sys.argv[1], asked)), flush=True)
+    params = json.load(sys.stdin)
+    params["connection"] = sys.argv[2] if len(sys.argv) > 2 else ""
+    print(json.dumps(do(sys.argv[1], params)), flush=True)
     return 0

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ringraft.training.planners import PLANNERS
-from ringraft.training.planning import Ended
+from ringraft.training.planning import PLANNERS
+from ringraft.training.steps import FinishedItem
 from tests.api.fake_node import Asker, FakeCluster
 
 MODEL = "ab" * 32
@@ -31,7 +31,7 @@ async def work(ask: Asker, result: Callable[[Mapping[str, Any]], dict[str, Any]]
         if item["work_type"] == "plan":
             waited = [(await ask.get(f"/work/item/{name}"))[1] for name in item["depends_on"]]
             step = PLANNERS[item["config"]["planner"]](
-                item["work_id"], item["config"], {each["work_id"]: Ended.of(each) for each in waited}
+                item["work_id"], item["config"], {each["work_id"]: FinishedItem.of(each) for each in waited}
             )
             body |= {"result": step.result, "spawn": list(step.spawn), "then": step.then}
         else:

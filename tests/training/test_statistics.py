@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringraft.training.verdict import ELO_SHOWN_MAX, Decision, Sprt, Tally, elo, elo_of, expected_score, wilson
+from ringraft.training.statistics import ELO_SHOWN_MAX, Decision, Sprt, Tally, elo, elo_of, expected_score, wilson
 
 tallies = st.builds(Tally, *(st.integers(0, 500) for _ in range(3)))
 

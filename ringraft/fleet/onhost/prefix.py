@@ -29,7 +29,7 @@ class Refused(Exception):
         self.detail = detail
 
 
-class Here:
+class Prefix:
     """One prefix on this host."""
 
     def __init__(self, prefix: str) -> None:
@@ -121,13 +121,13 @@ def run(command: list[str], timeout_s: float) -> tuple[int, str]:
 
 
 def systemctl(*words: str) -> str:
-    code, said = run(["systemctl", *words], SYSTEMCTL_S)
+    code, output = run(["systemctl", *words], SYSTEMCTL_S)
     if code:
-        raise Refused("systemd", f"systemctl {' '.join(words)}: {said.strip()[-OUTPUT_CHARS:]}")
-    return said
+        raise Refused("systemd", f"systemctl {' '.join(words)}: {output.strip()[-OUTPUT_CHARS:]}")
+    return output
 
 
-def is_so(path: Path, text: str | None, mode: int) -> bool:
+def has_content(path: Path, text: str | None, mode: int) -> bool:
     """Return True if the file has this content and mode. A ``text`` of None means that it must not exist."""
     if text is None:
         return not path.exists()

@@ -6,12 +6,12 @@ import asyncio
 from pathlib import Path
 
 from ringraft.fleet.deploy import INSTALL_S, Deployment, data_dir, stage
-from ringraft.fleet.fanout import Crowd, Result
+from ringraft.fleet.fanout import HostPool, Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.release import sha256_of
 
 
-async def refound(crowd: Crowd, plan: Deployment, backup: Path) -> list[Result]:
+async def restore_cluster(pool: HostPool, plan: Deployment, backup: Path) -> list[Result]:
     """Restore every voter's data directory from ``backup``, without starting any node.
 
     Start the voters only if this succeeded on all of them. Voters without data would bootstrap an empty cluster and
@@ -23,16 +23,16 @@ async def refound(crowd: Crowd, plan: Deployment, backup: Path) -> list[Result]:
     peers = ",".join(f"{voter.name}={voter.api_address}" for voter in voters)
 
     async def restore(host: Host) -> Result:
-        seen = await stage(crowd, host, plan)
-        crowd.tell(host.name, f"copying {backup.name}")
-        remote, incoming = await crowd.remote(host), f"{crowd.prefix}/incoming/{sha256}.backup"
+        probed = await stage(pool, host, plan)
+        pool.report(host.name, f"copying {backup.name}")
+        remote, incoming = await pool.remote(host), f"{pool.prefix}/incoming/{sha256}.backup"
         await remote.put(backup, incoming)
         done = await remote.call(
             "restore", timeout_s=INSTALL_S, release=release.release_id, backup=incoming, sha256=sha256, peers=peers,
-            node_id=host.name, data_dir=data_dir(crowd.prefix, has_unit=bool(seen["has_systemd"])),
+            node_id=host.name, data_dir=data_dir(pool.prefix, has_unit=bool(probed["has_systemd"])),
         )  # fmt: skip
-        said = "restored from the backup" if done["restored"] else "already restored"
-        crowd.tell(host.name, said)
-        return Result(host.name, said)
+        message = "restored from the backup" if done["restored"] else "already restored"
+        pool.report(host.name, message)
+        return Result(host.name, message)
 
-    return await crowd.each(voters, restore)
+    return await pool.each(voters, restore)

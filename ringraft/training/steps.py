@@ -1,0 +1,100 @@
+"""The interface of planners: pure functions that turn the results of one step into the next step.
+
+A plan item waits for other items. When they have finished, a worker calls the planner with their results, and completes
+the plan together with the next items in one log entry. So a step happens completely or not at all, and any worker can
+compute the next. A planner reads no clock, file or random source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY
+from ringraft.training.statistics import Tally
+from ringraft.worker.task import ArgumentError
+
+WORK_TYPE: Final = "plan"
+STEPS_MAX: Final = 1000
+"""Maximum items that one step adds. A larger plan proceeds in rounds."""
+CARRIED: Final = "optimiser"
+"""The config field that is passed between steps as a file. The log has its hash, and the planner sees its content."""
+CARRIED_BYTES_MAX: Final = 1 << 24
+ERROR_CHARS_MAX: Final = 1000
+"""Maximum length of an item's error in a plan's result."""
+TALLY: Final = "wins, draws and losses in its result"
+
+
+@dataclass(frozen=True, slots=True)
+class FinishedItem:
+    """The outcome of an item that a plan waited for. ``result`` is None unless it completed."""
+
+    state: str
+    result: Any = None
+    error: str | None = None
+    artifacts: Any = None
+    config: Any = None
+
+    @property
+    def tally(self) -> Tally | None:
+        """The games of a completed evaluation; None when its result does not count them."""
+        counts: list[Any] = [self.reported.get(name) for name in ("wins", "draws", "losses")]
+        return Tally(*counts) if all(type(count) is int and count >= 0 for count in counts) else None
+
+    @property
+    def reported(self) -> Mapping[str, Any]:
+        """The result of a completed item. Empty for other items, and for a result that is not an object."""
+        return self.result if self.state == "COMPLETED" and isinstance(self.result, Mapping) else {}
+
+    def fault(self, expected: str) -> str:
+        """Explain why the item did not produce what the planner ``expected``."""
+        if self.state == "COMPLETED":
+            return f"it completed without {expected}"
+        return (self.error or f"it is {self.state}")[:ERROR_CHARS_MAX]
+
+    @classmethod
+    def of(cls, item: Mapping[str, Any]) -> FinishedItem:
+        """Build it from an item in the API's format."""
+        return cls(item["state"], item.get("result"), item.get("error"), item.get("artifacts"), item.get("config"))
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A planner's output: its own result, the items to add, and the next plan, which waits for them."""
+
+    result: Mapping[str, Any]
+    spawn: tuple[Mapping[str, Any], ...] = ()
+    then: Mapping[str, Any] | None = None
+
+
+Planner = Callable[[str, Mapping[str, Any], Mapping[str, FinishedItem]], Step]
+"""Maps (plan id, config, finished dependencies by id) to the next step. Raises ArgumentError.
+
+``promoted`` in the config is the game's best model when the plan runs, or None.
+"""
+
+Reporter = Callable[[str, Mapping[str, Any], Mapping[str, FinishedItem]], dict[str, Any]]
+"""Takes the same arguments as a planner, and returns the progress so far."""
+
+
+def check_step(parts: int, games: int, games_per_item: int) -> None:
+    """Raise ArgumentError if ``parts`` sets of ``games`` games need more items than one step may add."""
+    items = parts * -(-games // games_per_item)
+    if items > STEPS_MAX:
+        raise ArgumentError(
+            f"games_per_item {games_per_item} makes {items} items at once, the limit is {STEPS_MAX}; raise it"
+        )
+
+
+def plan_item(work_id: str, group: str, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Build a plan item. It runs even if its dependencies fail, because the planner handles failures."""
+    return {
+        "work_id": work_id,
+        "work_type": WORK_TYPE,
+        "config": dict(config),
+        "group": group,
+        "on_dependency_failure": "run",
+        "priority": PLAN_PRIORITY,
+        "max_attempts": PLAN_ATTEMPTS,
+    }
