@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Mapping
+from itertools import permutations
+from pathlib import Path
 from types import TracebackType
 from typing import Any
 
 from bench.cluster import POLL_S, SETTLE_S
-from chaos.live.environment import Setup
+from chaos.live.environment import Ability, Setup
 from chaos.live.netns import Netns
 from chaos.live.network import CLIENT
+from chaos.live.switch import Weather
 from chaos.nemesis.base import Arena, Nemesis
 from chaos.nemesis.disks import SlowSync
 from chaos.nemesis.partitions import Isolate
@@ -28,8 +31,18 @@ class Hosts:
     ssl = True
     """Nobody has a certificate."""
 
-    def __init__(self, voters: int, settings: Mapping[str, str] | None = None) -> None:
-        self._setup = Setup(voters=voters, settings=settings or {})
+    def __init__(
+        self,
+        voters: int,
+        settings: Mapping[str, str] | None = None,
+        *,
+        link: Weather | None = None,
+        build: Path | None = None,
+    ) -> None:
+        """``link`` is the delay and loss between voters in each direction. ``build`` is another checkout to run."""
+        prepare = frozenset() if link is None else frozenset({Ability.LINK})
+        self._setup = Setup(voters=voters, settings=settings or {}, prepare=prepare, first_build=build)
+        self._link = link
         self._environment = Netns("ringraft-bench")
         self._arena = Arena(self._environment, random.Random(0))
         self._nemesis: Nemesis | None = None
@@ -37,6 +50,8 @@ class Hosts:
     async def __aenter__(self) -> Hosts:
         try:
             await self._environment.start(self._setup)
+            if self._link is not None:
+                await self._environment.network.worsen(permutations(self._setup.voter_names, 2), self._link)
             await self._arena.__aenter__()
         except BaseException:
             await self._environment.stop()

@@ -361,6 +361,8 @@ class Process:
         monitors.committed(self.node_id, index, term, command, own_term=log.term())
         if log.is_leader() and index == log.commit_index():
             monitors.counted(self.node_id, index, term, log.term())
+            if log.last_index() >= index + 3:
+                self.machine.world.count("deep_pipeline")
 
     def _watched(self, policy: LeadershipPolicy) -> LeadershipPolicy:
         """Its voter tells the monitors what it decides, when it does: a message of it may leave much later."""

@@ -342,6 +342,8 @@ REPLACE_VOTER = "replace_voter"
 REPLACING = 0.4
 """The share of seeds in which voters are replaced."""
 RESIZE = "resize"
+DISTANT = 0.25
+"""The share of seeds whose voters are far apart."""
 RESIZING = 0.3
 """The share of seeds in which the voters become fewer, down to one, and more again."""
 RESIZE_EVERY_S = 4.0
@@ -448,7 +450,14 @@ def draw(
     faults = _faults(rng, plan, without) + _replacements(seed, plan, without) + _old(seed, plan, without)
     faults += _resizes(seed, plan, without) + _damaged_tails(seed, plan, without)
     plan = plan.with_faults(tuple(sorted(faults, key=lambda fault: fault.at_s)))
-    return replace(plan, **_led(seed, count, mode))
+    return replace(plan, delay_ms=_delay_ms(seed, plan), **_led(seed, count, mode))
+
+
+def _delay_ms(seed: int, plan: Plan) -> tuple[float, float]:
+    """Puts the voters of some seeds half a heartbeat interval apart, so that the leader pipelines entries."""
+    if random.Random(f"distance {seed}").random() >= DISTANT:
+        return plan.delay_ms
+    return (round(plan.heartbeat_ms * 0.2, 1), round(plan.heartbeat_ms * 0.3, 1))
 
 
 def _replacements(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:

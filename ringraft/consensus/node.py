@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -367,7 +368,8 @@ class RaftNode:
 
     def _advance(self) -> None:
         log = self.log
-        self._tail_recovery.drive(self._clock.monotonic_s())
+        began_s = self._clock.monotonic_s()
+        self._tail_recovery.drive(began_s)
         log.tick()
         self._meter.committed(log.commit_index())
         self._note_leadership()
@@ -376,10 +378,12 @@ class RaftNode:
         self._membership.drive(now_s)
         self._proposals.expire(now_s)
         self._transfers.drive(now_s)
+        append_due_s = math.inf
         if log.is_leader():
+            self.entries.committed(log.commit_index(), began_s)
             self._snapshots.restart_stalled()
             if not self._transfers.is_in_progress:
-                self.entries.make()
+                append_due_s = self.entries.make()
         self._reads.drive()
         self._scheduler.begin_if_due()
         self._syncer.soon()
@@ -388,6 +392,7 @@ class RaftNode:
         deadlines = (
             log.next_deadline_s(),
             policy_due_s,
+            append_due_s,
             self._proposals.next_deadline_s(),
             self._transfers.until_s(),
             self._membership.next_deadline_s(),

@@ -12,6 +12,7 @@ import asyncio
 import heapq
 import itertools
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -20,7 +21,8 @@ from ringraft.base.clock import Clock
 from ringraft.consensus.base import Indeterminate, NotLeader, Replicated, Unavailable
 from ringraft.consensus.core.log import CHANGE, ENTRY, RaftLog
 from ringraft.consensus.meter import Meter
-from ringraft.state.commands import VOTER_CHANGES, Begin, weight
+from ringraft.consensus.pipeline import Pipeline
+from ringraft.state.commands import VOTER_CHANGES, Begin, SetMode, weight
 from ringraft.state.decide.voter import try_again
 from ringraft.state.encoding.codec import encode_entry
 from ringraft.state.model import Command, Entry, Epoch, Outcome, Rejected, record
@@ -202,12 +204,8 @@ def _unknown(proposal: Proposal) -> Exception:
 
 logger = logging.getLogger(__name__)
 
-ENTRIES_IN_FLIGHT_MAX = 1
-"""The limit on uncommitted entries.
-
-Proposals that arrive meanwhile share the next entry. An entry costs more CPU than its commands: with 16 clients, a
-limit of one uses a sixth less CPU per command than a limit of four.
-"""
+BARRIERS = (Begin, SetMode, *VOTER_CHANGES)
+"""Commands that change the epoch or the quorum. No entry is appended after one of them until it is applied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +255,8 @@ class EntryBatcher:
         self._number = number
         self._base: EpochBase | None = None
         self._begin_index = 0
+        self._barrier_index = 0
+        self._pipeline = Pipeline()
 
     def has_begun(self) -> bool:
         """Whether this node's ``Begin`` entry is applied and it may still append under that epoch."""
@@ -266,27 +266,41 @@ class EntryBatcher:
         is_newest = self._replicated.epoch == (base.generation, base.number)
         return is_newest and self._number(term) == base.number
 
-    def make(self) -> None:
-        """Batch the waiting proposals into entries and replicate them, up to the limit on entries in flight."""
+    def committed(self, index: int, now_s: float) -> None:
+        """Record that the entries up to ``index`` were committed by ``now_s``."""
+        self._pipeline.committed(index, now_s)
+
+    def _next_append_s(self) -> float:
+        """The earliest time for the next entry; infinity if no proposal waits, or an entry must be applied first."""
+        log = self._log
+        if not len(self._proposals) or log.applied_index() < self._barrier_index:
+            return math.inf
+        return self._pipeline.next_append_s(log.last_index() - log.applied_index())
+
+    def make(self) -> float:
+        """Batch the waiting proposals into entries and replicate them. Returns when to call this again."""
         log = self._log
         number = self._number(log.term())
         if number is None:
-            return
+            return math.inf
         base, here = self._base, (log.term(), number, self._replicated.generation)
         has_appended = False
         if base is None or (base.term, base.number, base.generation) != here:
             # Log time continues from the earlier entries, so they must all be applied first.
             if not log.is_fully_applied():
-                return
+                return math.inf
             self._base = base = EpochBase(*here, self._replicated.log_ms, self._clock.monotonic_ms())
+            # The round trip may have changed since this node was last the leader.
+            self._pipeline = Pipeline()
             self._append(base, [Command(Begin(log.node_id))])
             self._begin_index = log.last_index()
             has_appended = True
-        while len(self._proposals) and log.last_index() - log.applied_index() < ENTRIES_IN_FLIGHT_MAX:
+        while (due_s := self._next_append_s()) <= self._clock.monotonic_s():
             self._append(base, [])
             has_appended = True
         if has_appended:
             log.replicate()
+        return due_s
 
     def _append(self, base: EpochBase, own: list[Command]) -> None:
         count_max = self._commands_max - len(own)
@@ -311,7 +325,11 @@ class EntryBatcher:
             count_max = max(len(taken) // 2, 1)
         # Register the entry first. Even if the append fails, the entry may reach the disk and be committed.
         self._proposals.appended(self._log.last_index() + 1, PendingEntry(base.term, entry, tuple(taken), len(own)))
-        self._meter.appended(self._log.append(encoded))
+        index = self._log.append(encoded)
+        self._meter.appended(index)
+        self._pipeline.appended(index, self._clock.monotonic_s())
+        if any(isinstance(command.op, BARRIERS) for command in entry.commands):
+            self._barrier_index = index
 
     def _proposable(self, taken: list[Proposal]) -> list[Proposal]:
         """Return the proposals that may be appended now, with at most one membership change. Reject the others."""

@@ -118,7 +118,7 @@ class Reads:
             _notify(question.reads, question.index)
         elif question is not None and not log.is_leader():
             if self._clock.monotonic_s() >= question.asked_s + self._patience_s:
-                self._ask_again()
+                self._repeat(question)
         if self._waiting and self._question is None:
             self._begin()
         if self._applying:
@@ -159,6 +159,12 @@ class Reads:
             callback(Unavailable("no_quorum", f"{WAITING_MAX} reads are waiting for the leader to be confirmed"))
         else:
             self._waiting.append(callback)
+
+    def _repeat(self, question: Confirmation) -> None:
+        """Resend a request under the same number, because a distant leader's response may still be on its way."""
+        question.asked_s = self._clock.monotonic_s()
+        if (leader_id := self._log.leader_id()) is not None:
+            self._send(leader_id, encode(AskIndex(self._log.term(), question.number)))
 
     def _ask_again(self) -> None:
         question, self._question = self._question, None

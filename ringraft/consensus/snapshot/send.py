@@ -2,14 +2,15 @@
 
 Chunks are read in a thread, so a slow follower or disk holds little memory and delays nothing else. Other messages
 overtake chunks in the send queue (``transport/outgoing.py``) but cannot do so in the network. The window therefore
-adapts to what is acknowledged within one heartbeat interval. It starts at one chunk, grows by one after a timely
-acknowledgement, and halves after a late one.
+keeps the queueing delay below one heartbeat interval, whatever the distance. It starts at one chunk, grows by one after
+a timely acknowledgement, and halves after a late one.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Collection
 from concurrent.futures import Executor
@@ -43,18 +44,21 @@ class SnapshotTransfer:
     """The limit on unacknowledged chunks."""
     sent_s: deque[tuple[int, float]] = field(default_factory=deque)
     """(number, send time) of each unacknowledged chunk, oldest first."""
+    round_trip_s: float = math.inf
+    """The shortest time from sending a chunk to its acknowledgement."""
     is_reading: bool = False
     """The transfer is waiting for the local disk."""
     room: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
 
     def answered(self, number: int, now_s: float, prompt_s: float) -> None:
-        """Handle an acknowledgement up to chunk ``number``. The window grows if it came within ``prompt_s``."""
+        """Handle an acknowledgement up to chunk ``number``. The window grows if it queued less than ``prompt_s``."""
         self.moved_s = now_s
         # Count only chunks that were sent. The acknowledgement may belong to an earlier attempt that got further.
         while self.sent_s and self.sent_s[0][0] <= number:
             self.taken, sent_s = self.sent_s.popleft()
-            if now_s - sent_s <= prompt_s:
+            self.round_trip_s = min(self.round_trip_s, now_s - sent_s)
+            if now_s - sent_s <= self.round_trip_s + prompt_s:
                 self.window = min(self.window + 1, CHUNKS_IN_FLIGHT_MAX)
             else:
                 self.window = max(self.window // 2, 1)
