@@ -336,7 +336,7 @@ async def test_of_two_changes_at_once_one_is_refused() -> None:
         outcomes = await asyncio.gather(*(c.nodes[leader].propose(Command(op), deadline_s=2) for op in ops))
         assert [isinstance(outcome, Done) for outcome in outcomes] == [True, False, False]
         late = await c.nodes[leader].propose(Command(RemoveVoter("n3", basis)), deadline_s=2)
-        assert isinstance(late, Rejected) and "decided on" in late.detail
+        assert isinstance(late, Rejected) and "was based on" in late.detail
 
 
 @virtual
