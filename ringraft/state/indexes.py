@@ -51,7 +51,7 @@ class ClassIndex:
 
 
 class Shape:
-    """Live items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``span_context_of``."""
+    """Live items that can run on the same nodes. ``ready`` holds the ready ones, sorted by ``sort_key``."""
 
     __slots__ = ("key", "live", "of_class", "ready")
 
@@ -62,7 +62,7 @@ class Shape:
         self.ready: OrderedIndex[str] = OrderedIndex()
 
 
-def span_context_of(item: Item) -> int:
+def sort_key(item: Item) -> int:
     """The sort key of a ready item: higher priority first, then older first."""
     return item.spec.seq - (item.priority << SEQ_BITS)
 
@@ -185,8 +185,8 @@ class Indexes:
             self._follow_members(spec, old, new)
         elif now == READY and old is not None and new is not None and old.set_priority != new.set_priority:
             ready = self.shapes[spec.shape].ready
-            ready.remove(span_context_of(old))
-            ready.put(span_context_of(new), spec.id)
+            ready.remove(sort_key(old))
+            ready.put(sort_key(new), spec.id)
         if new is None:
             self._leave(spec)
         # A new ready item has no timer.
@@ -347,10 +347,10 @@ class Indexes:
                 of_class.shapes[spec.shape] = shape
                 if spec.shape[5]:
                     self.gangs[spec.shape] = shape
-            shape.ready.put(span_context_of(new), spec.id)
+            shape.ready.put(sort_key(new), spec.id)
             of_class.ready += 1
         elif old is not None:
-            shape.ready.remove(span_context_of(old))
+            shape.ready.remove(sort_key(old))
             of_class.ready -= 1
             if not shape.ready:
                 del of_class.shapes[spec.shape]

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, span_context_of
+from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF, sort_key
 from ringraft.state.model import FINAL, LEASED, WorkState
 from ringraft.state.records import ClassKey, Item, NodeRecord, ShapeKey, class_of_shape
 from ringraft.state.scheduling.campaigns import class_of, competing, shape_of, unmet_campaigns
@@ -474,7 +474,7 @@ def _position(tables: Tables, one: Item, fitting: Sequence[NodeRecord]) -> int |
 
     Items that none of its suitable workers can run are not counted, unless there are no such workers or too many.
     """
-    own = span_context_of(one)
+    own = sort_key(one)
     shapes = tables.indexes.classes[class_of_shape(one.spec.shape)].shapes
     do_ask = 0 < len(fitting) * len(shapes) <= PAIR_LOOKS_MAX
     ahead = 0
