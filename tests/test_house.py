@@ -68,7 +68,9 @@ def test_state_is_pure() -> None:
         for path, tree in TREES.items()
         if part_of(path) == "state"
         for module, line in imports(tree)
-        if module not in PURE_MODULES and module != "msgpack" and not module.startswith("ringraft.state")
+        if module not in PURE_MODULES
+        and module not in ("msgpack", "msgspec")
+        and not module.startswith("ringraft.state")
     ]
     assert wrong == []
 

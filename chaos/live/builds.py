@@ -23,8 +23,8 @@ KNOWN = "OPS = {tag: op for tag, op in OPS.items() if SINCE.get(op, 0) <= COMMAN
 EDITS = (
     ("state/model.py", f"COMMAND_VERSION = {COMMAND_VERSION}", f"COMMAND_VERSION = {COMMAND_VERSION - 1}"),
     ("state/encoding/versions.py", "TAGS = {", f"{KNOWN}\nTAGS = {{"),
-    ("state/encoding/fields.py", "in _fields(kind)]", "in _fields(kind) if name not in forgotten_fields(kind)]"),
-    ("state/encoding/fields.py", "import later_fields", "import forgotten_fields, later_fields"),
+    ("state/encoding/fields.py", "in fields_of(kind)]", "in fields_of(kind) if name not in forgotten_fields(kind)]"),
+    ("state/encoding/fields.py", "model import Epoch,", "model import Epoch, forgotten_fields,"),
     ("__init__.py", f'"{ringraft.__version__}"', f'"{ringraft.__version__}+before"'),
 )  # fmt: skip
 

@@ -8,7 +8,7 @@ times in between is hashed once.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from hashlib import sha256
 from itertools import islice
 from typing import Any, TypeVar
@@ -17,6 +17,8 @@ from ringraft.state.encoding.codec import Record, pack_item, pack_record, pack_s
 from ringraft.state.records import Item
 
 T = TypeVar("T")
+
+_from_bytes = int.from_bytes
 
 MODULUS = 1 << 256
 
@@ -31,9 +33,11 @@ FOLD_RECORDS = 16
 class Digest:
     """The sum of the record hashes, and the changes that are not yet folded into it."""
 
-    __slots__ = ("_clock_hash", "_items", "_records", "_sum")
+    __slots__ = ("_clock_hash", "_items", "_on_spec", "_records", "_sum")
 
-    def __init__(self) -> None:
+    def __init__(self, on_spec: Callable[[Item, bytes], None]) -> None:
+        """``on_spec`` receives the current version of each new item, with its encoded spec, when it is folded."""
+        self._on_spec = on_spec
         self._sum = 0
         self._clock_hash = 0
         # (as last folded, current) of each changed record, oldest change first.
@@ -67,10 +71,11 @@ class Digest:
 
     def trim(self) -> None:
         """Fold the oldest changes beyond ``BUFFERED_MAX``, because the buffer keeps replaced records in memory."""
+        # A few more than necessary, so that the next entries need not fold anything.
         if len(self._items) > BUFFERED_MAX:
-            self._fold_items(_taken_out(self._items, len(self._items) - BUFFERED_MAX))
+            self._fold_items(_taken_out(self._items, len(self._items) - BUFFERED_MAX + FOLD_RECORDS))
         if len(self._records) > BUFFERED_MAX:
-            self._fold_records(_taken_out(self._records, len(self._records) - BUFFERED_MAX))
+            self._fold_records(_taken_out(self._records, len(self._records) - BUFFERED_MAX + FOLD_RECORDS))
 
     def fold_slowly(self) -> Iterator[None]:
         """Fold the changes buffered so far, in steps. More may be buffered between steps."""
@@ -111,10 +116,11 @@ class Digest:
             pack_spec(old.spec) for old, new in changes if old is not None and (new is None or new.spec is not old.spec)
         ]
         come = [pack_item(new) for _, new in changes if new is not None]
-        come += [
-            pack_spec(new.spec) for old, new in changes if new is not None and (old is None or old.spec is not new.spec)
-        ]
-        self._sum += sum(map(_hash, come)) - sum(map(_hash, gone))
+        added = [new for old, new in changes if new is not None and (old is None or old.spec is not new.spec)]
+        specs = [pack_spec(new.spec) for new in added]
+        self._sum += sum(map(_hash, come + specs)) - sum(map(_hash, gone))
+        for new, spec in zip(added, specs, strict=True):
+            self._on_spec(new, spec)
 
     def _fold_records(self, changes: Collection[tuple[Record | None, Record | None]]) -> None:
         gone = [pack_record(old) for old, _ in changes if old is not None]
@@ -133,4 +139,4 @@ def _taken_out(buffered: dict[Any, T], count: int) -> list[T]:
 
 
 def _hash(encoded: bytes) -> int:
-    return int.from_bytes(sha256(encoded).digest(), "big")
+    return _from_bytes(sha256(encoded).digest())

@@ -16,7 +16,7 @@ from ringraft.state.containers.ordered_index import OrderedIndex
 from ringraft.state.groups import GroupCounts
 from ringraft.state.items import Items
 from ringraft.state.matching import Load, need_of
-from ringraft.state.model import LEASED, WorkState
+from ringraft.state.model import LEASED, PENDING
 from ringraft.state.records import (
     CampaignRecord,
     ClassKey,
@@ -64,7 +64,8 @@ class Shape:
 
 def sort_key(item: Item) -> int:
     """The sort key of a ready item: higher priority first, then older first."""
-    return item.spec.seq - (item.priority << SEQ_BITS)
+    spec, override = item.spec, item.set_priority
+    return spec.seq - ((spec.new.priority if override is None else override) << SEQ_BITS)
 
 
 def priority_at(place: int) -> int:
@@ -79,7 +80,7 @@ def seq_at(place: int) -> int:
 
 def substate_of(item: Item) -> str:
     """The item's state, with PENDING split into READY, NOT_BEFORE and RETRY_BACKOFF."""
-    if item.state is not WorkState.PENDING:
+    if item.state is not PENDING:
         return item.state
     if item.wake_log_ms is not None:
         return RETRY_BACKOFF
@@ -96,7 +97,7 @@ class Indexes:
         """The gang shapes that have ready items."""
         self.classes: dict[ClassKey, ClassIndex] = {}
         self.changed_classes: dict[ClassKey, None] = {}
-        """The classes changed by the decision that is being installed."""
+        """The classes that may have to be created or removed after the current decision."""
         self.log_timers = LazyHeap()
         """(log_ms, seq, id): lease expiries, timeouts, backoffs and retirements."""
         self.wall_timers = LazyHeap()
@@ -154,75 +155,112 @@ class Indexes:
     # -- items -------------------------------------------------------------------------------------------------
 
     def replace(self, old: Item | None, new: Item | None) -> None:
-        """Update the indexes for one changed item. A spec changes only at a grant (``with_late_game``)."""
-        either = old if new is None else new
-        assert either is not None
-        spec = either.spec
-        was, now = substate_of(old) if old is not None else None, substate_of(new) if new is not None else None
-        if spec.new.group is not None and was != now:
-            self.group_counts.replace(spec.new.group, old, new)
-        if old is None:
-            self._enter(spec)
-        elif old.spec is not spec:
-            before = self._shape(old.spec)
-            self._move(old.spec, was, None, old, None, before)
-            self._end_live(old.spec, before)
-            old = was = None
-        if was != now:
-            was_live, is_live = old is not None and old.end is None, new is not None and new.end is None
-            shape = self._shape(spec) if was_live or is_live else None
-            if is_live and not was_live and shape is not None:
-                self._join(spec, shape)
-            self._move(spec, was, now, old, new, shape)
-            if was_live and not is_live and shape is not None:
-                self._end_live(spec, shape)
-        elif old is not None and new is not None and old.members is not new.members:
-            if new.is_leased:
-                for node_id in set(old.holders()).difference(new.holders()):
-                    self._remove_lease(old, node_id)
-                for node_id in set(new.holders()).difference(old.holders()):
-                    self._add_lease(new, node_id)
+        """Update the indexes for one changed item. This runs at every step of every item, so it avoids calls."""
+        was = now = None
+        if old is not None:
+            spec = old.spec
+            was = old.state if old.state is not PENDING else substate_of(old)
+        if new is not None:
+            if old is not None and old.spec is not new.spec:
+                # A grant has bound the item to a game (``with_late_game``), which may change its shape.
+                self.replace(old, None)
+                old = was = None
+            spec = new.spec
+            now = new.state if new.state is not PENDING else substate_of(new)
+        if was is not now:
+            self._move(spec, was, now, old, new)
+        elif old is not None and new is not None:
+            self._change_in_place(old, new)
+        if (old is not None and old.members) or (new is not None and new.members):
             self._follow_members(spec, old, new)
-        elif now == READY and old is not None and new is not None and old.set_priority != new.set_priority:
-            ready = self.shapes[spec.shape].ready
-            ready.remove(sort_key(old))
-            ready.put(sort_key(new), spec.id)
-        if new is None:
-            self._leave(spec)
-        # A new ready item has no timer.
-        if old is not None or now != READY:
+        # A ready item has no timer, and neither had an item that did not exist.
+        if now is not READY or old is not None:
             self._arm(spec, new)
 
-    def _enter(self, spec: ItemSpec) -> None:
+    def _move(self, spec: ItemSpec, was: str | None, now: str | None, old: Item | None, new: Item | None) -> None:
+        """Index an item whose substate changes from ``was`` to ``now``. None means that it does not exist."""
+        work_type, counts = spec.new.work_type, self.counts
+        if was is not None:
+            key = work_type, was
+            if left := counts[key] - 1:
+                counts[key] = left
+            else:
+                del counts[key]
+        if now is not None:
+            key = work_type, now
+            counts[key] = counts.get(key, 0) + 1
         if spec.new.group is not None:
-            self.groups.setdefault(spec.new.group, {})[spec.id] = None
+            self._move_in_group(spec.new.group, spec.id, old, new)
+        was_leased, is_leased = was in LEASED, now in LEASED
+        if was_leased and is_leased:
+            return
+        was_live, is_live = old is not None and old.end is None, new is not None and new.end is None
+        if not was_live and not is_live:
+            return
+        shape = self.shapes.get(spec.shape) or self._new_shape(spec.shape)
+        if not was_live:
+            self._start_live(spec, shape)
+        was_pending = old is not None and old.state is PENDING
+        if was_pending and (new is None or new.state is not PENDING):
+            pending = self.pending[work_type]
+            pending.remove(spec.seq)
+            if not pending.size:
+                del self.pending[work_type]
+        elif not was_pending and new is not None and new.state is PENDING:
+            if work_type not in self.pending:
+                self.pending[work_type] = OrderedIndex()
+            self.pending[work_type].put(spec.seq, spec.id)
+        if old is not None:
+            if was is READY:
+                self._remove_ready(shape, old)
+            elif was_leased:
+                for node_id in old.holders():
+                    self._count_lease(old, node_id, -1)
+        if new is not None:
+            if now is READY:
+                self._add_ready(shape, new)
+            elif is_leased:
+                for node_id in new.holders():
+                    self._count_lease(new, node_id, 1)
+        if not is_live:
+            self._end_live(spec, shape)
 
-    def _leave(self, spec: ItemSpec) -> None:
-        group = spec.new.group
-        if group is not None:
-            del self.groups[group][spec.id]
+    def _change_in_place(self, old: Item, new: Item) -> None:
+        """Index an item that keeps its substate: its gang's holders or its priority may have changed."""
+        if old.members is not new.members and new.is_leased:
+            for node_id in set(old.holders()).difference(new.holders()):
+                self._count_lease(old, node_id, -1)
+            for node_id in set(new.holders()).difference(old.holders()):
+                self._count_lease(new, node_id, 1)
+        elif old.set_priority != new.set_priority and new.is_ready:
+            ready = self.shapes[new.spec.shape].ready
+            ready.remove(sort_key(old))
+            ready.put(sort_key(new), new.spec.id)
+
+    def _move_in_group(self, group: str, name: str, old: Item | None, new: Item | None) -> None:
+        self.group_counts.replace(group, old, new)
+        if old is None:
+            self.groups.setdefault(group, {})[name] = None
+        elif new is None:
+            del self.groups[group][name]
             if not self.groups[group]:
                 del self.groups[group]
 
-    def _shape(self, spec: ItemSpec) -> Shape:
-        """Get or create the shape of an item, and mark its class as changed."""
-        shape = self.shapes.get(spec.shape)
-        if shape is None:
-            class_key = class_of_shape(spec.shape)
-            of_class = self.classes.get(class_key)
-            if of_class is None:
-                of_class = self.classes[class_key] = ClassIndex(class_key)
-            shape = self.shapes[spec.shape] = Shape(spec.shape, of_class)
-        of_class = shape.of_class
-        self.changed_classes[of_class.key] = None
+    def _new_shape(self, key: ShapeKey) -> Shape:
+        class_key = class_of_shape(key)
+        if class_key not in self.classes:
+            self.classes[class_key] = ClassIndex(class_key)
+        shape = self.shapes[key] = Shape(key, self.classes[class_key])
         return shape
 
-    def _join(self, spec: ItemSpec, shape: Shape) -> None:
+    def _start_live(self, spec: ItemSpec, shape: Shape) -> None:
         """Index an item that has become live."""
-        spec.share(shape.key)
+        of_class = shape.of_class
+        if not of_class.live:
+            self.changed_classes[of_class.key] = None
         shape.live += 1
-        shape.of_class.live += 1
-        _count(self.live_of, spec.submitter, 1)
+        of_class.live += 1
+        self.live_of[spec.submitter] = self.live_of.get(spec.submitter, 0) + 1
         if spec.new.unique_key is not None:
             self.unique[spec.new.unique_key] = spec.id
         if spec.minted is not None:
@@ -230,16 +268,22 @@ class Indexes:
         for name in spec.dependencies:
             waiting = self.dependents.setdefault(name, [])
             insort(waiting, (spec.seq, spec.id))
-            if len(waiting) == 1:
-                self.log_timers.drop(name) if self._is_final(name) else None
+            if len(waiting) == 1 and self._is_final(name):
+                self.log_timers.drop(name)
 
     def _end_live(self, spec: ItemSpec, shape: Shape) -> None:
         """Unindex an item that is no longer live."""
+        of_class = shape.of_class
         shape.live -= 1
+        of_class.live -= 1
         if not shape.live:
             del self.shapes[spec.shape]
-        shape.of_class.live -= 1
-        _count(self.live_of, spec.submitter, -1)
+            if not of_class.live:
+                self.changed_classes[of_class.key] = None
+        if left := self.live_of[spec.submitter] - 1:
+            self.live_of[spec.submitter] = left
+        else:
+            del self.live_of[spec.submitter]
         if spec.new.unique_key is not None:
             del self.unique[spec.new.unique_key]
         if spec.minted is not None:
@@ -259,69 +303,30 @@ class Indexes:
         item = self._items.get(name)
         return item is not None and item.end is not None
 
-    def _move(
-        self, spec: ItemSpec, was: str | None, now: str | None, old: Item | None, new: Item | None, shape: Shape | None
-    ) -> None:
-        work_type = spec.new.work_type
-        if was is not None:
-            left = self.counts[work_type, was] - 1
-            if left:
-                self.counts[work_type, was] = left
-            else:
-                del self.counts[work_type, was]
-        if now is not None:
-            self.counts[work_type, now] = self.counts.get((work_type, now), 0) + 1
-        if shape is not None and (was == READY or now == READY):
-            self._move_ready(spec, shape, old if was == READY else None, new if now == READY else None)
-        was_state, is_state = old.state if old is not None else None, new.state if new is not None else None
-        was_pending, is_pending = was_state is WorkState.PENDING, is_state is WorkState.PENDING
-        if is_pending and not was_pending:
-            pending = self.pending.get(work_type)
-            if pending is None:
-                pending = self.pending[work_type] = OrderedIndex()
-            pending.put(spec.seq, spec.id)
-        elif was_pending and not is_pending:
-            pending = self.pending[work_type]
-            pending.remove(spec.seq)
-            if not pending:
-                del self.pending[work_type]
-        was_leased, is_leased = was_state in LEASED, is_state in LEASED
-        if is_leased and not was_leased:
-            assert new is not None
-            for node_id in new.holders():
-                self._add_lease(new, node_id)
-        elif was_leased and not is_leased:
-            assert old is not None
-            for node_id in old.holders():
-                self._remove_lease(old, node_id)
-        if (old is not None and old.members) or (new is not None and new.members):
-            self._follow_members(spec, old, new)
-
-    def _add_lease(self, item: Item, node_id: str) -> None:
+    def _count_lease(self, item: Item, node_id: str, change: int) -> None:
+        """Add (``change`` 1) or remove (-1) a node's lease on an item."""
         spec = item.spec
-        work_type = spec.new.work_type
-        self.leases.setdefault(node_id, {})[spec.id] = None
-        _count(self.leased_of, spec.submitter, 1)
-        self.held_types[node_id, work_type] = self.held_types.get((node_id, work_type), 0) + 1
-        if spec.new.requirements and any(need_of(spec.new.requirements)):
-            self.loads.setdefault(node_id, Load()).add(spec.new.requirements, 1, item.shared_gpu_on(node_id))
-
-    def _remove_lease(self, item: Item, node_id: str) -> None:
-        spec = item.spec
-        work_type = spec.new.work_type
-        held = self.leases[node_id]
-        del held[spec.id]
-        if not held:
-            del self.leases[node_id]
-        _count(self.leased_of, spec.submitter, -1)
-        left = self.held_types[node_id, work_type] - 1
-        if left:
-            self.held_types[node_id, work_type] = left
+        held = self.leases.get(node_id)
+        if held is None:
+            self.leases[node_id] = {spec.id: None}
+        elif change > 0:
+            held[spec.id] = None
         else:
-            del self.held_types[node_id, work_type]
+            del held[spec.id]
+            if not held:
+                del self.leases[node_id]
+        if count := self.leased_of.get(spec.submitter, 0) + change:
+            self.leased_of[spec.submitter] = count
+        else:
+            del self.leased_of[spec.submitter]
+        key = node_id, spec.new.work_type
+        if count := self.held_types.get(key, 0) + change:
+            self.held_types[key] = count
+        else:
+            del self.held_types[key]
         if spec.new.requirements and any(need_of(spec.new.requirements)):
-            load = self.loads[node_id]
-            load.add(spec.new.requirements, -1, item.shared_gpu_on(node_id))
+            load = self.loads.get(node_id) or self.loads.setdefault(node_id, Load())
+            load.add(spec.new.requirements, change, item.shared_gpu_on(node_id))
             if not load:
                 del self.loads[node_id]
 
@@ -339,34 +344,34 @@ class Indexes:
                     if not self.unclaimed_grants[name]:
                         del self.unclaimed_grants[name]
 
-    def _move_ready(self, spec: ItemSpec, shape: Shape, old: Item | None, new: Item | None) -> None:
-        """Add ``new`` to the ready items or remove ``old`` from them. One of the two is None."""
-        of_class = shape.of_class
-        if new is not None:
-            if not shape.ready:
-                of_class.shapes[spec.shape] = shape
-                if spec.shape[5]:
-                    self.gangs[spec.shape] = shape
-            shape.ready.put(sort_key(new), spec.id)
-            of_class.ready += 1
-        elif old is not None:
-            shape.ready.remove(sort_key(old))
-            of_class.ready -= 1
-            if not shape.ready:
-                del of_class.shapes[spec.shape]
-                self.gangs.pop(spec.shape, None)
+    def _add_ready(self, shape: Shape, item: Item) -> None:
+        if not shape.ready.size:
+            shape.of_class.shapes[shape.key] = shape
+            if shape.key[5]:
+                self.gangs[shape.key] = shape
+        shape.ready.put(sort_key(item), item.spec.id)
+        shape.of_class.ready += 1
+
+    def _remove_ready(self, shape: Shape, item: Item) -> None:
+        shape.ready.remove(sort_key(item))
+        shape.of_class.ready -= 1
+        if not shape.ready.size:
+            del shape.of_class.shapes[shape.key]
+            self.gangs.pop(shape.key, None)
 
     def _arm(self, spec: ItemSpec, item: Item | None) -> None:
-        log_ms = wall_ms = None
-        if item is not None:
-            if item.wake_wall_ms is not None:
-                wall_ms = item.due_wall_ms()
-            # An item with live dependents is not retired. Its timer is set again when the last of them ends.
-            if item.end is None or spec.id not in self.dependents:
-                log_ms = item.due_log_ms()
-        _arm_one(self.log_timers, log_ms, spec)
-        if wall_ms is not None or self.wall_timers:
-            _arm_one(self.wall_timers, wall_ms, spec)
+        """Set or clear an item's timers."""
+        name = spec.id
+        # An item with live dependents is not retired. Its timer is set again when the last of them ends.
+        log_ms = None if item is None or (item.end is not None and name in self.dependents) else item.due_log_ms()
+        if log_ms is None:
+            self.log_timers.drop(name)
+        else:
+            self.log_timers.put(name, (log_ms, spec.seq, name))
+        if item is not None and item.wake_wall_ms is not None and item.wake_log_ms is None:
+            self.wall_timers.put(name, (item.wake_wall_ms, spec.seq, name))
+        elif self.wall_timers.size:
+            self.wall_timers.drop(name)
 
     # -- locks -------------------------------------------------------------------------------------------------
 
@@ -440,21 +445,3 @@ class Indexes:
             return None
         held = takewhile(lambda one: one.spec.seq <= record.births[-1], self._items.after(record.births[0] - 1))
         return (record.principal, record.key) if sum(1 for _ in islice(held, 2)) == 1 else None
-
-
-def _count(counts: dict[str, int], name: str, change: int) -> None:
-    """Change a count, and remove it at zero."""
-    left = counts.get(name, 0) + change
-    if left:
-        counts[name] = left
-    else:
-        del counts[name]
-
-
-def _arm_one(timers: LazyHeap, due_ms: int | None, spec: ItemSpec) -> None:
-    present = timers.live.get(spec.id)
-    if due_ms is None:
-        if present is not None:
-            timers.drop(spec.id)
-    elif present is None or present[0] != due_ms:
-        timers.put(spec.id, (due_ms, spec.seq, spec.id))

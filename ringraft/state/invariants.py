@@ -238,7 +238,7 @@ def check_indexes(tables: Tables) -> None:
     kept = tables.indexes
     assert not kept.changed_classes, "an installation was not finished"
     for name in ("log_timers", "wall_timers", "key_timers", "lock_timers", "node_timers"):
-        assert getattr(kept, name).live == getattr(fresh, name).live, f"{name} differs from its records"
+        assert list(getattr(kept, name).walk()) == list(getattr(fresh, name).walk()), f"{name} differs from its records"
     by_items = ("pending", "unique", "dependents", "leases", "held_types", "groups", "counts", "add_keys", "minted")
     for name in (*by_items, "live_of", "leased_of", "loads", "unclaimed_grants", "open_campaigns", "rules"):
         assert getattr(kept, name) == getattr(fresh, name), f"{name} differs from its records"

@@ -1,42 +1,71 @@
-"""The table of work items, indexed by id and by age."""
+"""The table of work items, indexed by id and by age.
+
+Most items of a large queue are waiting and unchanged since they were added. Such an item is stored as the encoding of
+its spec, which takes a third of the memory of its objects. The digest has to produce that encoding anyway, and passes
+it to ``compact``. A lookup by id turns the item back into objects, and a scan decodes a temporary copy. Callers see no
+difference, except that two reads may return equal items that are not identical.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
+from typing import Any
 
 from ringraft.state.containers.ordered_index import OrderedIndex
-from ringraft.state.containers.sharded_dict import ShardedDict
+from ringraft.state.containers.shards import MASK, new_shards
+from ringraft.state.encoding.codec import unpack_untouched
+from ringraft.state.model import PENDING
 from ringraft.state.records import Item
 
 
-class Items(Mapping[str, Item]):
+class Items:
     """Items by lower-case id, iterated oldest first. Only ``machine`` and ``snapshot`` change them."""
 
-    __slots__ = ("_ages", "_by_id")
+    __slots__ = ("_ages", "_shards")
 
     def __init__(self) -> None:
-        self._by_id: ShardedDict[str, Item] = ShardedDict()
+        self._shards: list[dict[str, Item | bytes]] = new_shards()
         self._ages: OrderedIndex[str] = OrderedIndex()
         """Ids by ``seq``."""
 
     def __len__(self) -> int:
-        return len(self._ages)
-
-    def __getitem__(self, name: str) -> Item:
-        return self._by_id[name]
+        return self._ages.size
 
     def __contains__(self, name: object) -> bool:
-        return self._by_id.get(name) is not None  # type: ignore[arg-type]
-
-    def get(self, name: str, default: None = None) -> Item | None:  # type: ignore[override]
-        return self._by_id.get(name)
+        return name in self._shards[hash(name) & MASK]
 
     def __iter__(self) -> Iterator[str]:
-        return (name for _, name in self._ages)
+        return self._ages.after(-1)
+
+    def __getitem__(self, name: str) -> Item:
+        shard = self._shards[hash(name) & MASK]
+        found = shard[name]
+        if isinstance(found, bytes):
+            found = shard[name] = unpack_untouched(found)
+        return found
+
+    def get(self, name: str) -> Item | None:
+        found = self._shards[hash(name) & MASK].get(name)
+        return self[name] if isinstance(found, bytes) else found
+
+    def keys(self) -> list[str]:
+        return list(self)
+
+    def values(self) -> list[Item]:
+        """All items at once, for checks and tests. A node scans with ``after``, in steps."""
+        return list(self.after(-1))
+
+    def items(self) -> list[tuple[str, Item]]:
+        return list(zip(self, self.after(-1), strict=True))
 
     def after(self, seq: int) -> Iterator[Item]:
         """The items with a greater ``seq``, oldest first."""
-        return map(self._by_id.__getitem__, self._ages.after(seq))
+        return (unpack_untouched(one) if isinstance(one, bytes) else one for _, one in self.stored_after(seq))
+
+    def stored_after(self, seq: int) -> Iterator[tuple[int, Item | bytes]]:
+        """Like ``after``, but yields each ``seq`` with the item as it is stored."""
+        shards = self._shards
+        return ((number, shards[hash(name) & MASK][name]) for number, name in self._ages.items_after(seq))
 
     @property
     def newest_seq(self) -> int:
@@ -44,16 +73,27 @@ class Items(Mapping[str, Item]):
         last = self._ages.last()
         return -1 if last is None else last
 
-    def put(self, item: Item) -> None:
-        """Insert an item, or replace its previous version."""
-        if self._by_id.swap(item.spec.id, item) is None:
-            self._ages.put(item.spec.seq, item.spec.id)
+    def swap(self, name: str, item: Item | None) -> Item | None:
+        """Store an item, or remove it if ``item`` is None. Returns its previous version."""
+        shard = self._shards[hash(name) & MASK]
+        old = shard.get(name)
+        if isinstance(old, bytes):
+            old = unpack_untouched(old)
+        if item is not None:
+            shard[name] = item
+            if old is None:
+                self._ages.put(item.spec.seq, name)
+        elif old is not None:
+            del shard[name]
+            self._ages.remove(old.spec.seq)
+        return old
 
-    def drop(self, item: Item) -> None:
-        """Remove an item, which must exist."""
-        self._by_id.pop(item.spec.id)
-        self._ages.remove(item.spec.seq)
+    def compact(self, item: Item, spec: bytes) -> None:
+        """Store the current version of an item as ``spec``, its ``pack_spec`` encoding, if that describes all of it."""
+        if item.state is PENDING and item == Item(item.spec, PENDING):
+            # The encoder allocates up to half as much again as it uses, so keep a copy of the exact size.
+            self._shards[hash(item.spec.id) & MASK][item.spec.id] = bytes(memoryview(spec))
 
-    def containers(self) -> list[dict[str, Item] | list[str]]:
+    def containers(self) -> list[dict[str, Any] | list[str]]:
         """The underlying containers, for ``Tables.dismantle``."""
-        return [*self._by_id.containers(), *self._ages.containers()]
+        return [*self._shards, *self._ages.containers()]

@@ -8,7 +8,7 @@ that cannot fail halfway. A bug in a decider therefore costs one rejected comman
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from weakref import WeakSet
 
@@ -44,7 +44,7 @@ from ringraft.state.records import (
 )
 from ringraft.state.scheduling import explain
 from ringraft.state.scheduling.policy import SHARES_SINCE, account_of
-from ringraft.state.tables import Decision, EntryContext, PendingEvent, Tables
+from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class StateMachine:
 
     def __init__(self, *, strict: bool = False, version: int = BASELINE) -> None:
         self._tables = Tables(version)
-        self._digest = Digest()
+        self._digest = Digest(self._tables.items.compact)
         self._strict = strict
         self._snapshots: WeakSet[snapshot.FrozenState] = WeakSet()
         """The snapshots that are still being written."""
@@ -86,9 +86,11 @@ class StateMachine:
         tables.wall_ms = entry.wall_ms
         at = EntryContext(index, tables.log_ms, tables.wall_ms, entry.epoch)
         self._events = []
-        self._fire_timers(at)
+        if time.is_any_due(tables, at):
+            self._fire_timers(at)
         outcomes = tuple([self._run(command, at) for command in entry.commands])
-        self._settle_agenda(at)
+        if tables.agenda:
+            self._settle_agenda(at)
         self._settle_digest()
         return Applied(outcomes, tuple(self._events))
 
@@ -98,7 +100,7 @@ class StateMachine:
             return Rejected("queue_full", "the log entry has caused too many events already: send the request again")
         if isinstance(op, ops.CompleteBatch):
             return self._complete_batch(op, at)
-        if key is None or not isinstance(op, KEYED):
+        if key is None or type(op) not in KEYED:
             return self._decide_and_install(DECIDERS[type(op)], op, at)
         known = self._tables.keys.get((key.principal, key.key))
         if known is not None and time.is_key_live(self._tables, known, at.log_ms):
@@ -106,7 +108,10 @@ class StateMachine:
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
 
     def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
-        decision: Decision | Rejected = self._guarded(decider, op, at)
+        try:
+            decision = decider(self._tables, op, at)
+        except Exception as error:  # noqa: BLE001
+            return self._contain(decider, error)
         if isinstance(decision, Rejected):
             return decision
         if key is not None and decision.remembered is not None:
@@ -120,16 +125,18 @@ class StateMachine:
 
     def _guarded(self, decider: Callable[..., Any], *args: Any) -> Any:
         """Call a decider. Unless ``strict``, an exception rejects only this command."""
-        if self._strict:
-            return decider(self._tables, *args)
         try:
             return decider(self._tables, *args)
-        except MemoryError:
-            raise  # Only this replica is affected, so it must stop instead of diverging.
-        except Exception:
-            self.alarms += 1
-            log.exception("decider failed action=decider_failed decider=%s", decider.__name__)
-            return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
+        except Exception as error:  # noqa: BLE001
+            return self._contain(decider, error)
+
+    def _contain(self, decider: Callable[..., Any], error: Exception) -> Rejected:
+        # A MemoryError affects only this replica, which must stop instead of diverging.
+        if self._strict or isinstance(error, MemoryError):
+            raise error
+        self.alarms += 1
+        log.error("decider failed action=decider_failed decider=%s", decider.__name__, exc_info=error)
+        return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
 
     def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max
@@ -193,35 +200,58 @@ class StateMachine:
     # -- installing --------------------------------------------------------------------------------------------
 
     def _install(self, decision: Decision, at: EntryContext) -> None:
-        tables, digest = self._tables, self._digest
-        indexes, items = tables.indexes, tables.items
+        """Apply a decision. Most change only one item, so each other part is tested before it is iterated."""
+        tables = self._tables
+        indexes = tables.indexes
         finished: list[str] = []
         turned: list[campaign.Change] = []
         for work_id, new in decision.items.items():
-            old = items.get(work_id)
+            old = tables.items.swap(work_id, new)
             if new is old:
                 continue
-            digest.touch_item(old, new)
-            if tables.campaigns and old is not None and new is not None and (old.end is None) != (new.end is None):
-                turned.append((old, new))
+            self._digest.touch_item(old, new)
             if new is not None:
-                items.put(new)
+                if tables.campaigns and old is not None and (old.end is None) != (new.end is None):
+                    turned.append((old, new))
                 if new.end is not None and time.notifies_dependents(tables, old, new):
                     finished.append(work_id)
-            elif old is not None:
-                items.drop(old)
             indexes.replace(old, new)
-        for class_key, record in decision.classes.items():
-            self._put("class", tables.classes, class_key, record)
+        if decision.classes:
+            for class_key, record in decision.classes.items():
+                self._put("class", tables.classes, class_key, record)
         if decision.clock is not None:
             tables.clock = decision.clock
-        for (kind, name), kept_record in decision.records.items():
-            indexes.follow(kind, name, tables.by_kind[kind].get(name), kept_record)
-            self._put(kind, tables.by_kind[kind], name, kept_record)
-            if kind in ("drained", "game"):
-                tables.forget_matches()
+        if decision.records:
+            self._put_records(decision.records)
         if indexes.changed_classes:
             self._keep_classes()
+        if decision.keys or decision.nodes or decision.voters or decision.agenda or decision.locks:
+            self._put_others(decision, at)
+        if tables.gatherings or tables.places:
+            self._drop_obsolete_holds()
+        if finished and (indexes.dependents or tables.version < time.BATCH_DEPENDENTS_SINCE):
+            for one in time.to_settle(tables, finished):
+                self._put("agenda", tables.agenda, one.order, one)
+        at.added += decision.added
+        at.grants += decision.grants
+        if decision.epoch or decision.mode or decision.membership or decision.limits:
+            self._put_settings(decision, at)
+        self._emit(decision.events, at)
+        if turned:
+            followed = self._guarded(campaign.follow, turned, at)
+            if not isinstance(followed, Rejected):
+                self._install(followed, at)
+
+    def _put_records(self, records: Mapping[RecordId, Any]) -> None:
+        tables = self._tables
+        for (kind, name), record in records.items():
+            tables.indexes.follow(kind, name, tables.by_kind[kind].get(name), record)
+            self._put(kind, tables.by_kind[kind], name, record)
+            if kind in ("drained", "game"):
+                tables.forget_matches()
+
+    def _put_others(self, decision: Decision, at: EntryContext) -> None:
+        tables, indexes = self._tables, self._tables.indexes
         for key_id, key_record in decision.keys.items():
             indexes.replace_key(tables.keys.get(key_id), key_record)
             self._put("key", tables.keys, key_id, key_record)
@@ -236,12 +266,9 @@ class StateMachine:
         for name, lock_record in decision.locks.items():
             self._put("lock", tables.locks, name, lock_record)
             indexes.replace_lock(name, lock_record)
-        if tables.gatherings or tables.places:
-            self._drop_obsolete_holds()
-        for one in time.to_settle(tables, finished) if finished else ():
-            self._put("agenda", tables.agenda, one.order, one)
-        at.added += decision.added
-        at.grants += decision.grants
+
+    def _put_settings(self, decision: Decision, at: EntryContext) -> None:
+        tables = self._tables
         if decision.epoch is not None:
             tables.epoch, tables.begun_index, tables.begun_by = decision.epoch, at.index, decision.begun_by
         if decision.mode is not None:
@@ -249,14 +276,8 @@ class StateMachine:
         if decision.membership is not None:
             tables.membership = decision.membership
         if decision.limits is not None:
-            digest.touch("limits", tables.limits, decision.limits)
+            self._digest.touch("limits", tables.limits, decision.limits)
             tables.limits, tables.is_configured = decision.limits, True
-        if decision.events:
-            self._emit(decision.events, at)
-        if turned:
-            followed = self._guarded(campaign.follow, turned, at)
-            if not isinstance(followed, Rejected):
-                self._install(followed, at)
 
     def _drop_obsolete_holds(self) -> None:
         for work_id in gang.obsolete_gatherings(self._tables):
@@ -320,9 +341,8 @@ class StateMachine:
             kept[name] = record
 
     def _emit(self, pending: Iterable[PendingEvent], at: EntryContext) -> None:
-        base, events = at.index * EVENTS_PER_ENTRY, self._events
         for name, data in pending:
-            events.append(Event(base + at.events, at.index, name, at.wall_ms, data))
+            self._events.append(Event(at.index * EVENTS_PER_ENTRY + at.events, at.index, name, at.wall_ms, data))
             at.events += 1
 
     def _settle_digest(self) -> None:

@@ -7,10 +7,12 @@ hash.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from enum import StrEnum
 from functools import cache
-from typing import Annotated, Any, NamedTuple, TypeVar, dataclass_transform, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, Self, TypeVar, dataclass_transform, get_type_hints
+
+from msgspec import Struct, structs
 
 T = TypeVar("T")
 
@@ -34,6 +36,32 @@ def record(kind: type[T]) -> type[T]:
     return dataclass(slots=True, unsafe_hash=True)(kind)
 
 
+class Compact(Struct, frozen=True, gc=False, array_like=True):
+    """Base of the records that are created at every step of an item.
+
+    A msgspec struct is built in a quarter of the time of a named tuple, and is encoded in C as the list of all its
+    fields. The garbage collector does not track it, which is safe because records form no cycles.
+    """
+
+    def _replace(self, **changes: Any) -> Self:
+        """A copy with some fields changed, as for a named tuple."""
+        return structs.replace(self, **changes)
+
+
+def fields_of(kind: Any) -> list[tuple[str, Any]]:
+    """(name, default or MISSING) of each field of a dataclass, ``Compact`` record or named tuple."""
+    if is_dataclass(kind):
+        return [(one.name, one.default) for one in fields(kind) if one.init]
+    if issubclass(kind, Compact):
+        return [(one.name, MISSING if one.required else one.default) for one in structs.fields(kind)]
+    return [(name, kind._field_defaults.get(name, MISSING)) for name in kind._fields]
+
+
+def is_record_type(hint: Any) -> bool:
+    """Whether ``fields_of`` accepts this type."""
+    return isinstance(hint, type) and (is_dataclass(hint) or issubclass(hint, Compact) or hasattr(hint, "_fields"))
+
+
 class Since(NamedTuple):
     """Marks a trailing field with a default as added in a later version: ``by: Annotated[str, Since(5)] = ""``.
 
@@ -47,7 +75,7 @@ class Since(NamedTuple):
 
 @cache
 def later_fields(kind: type[Any]) -> dict[str, Since]:
-    """The fields of a dataclass or named tuple that were added after ``BASELINE``."""
+    """The fields of a record that were added after ``BASELINE``."""
     hints = get_type_hints(kind, include_extras=True)
     marks = {name: getattr(hint, "__metadata__", ()) for name, hint in hints.items()}
     return {name: mark for name, found in marks.items() for mark in found if isinstance(mark, Since)}
@@ -80,6 +108,13 @@ class WorkState(StrEnum):
     CANCELLED = "CANCELLED"
 
 
+# Aliases for hot paths: in Python 3.11, reading a member from its enum class costs as much as a function call.
+PENDING: Final = WorkState.PENDING
+ASSIGNED: Final = WorkState.ASSIGNED
+RUNNING: Final = WorkState.RUNNING
+COMPLETED: Final = WorkState.COMPLETED
+STATE_NAMES: Final = {state: state.value for state in WorkState}
+
 FINAL = frozenset({WorkState.COMPLETED, WorkState.FAILED, WorkState.CANCELLED})
 LEASED = frozenset({WorkState.ASSIGNED, WorkState.RUNNING})
 
@@ -91,7 +126,7 @@ class Epoch(NamedTuple):
     number: int
 
 
-class HistoryEntry(NamedTuple):
+class HistoryEntry(Compact, frozen=True):
     """The outcome of one grant. ``attempt`` counts from 1."""
 
     attempt: int
@@ -245,11 +280,11 @@ class Rejected:
 Outcome = Done | Rejected
 
 
-class Event(NamedTuple):
+class Event(Compact, frozen=True):
     """An event derived from an applied entry. Every node derives the same events."""
 
     seq: int
-    index: int  # type: ignore[assignment]
+    index: int
     type: str
     at_wall_ms: int
     data: dict[str, Any]

@@ -11,11 +11,22 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import field
 from functools import lru_cache
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import msgpack
 
-from ringraft.state.model import BASELINE, FINAL, LEASED, HistoryEntry, NewItem, Since, WorkState, record
+from ringraft.state.model import (
+    BASELINE,
+    FINAL,
+    LEASED,
+    PENDING,
+    Compact,
+    HistoryEntry,
+    NewItem,
+    Since,
+    WorkState,
+    record,
+)
 from ringraft.state.training import unpacked_map
 
 Minted = tuple[str, int, int]
@@ -297,30 +308,29 @@ class ItemSpec:
     """Lower-case ids, without duplicates."""
 
     def __post_init__(self) -> None:
-        new = self.new
-        target = None if new.target_node is None else new.target_node.lower()
-        excluded = tuple(sorted({node_id.lower() for node_id in new.excluded_nodes})) if new.excluded_nodes else ()
-        put = object.__setattr__
-        lower = self.work_id.lower()
-        put(self, "id", self.work_id if lower == self.work_id else lower)
+        spec: Any = self  # The type checker allows no assignment to a record.
+        new, lower = spec.new, spec.work_id.lower()
+        spec.id = spec.work_id if lower == spec.work_id else lower
+        spec.dependencies = tuple(dict.fromkeys(name.lower() for name in new.depends_on)) if new.depends_on else ()
         needs = new.requirements if new.game is None else with_code(new.requirements)
-        put(self, "shape", (new.work_type, new.class_key, needs, target, excluded, new.gang_size, self.submitter))
-        dependencies = tuple(dict.fromkeys(name.lower() for name in new.depends_on)) if new.depends_on else ()
-        put(self, "dependencies", dependencies)
-
-    def share(self, shape: ShapeKey) -> None:
-        """Intern the shape and its parts by replacing them with an equal ``shape``. A million copies take 200 MiB."""
-        assert shape == self.shape
-        put, new = object.__setattr__, self.new
-        put(self, "shape", shape)
-        put(new, "work_type", shape[0])
-        put(new, "class_key", shape[1])
+        spec.shape = shape = _shape_key(
+            new.work_type, new.class_key, needs, new.target_node, new.excluded_nodes, new.gang_size, spec.submitter
+        )
+        # Equal values, shared between items: a million copies would take 200 MiB.
+        new.work_type, new.class_key, spec.submitter = shape[0], shape[1], shape[6]
         if new.game is None:
-            put(new, "requirements", shape[2])
-        put(self, "submitter", shape[6])
+            new.requirements = shape[2]
 
 
-class Grant(NamedTuple):
+@lru_cache(maxsize=4096)
+def _shape_key(
+    work_type: str, config: str, needs: bytes, target: str | None, excluded: tuple[str, ...], size: int, submitter: str
+) -> ShapeKey:
+    excluded = tuple(sorted({node_id.lower() for node_id in excluded}))
+    return work_type, config, needs, None if target is None else target.lower(), excluded, size, submitter
+
+
+class Grant(Compact, frozen=True):
     """An item's newest grant. It is kept after the lease ends, because its token is still checked."""
 
     node_id: str
@@ -351,7 +361,7 @@ class Member(NamedTuple):
     """Whether the worker has completed its part, which ends its lease."""
 
 
-class End(NamedTuple):
+class End(Compact, frozen=True):
     """How an item became final."""
 
     wall_ms: int
@@ -377,7 +387,7 @@ class Checkpoint(NamedTuple):
     wall_ms: int
 
 
-class Item(NamedTuple):
+class Item(Compact, frozen=True):
     """The part of an item that changes."""
 
     spec: ItemSpec
@@ -415,7 +425,7 @@ class Item(NamedTuple):
 
     @property
     def is_ready(self) -> bool:
-        return self.state is WorkState.PENDING and self.wake_log_ms is None and self.wake_wall_ms is None
+        return self.state is PENDING and self.wake_log_ms is None and self.wake_wall_ms is None
 
     def holders(self) -> tuple[str, ...]:
         """The lower-case ids of the nodes with an active lease on the item. Only a gang has more than one."""
@@ -444,10 +454,6 @@ class Item(NamedTuple):
         if self.end is not None:
             return self.end.retire_log_ms
         return self.wake_log_ms
-
-    def due_wall_ms(self) -> int | None:
-        """The wall time at which the item becomes ready."""
-        return self.wake_wall_ms if self.wake_log_ms is None else None
 
 
 @record

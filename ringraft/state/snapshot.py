@@ -24,6 +24,7 @@ from ringraft.state.encoding.codec import (
     pack_item,
     pack_record,
     pack_spec,
+    pack_untouched,
     pack_value,
     record_from_list,
     spec_from_list,
@@ -113,21 +114,21 @@ class FrozenState:
                     assert old is None or isinstance(old, KeyRecord)
                     self._keys.setdefault((record.principal, record.key), old)
 
-    def page(self) -> list[Item]:
-        """The next items, oldest first; empty at the end."""
-        page: list[Item] = []
+    def page(self) -> list[tuple[int, Item | bytes]]:
+        """The next items, oldest first and as ``Items.stored_after`` yields them; empty at the end."""
+        page: list[tuple[int, Item | bytes]] = []
         gone, kept = self._gone, self._items
-        walk = self._tables.items.after(self._at)
-        item = next(walk, None)
+        walk = self._tables.items.stored_after(self._at)
+        stored = next(walk, None)
         while len(page) < PAGE_ITEMS:
-            seq = self._last + 1 if item is None else item.spec.seq
+            seq = self._last + 1 if stored is None else stored[0]
             if gone and gone[0] < seq:
                 self._at = heappop(gone)
-                page.append(kept.pop(self._at))
-            elif item is not None and seq <= self._last:
+                page.append((self._at, kept.pop(self._at)))
+            elif stored is not None and seq <= self._last:
                 self._at = seq
-                page.append(kept.pop(seq, item))
-                item = next(walk, None)
+                page.append((seq, kept.pop(seq)) if seq in kept else stored)
+                stored = next(walk, None)
             else:
                 break
         return page
@@ -151,9 +152,11 @@ def slices(frozen: FrozenState) -> Iterator[bytes]:
     """Encode a snapshot in slices. ``frozen.keep`` must be called for every entry applied in between."""
     buffer = bytearray(pack_value(frozen.head))
     while page := frozen.page():
-        for item in page:
-            buffer += pack_spec(item.spec)
-            buffer += pack_item(item)
+        for seq, item in page:
+            if isinstance(item, bytes):
+                buffer += item + pack_untouched(seq)
+            else:
+                buffer += pack_spec(item.spec) + pack_item(item)
         yield from _full_slices(buffer)
     for record in frozen.others:
         buffer += pack_record(record)
@@ -198,7 +201,7 @@ class Reader:
     """Fills empty ``tables`` from a snapshot, chunk by chunk, so that the caller can do other work in between."""
 
     def __init__(self, tables: Tables) -> None:
-        self.digest = Digest()
+        self.digest = Digest(tables.items.compact)
         self._tables = tables
         self._unpacker = msgpack.Unpacker(strict_map_key=False)
         self._fed = 0
@@ -281,12 +284,14 @@ class Reader:
             if (item.state in LEASED and item.grant is None) or (item.state in FINAL) != (item.end is not None):
                 raise CodecError(f"{path_of(where)}: {spec.work_id} has an inconsistent state")
             self._newest = spec.seq
-            tables.items.put(item)
+            tables.items.swap(spec.id, item)
         # Hash the re-encoded records, not the input, so that the encoder and decoder check each other.
-        for encoded in (*map(pack_spec, specs), *map(pack_item, items)):
+        packed_specs = list(map(pack_spec, specs))
+        for encoded in (*packed_specs, *map(pack_item, items)):
             self.digest.add(encoded)
-        for item in items:
+        for item, packed in zip(items, packed_specs, strict=True):
             tables.indexes.replace(None, item)
+            tables.items.compact(item, packed)
 
     def _take_record(self, record: Record) -> None:
         tables = self._tables

@@ -7,7 +7,10 @@ no command can be left half done.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from ringraft.state.indexes import Indexes
 from ringraft.state.items import Items
@@ -323,84 +326,35 @@ class EntryContext:
 PendingEvent = tuple[str, dict[str, Any]]
 """(type, data) of an event that has no sequence number yet."""
 
-NOTHING: Mapping[Any, Any] = {}
+NOTHING: Mapping[Any, Any] = MappingProxyType({})
 
 
-class Decision:
+class Decision(Struct, gc=False):
     """The effect of one command: its outcome, the records to install and the events to emit."""
 
-    __slots__ = (
-        "added",
-        "agenda",
-        "begun_by",
-        "changes_voters",
-        "classes",
-        "clock",
-        "epoch",
-        "events",
-        "formation_id",
-        "grants",
-        "items",
-        "keys",
-        "limits",
-        "locks",
-        "membership",
-        "mode",
-        "nodes",
-        "outcome",
-        "records",
-        "remembered",
-        "voters",
-    )
-
-    def __init__(
-        self,
-        outcome: Outcome,
-        items: Mapping[str, Item | None] = NOTHING,
-        events: Sequence[PendingEvent] = (),
-        classes: Mapping[ClassKey, ClassRecord] = NOTHING,
-        *,
-        keys: Mapping[KeyId, KeyRecord | None] = NOTHING,
-        nodes: Mapping[str, NodeRecord | None] = NOTHING,
-        voters: Mapping[str, VoterRecord | None] = NOTHING,
-        changes_voters: bool = False,
-        formation_id: str | None = None,
-        agenda: Mapping[int, AgendaRecord | None] = NOTHING,
-        locks: Mapping[str, LockRecord | None] = NOTHING,
-        records: Mapping[RecordId, Any] = NOTHING,
-        added: int = 0,
-        grants: int = 0,
-        clock: int | None = None,
-        epoch: Epoch | None = None,
-        begun_by: str = "",
-        mode: str | None = None,
-        membership: str | None = None,
-        limits: Limits | None = None,
-        remembered: KeyRecord | None = None,
-    ) -> None:
-        self.outcome = outcome
-        self.items = items
-        """By lower-case id, with new items oldest first. None removes an item."""
-        self.events = events
-        self.classes = classes
-        self.keys = keys
-        self.nodes = nodes
-        self.voters = voters
-        self.changes_voters = changes_voters
-        self.formation_id = formation_id
-        self.agenda = agenda
-        self.locks = locks
-        self.records = records
-        """Records of the types in ``RECORD_IDS``. None removes a record."""
-        self.added = added
-        """Number of items added."""
-        self.grants = grants
-        """Number of leases and locks granted."""
-        self.clock = clock
-        self.epoch = epoch
-        self.begun_by = begun_by
-        self.mode = mode
-        self.membership = membership
-        self.limits = limits
-        self.remembered = remembered
-        """The lifetime of the command's idempotency record. ``machine`` fills in the key and the answer."""
+    outcome: Outcome
+    items: Mapping[str, Item | None] = NOTHING
+    """By lower-case id, with new items oldest first. None removes an item."""
+    events: Sequence[PendingEvent] = ()
+    classes: Mapping[ClassKey, ClassRecord] = NOTHING
+    keys: Mapping[KeyId, KeyRecord | None] = NOTHING
+    nodes: Mapping[str, NodeRecord | None] = NOTHING
+    voters: Mapping[str, VoterRecord | None] = NOTHING
+    changes_voters: bool = False
+    formation_id: str | None = None
+    agenda: Mapping[int, AgendaRecord | None] = NOTHING
+    locks: Mapping[str, LockRecord | None] = NOTHING
+    records: Mapping[RecordId, Any] = NOTHING
+    """Records of the types in ``RECORD_IDS``. None removes a record."""
+    added: int = 0
+    """Number of items added."""
+    grants: int = 0
+    """Number of leases and locks granted."""
+    clock: int | None = None
+    epoch: Epoch | None = None
+    begun_by: str = ""
+    mode: str | None = None
+    membership: str | None = None
+    limits: Limits | None = None
+    remembered: KeyRecord | None = None
+    """The lifetime of the command's idempotency record. ``machine`` fills in the key and the answer."""

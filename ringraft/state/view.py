@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
-from ringraft.state.model import FINAL, LEASED, RUN_TYPE, HistoryEntry, WorkState
+from ringraft.state.model import FINAL, LEASED, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
 from ringraft.state.records import Item, needs_code
 from ringraft.state.scheduling.gang import member_on
 from ringraft.state.tables import Tables
@@ -60,15 +60,15 @@ def item(one: Item, token: int | None = None) -> dict[str, Any]:
             lease = {"node_id": grant.node_id, "token": grant.token, "expires_at": expires_at}
             if one.shared_gpus:
                 lease["shared_gpu"] = one.shared_gpus[0]
-        if grant.started_wall_ms is not None and (state is WorkState.RUNNING or state in FINAL):
+        if grant.started_wall_ms is not None and (state is RUNNING or state in FINAL):
             started_at = rfc3339(grant.started_wall_ms)
     not_before_ms = new.not_before_wall_ms if one.wake_wall_ms is None else one.wake_wall_ms
     shown = {
         "work_id": spec.work_id,
         "work_type": new.work_type,
         "config": unpacked(new.config) or {},
-        "priority": one.priority,
-        "state": str(state),
+        "priority": new.priority if one.set_priority is None else one.set_priority,
+        "state": STATE_NAMES[state],
         "attempt": one.attempt,
         "max_attempts": new.max_attempts,
         "timeout_s": None if new.timeout_ms is None else seconds(new.timeout_ms),

@@ -273,7 +273,7 @@ class Trace:
         invariants.check(self.machine)
         self._epoch = self.machine.epoch
         after = self.machine.tables.items
-        changed = [name for name in {**before, **after} if before.get(name) is not after.get(name)]
+        changed = [name for name in {**before, **after} if before.get(name) != after.get(name)]
         lines = [shown_outcome(outcome) for outcome in applied.outcomes]
         lines += [f"  {shown_item(name, after.get(name))}" for name in changed]
         now = self.machine.tables.voters

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any
 
-from ringraft.state.containers.sharded_dict import ShardedDict
+from ringraft.state.containers.shards import MASK, new_shards
 
 SLACK = 64
 """A small heap is not worth compacting."""
@@ -22,27 +22,35 @@ SLACK = 64
 class LazyHeap:
     """A min-heap of entries, addressable by key."""
 
-    __slots__ = ("_array", "live")
+    __slots__ = ("_array", "_shards", "size")
 
     def __init__(self) -> None:
         self._array: list[tuple[Any, ...]] = []
-        self.live: ShardedDict[Any, tuple[Any, ...]] = ShardedDict()
-        """The current entry of each key. Read only."""
+        self._shards: list[dict[Any, tuple[Any, ...]]] = new_shards()
+        """The current entry of each key."""
+        self.size = 0
 
     def __len__(self) -> int:
-        return len(self.live)
+        return self.size
 
     def put(self, ref: Any, entry: tuple[Any, ...]) -> None:
         """Insert ``ref``, or move it if it is present. ``entry[-1]`` must be ``ref``."""
-        stale = self.live.swap(ref, entry)
+        shard = self._shards[hash(ref) & MASK]
+        stale = shard.get(ref)
+        if stale == entry:
+            return
+        shard[ref] = entry
         heappush(self._array, entry)
-        if stale is not None:
+        if stale is None:
+            self.size += 1
+        else:
             self._tidy(stale)
 
     def drop(self, ref: Any) -> None:
         """Remove ``ref`` if it is there."""
-        stale = self.live.pop(ref)
+        stale = self._shards[hash(ref) & MASK].pop(ref, None)
         if stale is not None:
+            self.size -= 1
             self._tidy(stale)
 
     def top(self) -> tuple[Any, ...] | None:
@@ -58,20 +66,23 @@ class LazyHeap:
             for child in (2 * at + 1, 2 * at + 2):
                 if child < len(array):
                     heappush(frontier, (array[child], child))
-            if self.live.get(entry[-1]) is entry:
+            if self._shards[hash(entry[-1]) & MASK].get(entry[-1]) is entry:
                 yield entry
 
     def containers(self) -> list[dict[Any, Any] | list[Any]]:
         """The underlying containers, for ``Tables.dismantle``."""
-        return [*self.live.containers(), self._array]
+        return [*self._shards, self._array]
 
     def _tidy(self, stale: tuple[Any, ...]) -> None:
         """Restore the invariants after ``stale`` was superseded: the top is live, and so is half of the array."""
-        array, live = self._array, self.live
+        array = self._array
         if array[0] is stale:
             heappop(array)
-            while array and live.get(array[0][-1]) is not array[0]:
+            while array:
+                top = array[0]
+                if self._shards[hash(top[-1]) & MASK].get(top[-1]) is top:
+                    break
                 heappop(array)
-        if len(array) > 2 * len(live) + SLACK:
-            array[:] = live.values()
+        if len(array) > 2 * self.size + SLACK:
+            array[:] = [entry for shard in self._shards for entry in shard.values()]
             heapify(array)

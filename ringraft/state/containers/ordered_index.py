@@ -21,7 +21,7 @@ class OrderedIndex(Generic[R]):
     takes 16 bytes instead of the 150 that a tuple in a dictionary (or in ``sortedcontainers``) takes.
     """
 
-    __slots__ = ("_blocks", "_firsts", "_refs", "_size")
+    __slots__ = ("_blocks", "_firsts", "_refs", "size")
 
     def __init__(self) -> None:
         self._blocks: list[array[int]] = []
@@ -30,10 +30,10 @@ class OrderedIndex(Generic[R]):
         """The references, parallel to ``_blocks``."""
         self._firsts: list[int] = []
         """The first number of each block."""
-        self._size = 0
+        self.size = 0
 
     def __len__(self) -> int:
-        return self._size
+        return self.size
 
     def __iter__(self) -> Iterator[tuple[int, R]]:
         """Yield (number, reference) in ascending order."""
@@ -47,14 +47,15 @@ class OrderedIndex(Generic[R]):
 
     def put(self, number: int, ref: R) -> None:
         """Insert ``ref`` under a number that is not in use."""
-        self._size += 1
+        self.size += 1
+        blocks = self._blocks
         # Appending is the common case.
-        if not self._blocks or number > self._blocks[-1][-1]:
-            if self._blocks and len(self._blocks[-1]) < BLOCK_MAX:
-                self._blocks[-1].append(number)
+        if not blocks or number > blocks[-1][-1]:
+            if blocks and len(blocks[-1]) < BLOCK_MAX:
+                blocks[-1].append(number)
                 self._refs[-1].append(ref)
             else:
-                self._add_block(len(self._blocks), array("q", (number,)), [ref])
+                self._add_block(len(blocks), array("q", (number,)), [ref])
             return
         at = max(0, bisect_right(self._firsts, number) - 1)
         numbers, refs = self._blocks[at], self._refs[at]
@@ -75,11 +76,14 @@ class OrderedIndex(Generic[R]):
 
     def remove(self, number: int) -> None:
         """Remove the entry with this number, which must exist."""
-        at = bisect_right(self._firsts, number) - 1
+        # Removing the first is the common case.
+        at = place = 0
+        if number != self._firsts[0]:
+            at = bisect_right(self._firsts, number) - 1
+            place = bisect_left(self._blocks[at], number)
+            assert self._blocks[at][place] == number
         numbers, refs = self._blocks[at], self._refs[at]
-        place = bisect_left(numbers, number)
-        assert numbers[place] == number
-        self._size -= 1
+        self.size -= 1
         if len(numbers) == 1:
             del self._blocks[at], self._refs[at], self._firsts[at]
             return
@@ -89,11 +93,11 @@ class OrderedIndex(Generic[R]):
 
     def top(self) -> tuple[int, R] | None:
         """The entry with the smallest number."""
-        return (self._blocks[0][0], self._refs[0][0]) if self._size else None
+        return (self._blocks[0][0], self._refs[0][0]) if self.size else None
 
     def last(self) -> int | None:
         """The largest number."""
-        return self._blocks[-1][-1] if self._size else None
+        return self._blocks[-1][-1] if self.size else None
 
     def up_to(self, number: int) -> R | None:
         """The reference with the largest number that is at most ``number``."""
@@ -102,14 +106,20 @@ class OrderedIndex(Generic[R]):
 
     def after(self, number: int) -> Iterator[R]:
         """The references with numbers greater than ``number``, in ascending order."""
-        if not self._size:
+        if not self.size:
             return iter(())
         at = max(0, bisect_right(self._firsts, number) - 1)
         first = islice(self._refs[at], bisect_right(self._blocks[at], number), None)
         return chain(first, chain.from_iterable(islice(self._refs, at + 1, None)))
 
+    def items_after(self, number: int) -> Iterator[tuple[int, R]]:
+        """Like ``after``, but yields (number, reference)."""
+        for at in range(max(0, bisect_right(self._firsts, number) - 1), len(self._blocks)):
+            first = bisect_right(self._blocks[at], number)
+            yield from zip(self._blocks[at][first:], self._refs[at][first:], strict=True)
+
     def containers(self) -> list[list[R]]:
         """Empty the index and return its containers, for ``Tables.dismantle``."""
         refs, self._refs = self._refs, []
-        self._blocks, self._firsts, self._size = [], [], 0
+        self._blocks, self._firsts, self.size = [], [], 0
         return refs

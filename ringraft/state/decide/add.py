@@ -13,7 +13,17 @@ from typing import Any
 from ringraft.state import commands as ops
 from ringraft.state.decide.item import cancelled, item_event_data, place, unblocked_state
 from ringraft.state.matching import requirements_fault
-from ringraft.state.model import GANG_SIZE_MAX, Done, Limits, NewItem, Rejected, WorkState
+from ringraft.state.model import (
+    COMPLETED,
+    GANG_SIZE_MAX,
+    PENDING,
+    STATE_NAMES,
+    Done,
+    Limits,
+    NewItem,
+    Rejected,
+    WorkState,
+)
 from ringraft.state.records import SEQS_PER_ENTRY, Item, ItemSpec, KeyRecord, class_of_shape
 from ringraft.state.scheduling.games import is_same_request, with_game
 from ringraft.state.scheduling.policy import OPERATOR, share_of, unsatisfiable_because
@@ -78,6 +88,7 @@ class NewItems:
     ) -> None:
         self._tables = tables
         self._at = at
+        self._id_prefix = f"w{at.index:x}-"
         self._parent = parent
         self._finishing = finishing
         self._submitter = submitter if finishing is None else finishing.spec.submitter
@@ -104,27 +115,30 @@ class NewItems:
         asked = list(zip(requested, pointers, strict=True))
         if then is not None:
             asked.append((then, "/then"))
-        faults = [field_faults(new, pointer, self._tables.limits) for new, pointer in asked]
+        tables = self._tables
+        faults = [field_faults(new, pointer, tables.limits) for new, pointer in asked]
         fresh: list[tuple[Item, int]] = []
         for number, (new, pointer) in enumerate(asked):
             if number == len(requested):
                 spawned = (answer["work_id"] for answer in self.answers)
                 new = replace(new, depends_on=tuple(dict.fromkeys((*new.depends_on, *spawned))))
-            existing = self._taken(new)
+            existing = None if new.work_id is None else self._find(new.work_id.lower())
             if existing is not None and (
                 not is_same_request(existing.spec.new, new) or existing.spec.parent != self._parent
             ):
                 message = f"{new.work_id} is the id of another work item"
                 faults[number].append(("work_id_taken", f"{pointer}/work_id", message))
                 continue
-            existing = existing or self._with_unique_key(new)
+            if existing is None and new.unique_key is not None:
+                existing = self._with_unique_key(new.unique_key)
             if existing is not None:
                 self.answers.append({"status": "exists", "work_id": existing.spec.work_id})
                 continue
-            item = self._create(with_game(self._tables, new))
+            item = self._create(with_game(tables, new) if tables.games else new)
             fresh.append((item, number))
             self.answers.append({"status": "added", "work_id": item.spec.work_id})
-        self._check_dependencies(fresh, [pointer for _, pointer in asked], faults)
+        if [item for item, _ in fresh if item.spec.dependencies or item.spec.new.strict]:
+            self._check_dependencies(fresh, [pointer for _, pointer in asked], faults)
         in_order = [*found, *chain.from_iterable(faults)]
         if in_order:
             return refusal(in_order)
@@ -132,24 +146,19 @@ class NewItems:
             return None
         fault = self._check_room()
         if fault is None:
-            self._settle([item for item, _ in fresh])
+            self._settle(fresh)
         return fault
 
     def remembered(self) -> KeyRecord | None:
-        births = tuple(item.spec.seq for item in self.items.values() if item is not None)
+        births = tuple([item.spec.seq for item in self.items.values() if item is not None])
         return KeyRecord("", "", b"", b"", births=births) if births else None
-
-    def _taken(self, new: NewItem) -> Item | None:
-        return self._find(new.work_id.lower()) if new.work_id is not None else None
 
     def _find(self, name: str) -> Item | None:
         found = self.items.get(name)
         return found if found is not None else self._tables.items.get(name)
 
-    def _with_unique_key(self, new: NewItem) -> Item | None:
-        if new.unique_key is None:
-            return None
-        name = self._unique.get(new.unique_key) or self._tables.indexes.unique.get(new.unique_key)
+    def _with_unique_key(self, key: str) -> Item | None:
+        name = self._unique.get(key) or self._tables.indexes.unique.get(key)
         if name is None or (self._finishing is not None and name == self._finishing.spec.id):
             return None
         return self._find(name)
@@ -160,17 +169,17 @@ class NewItems:
         assert position < SEQS_PER_ENTRY
         work_id = new.work_id if new.work_id is not None else self._mint(position)
         seq = at.index * SEQS_PER_ENTRY + position
-        spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, submitter=self._submitter, trace=self._trace)
-        item = Item(spec, WorkState.PENDING)
+        spec = ItemSpec(work_id, seq, new, self._parent, at.wall_ms, None, self._submitter, self._trace)
+        item = Item(spec, PENDING)
         self.items[spec.id] = item
         if new.unique_key is not None:
             self._unique[new.unique_key] = spec.id
         return item
 
     def _mint(self, position: int) -> str:
-        base = name = f"w{self._at.index:x}-{position:x}"
+        base = name = f"{self._id_prefix}{position:x}"
         suffix = 0
-        while self._find(name) is not None:
+        while name in self.items or name in self._tables.items:
             suffix += 1
             name = f"{base}.{suffix}"
         return name
@@ -179,8 +188,6 @@ class NewItems:
         self, fresh: list[tuple[Item, int]], pointers: Sequence[str], faults: list[list[Fault]]
     ) -> None:
         """Add to each item's ``faults`` the errors that depend on other items or on the registered workers."""
-        if all(not item.spec.dependencies and not item.spec.new.strict for item, _ in fresh):
-            return
         in_cycles = cyclic({item.spec.id: item.spec.dependencies for item, _ in fresh})
         for item, number in fresh:
             own, pointer = faults[number], pointers[number]
@@ -242,36 +249,40 @@ class NewItems:
         is_last_of_shape = indexes.shapes[shape].live == 1 and shape not in planned
         return int(is_last_of_class if len(next(iter(planned))) == len(own) else is_last_of_shape)
 
-    def _settle(self, fresh: list[Item]) -> None:
+    def _settle(self, fresh: list[tuple[Item, int]]) -> None:
         """Set each item's initial state.
 
         Dependencies in the same batch count as live, even if they are cancelled here.
         """
         at, limits = self._at, self._tables.limits
-        started: dict[str, Item] = {}
-        for item in fresh:
-            state = unblocked_state(item.spec, self._state_of) if item.spec.dependencies else WorkState.PENDING
-            self.events.append(("WORK_ADDED", item_event_data(item.spec)))
-            if state is WorkState.CANCELLED:
-                broken = next(n for n in item.spec.dependencies if self._state_of(item.spec, n) in BROKEN)
-                message = f"its dependency {broken} is {self._state_of(item.spec, broken)}"
-                item, event = cancelled(item, at, limits, message)
-                self.events.append(event)
-            else:
-                item = place(item, state, at)
-            started[item.spec.id] = item
-        self.items.update(started)
-        added = (answer for answer in self.answers if answer["status"] == "added")
-        for answer, item in zip(added, started.values(), strict=True):
-            why = unsatisfiable_because(self._tables, item.spec.shape)
-            answer["state"] = str(item.state)
+        changed: dict[str, Item] = {}
+        shape = why = None
+        # Without errors, every requested item has an answer, so an item's number is also that of its answer.
+        for item, number in fresh:
+            spec = item.spec
+            self.events.append(("WORK_ADDED", item_event_data(spec)))
+            if spec.dependencies or spec.new.not_before_wall_ms is not None:
+                state = unblocked_state(spec, self._state_of)
+                if state is WorkState.CANCELLED:
+                    broken = next(name for name in spec.dependencies if self._state_of(spec, name) in BROKEN)
+                    reason = f"its dependency {broken} is {self._state_of(spec, broken)}"
+                    item, event = cancelled(item, at, limits, reason)
+                    self.events.append(event)
+                else:
+                    item = place(item, state, at)
+                changed[spec.id] = item
+            if spec.shape is not shape:
+                shape, why = spec.shape, unsatisfiable_because(self._tables, spec.shape)
+            answer = self.answers[number]
+            answer["state"] = STATE_NAMES[item.state]
             answer["index"] = at.index
             answer["warnings"] = [why] if why is not None else []
+        self.items.update(changed)
 
     def _state_of(self, _: ItemSpec, name: str) -> WorkState | None:
         done = self._finishing
         if done is not None and done.spec.id == name:
-            return WorkState.COMPLETED
+            return COMPLETED
         item = self._find(name)
         return item.state if item is not None else None
 

@@ -11,7 +11,7 @@ from ringraft.state.decide.item import check_token, item_event_data, lease_event
 from ringraft.state.decide.node import postpone_expiry
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.matching import capabilities_fault
-from ringraft.state.model import TOKENS_PER_ENTRY, Done, Rejected, WorkState
+from ringraft.state.model import ASSIGNED, RUNNING, TOKENS_PER_ENTRY, Done, Rejected, WorkState
 from ringraft.state.records import Grant, Item, KeyRecord, ShapeKey
 from ringraft.state.scheduling.campaigns import Minter, could_mint
 from ringraft.state.scheduling.fair_share import FairQueue
@@ -72,21 +72,20 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
     # the grants are counted again in ``granted``.
     granted = spare_of(tables, op)
     first_token = at.index * TOKENS_PER_ENTRY + at.grants
-    while len(items) < count:
-        name = turns.take()
-        if name is None:
-            break
+    expires_log_ms, expires_wall_ms = at.log_ms + lease_ms, at.wall_ms + lease_ms
+    for token, name in enumerate(turns.take_up_to(count), first_token):
         made = mint.items.get(name)
-        item, token = made or tables.items[name], first_token + len(items)
+        item = made or tables.items[name]
         if item.spec.new.gang_size:
             if items:
                 turns.give_back()
                 break
             return gang.offer(tables, item, op, spare, lease_ms, at)
-        grant = Grant(op.node_id, token, lease_ms, at.log_ms + lease_ms, at.wall_ms + lease_ms)
-        item = with_late_game(tables, item)
-        shared_gpus = granted.take(item.spec.shape, token)
-        items[name] = _leased(item, WorkState.ASSIGNED, grant, item.progress, shared_gpus)
+        grant = Grant(op.node_id, token, lease_ms, expires_log_ms, expires_wall_ms)
+        if tables.games:
+            item = with_late_game(tables, item)
+        shared_gpus = granted.take(item.spec.shape, token) if item.spec.new.requirements else ()
+        items[name] = _leased(item, ASSIGNED, grant, item.progress, shared_gpus)
         if made is not None:
             events.append(("WORK_ADDED", item_event_data(item.spec)))
         events.append(("WORK_CLAIMED", lease_event_data(item.spec, grant)))
@@ -95,9 +94,10 @@ def claim(tables: Tables, op: ops.Claim, at: EntryContext) -> Decision | Rejecte
         answer = Done({"claimed": [], "tokens": [], "reasons": why_empty(tables, op, room)})
         return decision or Decision(answer, nodes=postpone_expiry(tables, spare.node_id, at))
     claimed = [item.spec.work_id for item in items.values() if item is not None]
-    leases = tuple((name, first_token + number) for number, name in enumerate(items))
+    tokens = list(range(first_token, first_token + len(items)))
+    leases = tuple(zip(items, tokens, strict=True))
     return Decision(
-        Done({"claimed": claimed, "tokens": [token for _, token in leases], "reasons": {}}),
+        Done({"claimed": claimed, "tokens": tokens, "reasons": {}}),
         items,
         events,
         turns.classes(),
@@ -266,14 +266,14 @@ def start(tables: Tables, op: ops.Start, at: EntryContext) -> Decision | Rejecte
     item = check_token(tables, op.work_id, op.token, op.holder, "start")
     if isinstance(item, Rejected):
         return item
-    if item.state is WorkState.RUNNING:
+    if item.state is RUNNING:
         return Decision(Done({"status": "running"}))
-    if item.state is not WorkState.ASSIGNED:
+    if item.state is not ASSIGNED:
         return wrong_state(item, "only an ASSIGNED item can be started: claim again")
     old = item.grant
     assert old is not None
     grant = Grant(old.node_id, old.token, old.lease_ms, old.expires_log_ms, old.expires_wall_ms, at.log_ms, at.wall_ms)
-    running = _leased(item, WorkState.RUNNING, grant, item.progress, item.shared_gpus)
+    running = _leased(item, RUNNING, grant, item.progress, item.shared_gpus)
     return Decision(
         Done({"status": "running"}), {item.spec.id: running}, (("WORK_STARTED", lease_event_data(item.spec, grant)),)
     )

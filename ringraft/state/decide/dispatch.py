@@ -101,7 +101,7 @@ DECIDERS: dict[type[Any], Decider] = {
     ops.RunSchedule: schedule.run,
 }
 
-KEYED = (
+KEYED = frozenset({
     ops.Add, ops.AddBatch, ops.Record, ops.Claim, ops.Cancel, ops.Retry,
     ops.SetPriority, ops.PauseType, ops.ResumeType, ops.SetWeights, ops.SetShares, ops.SetNodeLimits,
     ops.LiftQuarantine, ops.DrainNode, ops.UndrainNode, ops.CreateToken, ops.RevokeToken, ops.ChangeLimits,
@@ -110,5 +110,5 @@ KEYED = (
     ops.CreateCampaign, ops.PauseCampaign, ops.ResumeCampaign, ops.SetTarget, ops.EndCampaign, ops.SetCurriculum,
     ops.PromoteModel, ops.CreateSchedule, ops.PauseSchedule, ops.ResumeSchedule, ops.DeleteSchedule, ops.RunSchedule,
     ops.AddGame, ops.RemoveGame,
-)  # fmt: skip
+})  # fmt: skip
 """The commands that store an idempotency key. The others are idempotent through their fencing token."""

@@ -9,8 +9,8 @@ import msgpack
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import Fault, NewItems, refusal
-from ringraft.state.decide.config import JUDGED_BY, promoted, with_games
-from ringraft.state.decide.file import model_of, with_model
+from ringraft.state.decide.config import GAMES, JUDGED_BY, promoted, with_games
+from ringraft.state.decide.file import TRAINING, model_of, with_model
 from ringraft.state.decide.gang import renewed
 from ringraft.state.decide.item import (
     after_failed_attempt,
@@ -22,13 +22,16 @@ from ringraft.state.decide.item import (
 )
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
-from ringraft.state.model import Done, Limits, NewItem, Rejected, WorkState
+from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
 
 COMPLETION_EVENTS = {"selfplay": "SELFPLAY_COMPLETE", "training": "TRAINING_COMPLETE"}
+
+TRAINING_TYPES = frozenset({GAMES, TRAINING, JUDGED_BY})
+"""The work types whose results can add games, add a model or promote one."""
 
 
 def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | Rejected:
@@ -39,12 +42,13 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     assert grant is not None
     if end is not None:
         return Decision(_completed(end))
-    if not may_finish(item) and not (item.state is WorkState.PENDING and grant.verdict == PREEMPTED):
+    if not may_finish(item) and not (item.state is PENDING and grant.verdict == PREEMPTED):
         return wrong_state(item, "the result is no longer wanted: claim again")
     if item.members and op.token != grant.token:
         return _own_part(item, op, at)
     faults = payload_faults(op, tables.limits)
-    model = model_of(tables, item, op.result, op.artifacts)
+    feeds_training = item.spec.new.work_type in TRAINING_TYPES
+    model = model_of(tables, item, op.result, op.artifacts) if feeds_training else None
     if model is not None and op.then is None:
         op = replace(op, then=_judging_plan(tables, item, model))
     planned: NewItems | None = None
@@ -55,16 +59,16 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
             return fault
     elif faults:
         return refusal(faults)
-    promotion = promoted(tables, item, op.result, at)
+    promotion = promoted(tables, item, op.result, at) if feeds_training else None
     if isinstance(promotion, Rejected):
         return promotion
     names = [answer["work_id"] for answer in planned.answers] if planned else []
     then = names.pop() if op.then is not None else None
     retire_log_ms = at.log_ms + tables.limits.retention_ms
-    end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, op.artifacts, spawned=tuple(names), then=then)
+    end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, op.artifacts, tuple(names), then)
     done = Item(
         item.spec,
-        WorkState.COMPLETED,
+        COMPLETED,
         item.attempt,
         None,
         None,
@@ -90,6 +94,8 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     if item.spec.new.work_type in COMPLETION_EVENTS:
         events.append((COMPLETION_EVENTS[item.spec.new.work_type], data))
     items: dict[str, Item | None] = {item.spec.id: done}
+    if planned is None and not feeds_training and not tables.faults:
+        return Decision(_completed(end), items, events)
     records: dict[RecordId, Any] = {**after_success(tables, item), **with_games(tables, item, end)}
     if model is not None:
         records |= with_model(tables, item, model, at)
@@ -156,9 +162,9 @@ def record(tables: Tables, op: ops.Record, at: EntryContext) -> Decision | Rejec
     end = End(at.wall_ms, at.log_ms + tables.limits.retention_ms, "record")
     for item in planned.items.values():
         assert item is not None
-        items[item.spec.id] = Item(item.spec, WorkState.COMPLETED, end=end)
+        items[item.spec.id] = Item(item.spec, COMPLETED, end=end)
         events += [("WORK_ADDED", item_event_data(item.spec)), ("WORK_COMPLETED", item_event_data(item.spec))]
-        answer |= {"state": str(WorkState.COMPLETED), "warnings": []}
+        answer |= {"state": str(COMPLETED), "warnings": []}
     return Decision(Done(answer), items, events, added=len(items), remembered=planned.remembered())
 
 
@@ -166,7 +172,7 @@ def may_finish(item: Item) -> bool:
     """Whether a result is accepted: the item is leased, or its lease expired and it has not been granted since."""
     if item.is_leased:
         return True
-    return item.state is WorkState.PENDING and item.grant is not None and item.grant.verdict == "expired"
+    return item.state is PENDING and item.grant is not None and item.grant.verdict == "expired"
 
 
 def payload_faults(op: ops.Complete, limits: Limits) -> list[Fault]:

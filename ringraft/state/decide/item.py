@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ringraft.state.model import FINAL, HistoryEntry, Limits, Rejected, WorkState
+from ringraft.state.model import COMPLETED, FINAL, PENDING, HistoryEntry, Limits, Rejected, WorkState
 from ringraft.state.records import End, Grant, Item, ItemSpec
 from ringraft.state.scheduling.gang import member_with
 from ringraft.state.scheduling.policy import backoff_ms
@@ -34,10 +34,10 @@ def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkStat
     A retired dependency counts as satisfied.
     """
     policy = spec.new.on_dependency_failure
-    result = WorkState.PENDING
+    result = PENDING
     for name in spec.dependencies:
         state = state_of(spec, name)
-        if state is None or state is WorkState.COMPLETED:
+        if state is None or state is COMPLETED:
             continue
         if state in FINAL:
             if policy == "cancel":
@@ -53,7 +53,7 @@ def unblocked_state(spec: ItemSpec, state_of: Callable[[ItemSpec, str], WorkStat
 def place(item: Item, state: WorkState, at: EntryContext) -> Item:
     """The item as PENDING or BLOCKED. A PENDING item waits for its ``not_before`` if that is in the future."""
     wake_wall_ms = None
-    if state is WorkState.PENDING:
+    if state is PENDING:
         not_before_ms = item.spec.new.not_before_wall_ms
         if not_before_ms is not None and not_before_ms > at.wall_ms:
             wake_wall_ms = not_before_ms
@@ -117,7 +117,7 @@ def requeued(item: Item, at: EntryContext, limits: Limits, outcome: str, reason:
     grant = item.grant
     assert grant is not None
     back = item._replace(grant=grant._replace(verdict=outcome), history=history_with(item, at, limits, outcome, reason))
-    return place(back, WorkState.PENDING, at)
+    return place(back, PENDING, at)
 
 
 def after_failed_attempt(
@@ -156,12 +156,12 @@ def after_failed_attempt(
         )
     if not is_delayed:
         back = item._replace(attempt=attempt, grant=grant._replace(verdict=outcome), history=history, error=reason)
-        return place(back, WorkState.PENDING, at)
+        return place(back, PENDING, at)
     delay_ms = backoff_ms(limits, attempt, at.index, item.spec.id)
     verdict = "retry" if verb else outcome
     return Item(
         item.spec,
-        WorkState.PENDING,
+        PENDING,
         attempt,
         at.log_ms + delay_ms,
         at.wall_ms + delay_ms,

@@ -50,6 +50,15 @@ def next_due(tables: Tables) -> tuple[int | None, int | None]:
     return log_ms, None if wall_top is None else int(wall_top[0])
 
 
+def is_any_due(tables: Tables, at: EntryContext) -> bool:
+    """Whether any timer may fire in this entry."""
+    indexes = tables.indexes
+    for timers in (indexes.log_timers, indexes.key_timers, indexes.lock_timers, indexes.node_timers):
+        if timers.size and (top := timers.top()) is not None and top[0] <= at.log_ms:
+            return True
+    return bool(tables.gatherings) or ((top := indexes.wall_timers.top()) is not None and top[0] <= at.wall_ms)
+
+
 def item_due(tables: Tables, work_id: str, at: EntryContext) -> Decision:
     """Fire an item's log-time timer."""
     item = tables.items[work_id]

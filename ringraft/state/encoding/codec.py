@@ -8,10 +8,10 @@ Decoding checks every type and raises only ``CodecError``, whatever the input.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import MISSING
 from typing import Any, get_type_hints
 
 import msgpack
+import msgspec
 
 from ringraft.state.encoding.fields import (
     CodecError,
@@ -27,7 +27,18 @@ from ringraft.state.encoding.fields import (
     sequence,
 )
 from ringraft.state.encoding.versions import OPS, TAGS
-from ringraft.state.model import Command, Entry, Epoch, HistoryEntry, Key, Limits, WorkState
+from ringraft.state.model import (
+    PENDING,
+    Command,
+    Entry,
+    Epoch,
+    HistoryEntry,
+    Key,
+    Limits,
+    NewItem,
+    WorkState,
+    fields_of,
+)
 from ringraft.state.records import (
     AgendaRecord,
     AuditRecord,
@@ -71,7 +82,9 @@ ENTRY_VERSION = 1
 _OP_FORMS = {tag: RecordCodec(kind) for tag, kind in OPS.items()}
 _KEY = RecordCodec(Key)
 _INT = plain_codec(int)
-_pack: Callable[[Any], bytes] = msgpack.Packer().pack
+_pack: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
+"""Writes the same bytes as the msgpack library, in less time. Decoding uses msgpack, which can read a stream."""
+_pack_exactly: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
 def unpack(data: bytes, what: str) -> Any:
@@ -138,7 +151,7 @@ def _command_from_list(value: Any, where: Place) -> Command:
 # -- records -----------------------------------------------------------------------------------------------------
 
 _EPOCH = codec_for(Epoch)
-_SPEC, _ITEM, _NEW = RecordCodec(ItemSpec), RecordCodec(Item), codec_for(get_type_hints(ItemSpec)["new"])
+_SPEC, _NEW = RecordCodec(ItemSpec), codec_for(NewItem)
 KINDS: dict[str, type[Any]] = {
     "class": ClassRecord,
     "key": KeyRecord,
@@ -205,44 +218,11 @@ def pack_spec(spec: ItemSpec) -> bytes:
 
 
 def pack_item(item: Item) -> bytes:
-    """The canonical encoding of an item's changing part. Unrolled because it is on the hot path."""
-    grant, end = item.grant, item.end
+    """The canonical encoding of an item's changing part."""
     parts = (
-        "item",
-        item.spec.seq,
-        item.state,
-        item.attempt,
-        item.wake_log_ms,
-        item.wake_wall_ms,
-        None
-        if grant is None
-        else (
-            grant.node_id,
-            grant.token,
-            grant.lease_ms,
-            grant.expires_log_ms,
-            grant.expires_wall_ms,
-            grant.started_log_ms,
-            grant.started_wall_ms,
-            grant.verdict,
-            grant.verdict_wall_ms,
-        ),
-        item.progress,
-        item.error,
-        [(h.attempt, h.node_id, h.token, h.outcome, h.reason, h.at_wall_ms) for h in item.history],
-        None
-        if end is None
-        else (
-            end.wall_ms,
-            end.retire_log_ms,
-            end.verb,
-            end.token,
-            end.result,
-            end.artifacts,
-            end.spawned,
-            end.then,
-        ),
-    )
+        "item", item.spec.seq, item.state, item.attempt, item.wake_log_ms, item.wake_wall_ms, item.grant,
+        item.progress, item.error, item.history, item.end,
+    )  # fmt: skip
     # The trailing fields are written only when set.
     if item.checkpoint is not None:
         return _pack((*parts, item.set_priority, item.members, item.shared_gpus, item.checkpoint))
@@ -251,6 +231,17 @@ def pack_item(item: Item) -> bytes:
     if item.members:
         return _pack((*parts, item.set_priority, item.members))
     return _pack(parts if item.set_priority is None else (*parts, item.set_priority))
+
+
+def pack_untouched(seq: int) -> bytes:
+    """The result of ``pack_item`` for an item that has not changed since it was added."""
+    return _pack(("item", seq, *UNTOUCHED))
+
+
+def unpack_untouched(spec: bytes) -> Item:
+    """Rebuild such an item from this process's own ``pack_spec`` output, which needs no validation."""
+    _, work_id, seq, new, *rest = msgpack.unpackb(spec, use_list=False)
+    return Item(ItemSpec(work_id, seq, NewItem(**new), *rest), PENDING)
 
 
 def pack_record(record: Record) -> bytes:
@@ -263,8 +254,8 @@ def pack_record(record: Record) -> bytes:
 
 
 def pack_value(value: Any) -> bytes:
-    """Encode a plain value, such as a stored outcome."""
-    return _pack(value)
+    """Encode a plain value, such as a stored outcome. Unlike ``_pack``, this allocates no spare room."""
+    return _pack_exactly(value)
 
 
 def spec_from_list(value: list[Any], where: Place) -> ItemSpec:
@@ -282,7 +273,7 @@ def item_from_list(value: list[Any], spec: ItemSpec, where: Place) -> Item:
         raise CodecError(f"{path_of(where)} is not the item that belongs to {spec.work_id}")
     # Fast path: most items in a large state are still waiting.
     if value[2:] == UNTOUCHED:
-        return Item(spec, WorkState.PENDING)
+        return Item(spec, PENDING)
     return Item(spec, *read_parts(value[2:], _ITEM_PARTS, where))
 
 
@@ -312,9 +303,9 @@ def _item_parts() -> list[Reader]:
     listed["history"] = sequence(_listed(_HISTORY))
     listed["checkpoint"] = optional(_listed(RecordCodec(Checkpoint)))
     listed["members"] = sequence(_listed(_MEMBER))
-    codings = {name: listed.get(name) or codec_for(hints[name]) for name in Item._fields if name != "spec"}
-    defaults = Item._field_defaults
-    return [(name, defaults.get(name, MISSING), one.plain, one.decode) for name, one in codings.items()]
+    defaults = dict(fields_of(Item)[1:])
+    codings = {name: listed.get(name) or codec_for(hints[name]) for name in defaults}
+    return [(name, defaults[name], one.plain, one.decode) for name, one in codings.items()]
 
 
 _ITEM_PARTS = _item_parts()

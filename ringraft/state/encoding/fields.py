@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import types
 from collections.abc import Callable
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import MISSING
 from enum import StrEnum
 from itertools import compress
 from operator import attrgetter, is_not
 from typing import Any, NamedTuple, Union, get_args, get_origin, get_type_hints
 
-from ringraft.state.model import Epoch, later_fields
+from ringraft.state.model import Epoch, fields_of, is_record_type, later_fields
 
 INT_MAX = 1 << 56
 """Bound of all encoded integers. It exceeds any that the state machine produces, and sums of a few fit 64 bits."""
@@ -76,12 +76,13 @@ def sequence(inner: FieldCodec) -> FieldCodec:
     def encode(value: Any) -> Any:
         if type(value) is not tuple:
             raise CodecError(f"{value!r:.80} cannot be written as a tuple")
-        return [inner.encode(one) for one in value]
+        return list(map(inner.encode, value))
 
     def decode(value: Any, where: Place) -> Any:
         if type(value) is not list:
             raise CodecError(f"{path_of(where)} is {type(value).__name__}, not a list")
-        return tuple([inner.decode(one, (where, number)) for number, one in enumerate(value)])
+        decode_one = inner.decode
+        return tuple([decode_one(one, (where, number)) for number, one in enumerate(value)])
 
     return FieldCodec(encode, decode)
 
@@ -130,17 +131,10 @@ def codec_for(hint: Any) -> FieldCodec:
         return FieldCodec(pair.encode, lambda value, where: Epoch(*pair.decode(value, where)))
     if isinstance(hint, type) and issubclass(hint, StrEnum):
         return _enum(hint)
-    if is_dataclass(hint) or hasattr(hint, "_fields"):
+    if is_record_type(hint):
         form = RecordCodec(hint)
         return FieldCodec(form.to_map, form.from_map)
     raise TypeError(f"no codec for {hint}")
-
-
-def _fields(kind: Any) -> list[tuple[str, Any]]:
-    """(name, default or MISSING) of each field of a dataclass or named tuple."""
-    if is_dataclass(kind):
-        return [(one.name, one.default) for one in fields(kind) if one.init]
-    return [(name, kind._field_defaults.get(name, MISSING)) for name in kind._fields]
 
 
 def read_parts(values: list[Any], readers: list[Reader], where: Place) -> list[Any]:
@@ -158,12 +152,10 @@ class RecordCodec:
 
     def __init__(self, kind: Any) -> None:
         hints = get_type_hints(kind)
-        found = [(name, default, codec_for(hints[name])) for name, default in _fields(kind)]
+        found = [(name, default, codec_for(hints[name])) for name, default in fields_of(kind)]
         self._kind = kind
-        self._fields = [
-            (name, default, None if coding.plain is int else coding.plain, coding.encode)
-            for name, default, coding in found
-        ]
+        self._fields = [(name, default, coding.plain, coding.encode) for name, default, coding in found]
+        self._plain = {name: coding.plain for name, _, coding in found}
         self._defaults = [default for _, default, _ in found]
         self._numbers = range(len(found))
         self._codings = {name: coding for name, _, coding in found}
@@ -182,31 +174,33 @@ class RecordCodec:
         if type(value) is not self._kind:
             raise CodecError(f"{value!r:.80} is not {self._kind.__name__}")
         result = {}
-        parts = self.parts(value)
+        parts, specs = self.parts(value), self._fields
         # Most fields are identical to their defaults, and compress() skips those without a loop iteration.
         for number in compress(self._numbers, map(is_not, parts, self._defaults)):
-            part, (name, default, plain, encode) = parts[number], self._fields[number]
-            if part != default or type(part) is not type(default):
-                result[name] = part if type(part) is plain else encode(part)
+            part = parts[number]
+            name, default, plain, encode = specs[number]
+            if default is None or default is MISSING or part != default or type(part) is not type(default):
+                is_plain = type(part) is plain and (plain is not int or -INT_MAX <= part <= INT_MAX)
+                result[name] = part if is_plain else encode(part)
         return result
 
     def from_map(self, value: Any, where: Place) -> Any:
+        """Build the record from a freshly unpacked map, which is converted in place."""
         if type(value) is not dict:
             raise CodecError(f"{path_of(where)} is {type(value).__name__}, not a map")
-        parts = {}
+        plain_of = self._plain.get
         for name, part in value.items():
-            coding = self._codings.get(name)
-            if coding is None:
-                raise CodecError(
-                    f"{path_of(where)} has the unknown field {name!r}: it is from a newer version, or damaged"
-                )
-            if type(part) is coding.plain and (coding.plain is not int or -INT_MAX <= part <= INT_MAX):
-                parts[name] = part
-            else:
-                parts[name] = coding.decode(part, (where, name))
-        if not self._required <= parts.keys():
-            raise CodecError(f"{path_of(where)} lacks {', '.join(sorted(self._required - parts.keys()))}")
-        return self._kind(**parts)
+            kind = type(part)
+            if kind is not plain_of(name) or (kind is int and not -INT_MAX <= part <= INT_MAX):
+                if name not in self._codings:
+                    raise CodecError(
+                        f"{path_of(where)} has the unknown field {name!r}: it is from a newer version, or damaged"
+                    )
+                value[name] = self._codings[name].decode(part, (where, name))
+        try:
+            return self._kind(**value)
+        except TypeError:
+            raise CodecError(f"{path_of(where)} lacks {', '.join(sorted(self._required - value.keys()))}") from None
 
     def listed(self, value: Any) -> tuple[Any, ...]:
         """The fields of the list form, not yet encoded."""
@@ -220,7 +214,7 @@ class RecordCodec:
         if type(value) is not self._kind:
             raise CodecError(f"{value!r:.80} is not {self._kind.__name__}")
         parts = zip(self.listed(value), self._fields, strict=False)
-        return [part if type(part) is plain else encode(part) for part, (_, _, plain, encode) in parts]
+        return [part if type(part) is plain is not int else encode(part) for part, (_, _, plain, encode) in parts]
 
     def from_list(self, value: Any, where: Place) -> Any:
         if type(value) is not list or not self._shortest <= len(value) <= len(self._fields):

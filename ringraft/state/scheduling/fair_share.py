@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
+from itertools import islice
 from typing import Protocol
 
 from ringraft.state.indexes import Shape, priority_at
@@ -64,6 +65,22 @@ class ClassQueue:
         if not shape.key[5]:
             self._spare.take(shape.key)
         return name
+
+    def take_more(self, count: int) -> list[str]:
+        """After ``take``, up to ``count`` more ids if only its shape is left and needs no resources; else none."""
+        if len(self._heads) != 1 or not self._is_taken or self._spare.has_shrunk:
+            return []
+        _, number, shape, walk = self._heads[0]
+        # ``take`` has just counted an item of this shape, so it uses no resources if the capacity has not shrunk.
+        if shape.key[5]:
+            return []
+        if walk is None:
+            walk = islice(shape.ready, 1, None)
+        entries = list(islice(walk, count))
+        if entries:
+            self._heads[0] = entries[-1], number, shape, walk
+            self._left -= len(entries)
+        return [name for _, name in entries]
 
     def priority(self) -> int:
         """The priority of the item that ``take`` would return. The queue must not be empty."""
@@ -197,6 +214,32 @@ class FairQueue:
                 return True
             self._left[work_type] = limit - tables.indexes.held_types.get((node_id, work_type), 0)
         return self._left[work_type] > 0
+
+    def take_up_to(self, count: int) -> Iterator[str]:
+        """Yield the ids of the next ``count`` items, or of all that are left."""
+        while count > 0 and (name := self.take()) is not None:
+            yield name
+            count -= 1
+            if count and len(self._accounts) == 1:
+                more = self._take_uncontested(count)
+                yield from more
+                count -= len(more)
+
+    def _take_uncontested(self, count: int) -> list[str]:
+        """If the class of the last turn is the only one left, take its next turns at once, as ``take`` would."""
+        _, name, account = self._accounts[0]
+        if len(account.waiting) != 1 or self._before is None:
+            return []
+        _, key, queue, cost = account.waiting[0]
+        if key != self._before[4] or key[0] in self._left or not isinstance(queue, ClassQueue):
+            return []
+        names = queue.take_more(min(count, account.left))
+        account.left -= len(names)
+        account.turn = self._clock = self._clock + len(names) * account.cost
+        account.turns[key] = account.clock = account.clock + len(names) * cost
+        self._accounts[0] = self._clock + account.cost, name, account
+        account.waiting = [(account.clock + cost, key, queue, cost)] if queue else []
+        return names
 
     def take(self) -> str | None:
         """The id of the next item, or None when nothing is left."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import MISSING, dataclass, fields, is_dataclass
+from dataclasses import MISSING, dataclass
 from pathlib import Path
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
@@ -18,7 +18,7 @@ import pytest
 
 from ringraft.state.encoding.codec import KINDS
 from ringraft.state.encoding.versions import OPS, SINCE
-from ringraft.state.model import BASELINE, COMMAND_VERSION, Since
+from ringraft.state.model import BASELINE, COMMAND_VERSION, Since, fields_of, is_record_type
 from ringraft.state.records import Item, ItemSpec
 
 GOLDEN = Path(__file__).parents[2] / "golden"
@@ -47,11 +47,7 @@ class Part:
 
 def parts_of(kind: Any) -> Iterator[Part]:
     hints = get_type_hints(kind, include_extras=True)
-    if is_dataclass(kind):
-        found = [(one.name, one.default) for one in fields(kind) if one.init]
-    else:
-        found = [(name, kind._field_defaults.get(name, MISSING)) for name in kind._fields]
-    for name, default in found:
+    for name, default in fields_of(kind):
         hint, since = hints[name], BASELINE
         if get_origin(hint) is Annotated:
             hint, *marks = get_args(hint)
@@ -61,7 +57,7 @@ def parts_of(kind: Any) -> Iterator[Part]:
 
 def within(hint: Any) -> Iterator[type[Any]]:
     """The records that a type is made of."""
-    if isinstance(hint, type) and (is_dataclass(hint) or hasattr(hint, "_fields")):
+    if is_record_type(hint):
         yield hint
     for arg in get_args(hint):
         yield from within(arg)
