@@ -808,4 +808,4 @@ def test_fields_of_a_new_item_all_take_part() -> None:
         "on_dependency_failure", "not_before_wall_ms", "requirements", "target_node", "excluded_nodes",
         "unique_key", "group", "class_key", "strict", "gang_size", "gang_timeout_ms",
     }  # fmt: skip
-    assert {one.name for one in dataclasses.fields(NewItem)} == drawn | {"game"}  # in test_games.py
+    assert {one.name for one in dataclasses.fields(NewItem)} == drawn | {"game", "grace_ms"}  # tested separately
