@@ -1,11 +1,11 @@
 #!/bin/sh
-# Deploy until enough machines run a healthy node. The same as: ringraft fleet cover
+# Deploy until enough machines run a healthy node. The same as: ringraft fleet repair
 # Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
 """:"
 set -eu
 needs=run
 . "$(dirname "$0")/environment.sh"
-exec "$python" -m ringraft fleet cover "$@"
+exec "$python" -m ringraft fleet repair "$@"
 ":"""
 
 import os

@@ -16,6 +16,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
+import msgpack
+
 from ringraft.archive.row import ArchiveRow
 
 T = TypeVar("T")
@@ -55,6 +57,15 @@ ADD = (
     "finished_wall_ms = excluded.finished_wall_ms, body = excluded.body "
     "WHERE excluded.finished_wall_ms > item.finished_wall_ms"
 )
+
+IS_FIRST_STEP = (
+    "instr(body, ?) AND NOT EXISTS (SELECT 1 FROM item AS first WHERE first.key = lower(item.grp) "
+    "AND first.key != item.key AND first.work_type = 'plan' AND instr(first.body, ?))"
+)
+"""Selects the first steps of one planner's plans. The group of a later step is the id of an earlier one.
+
+Both parameters are the ``planner`` entry of a config as msgpack, which a body contains verbatim.
+"""
 
 READS_MAX = 64
 """Maximum number of reads that wait for the archive's thread. Further reads are refused."""
@@ -170,6 +181,14 @@ class Archive:
         after = parse_cursor(cursor) if cursor is not None else None
         count = max(1, min(limit, HISTORY_LIMIT_MAX))
         bodies, following = await self.read(lambda connection: _history(connection, filters, after, count))
+        return [self._unseal(body) for body in bodies], following
+
+    async def plans(self, planner: str, *, cursor: str | None, limit: int) -> tuple[list[dict[str, Any]], str | None]:
+        """The first steps of the plans of one planner, paged like ``history``. Raises ArchiveBusy, BadCursor."""
+        after = parse_cursor(cursor) if cursor is not None else None
+        marker = msgpack.packb("planner") + msgpack.packb(planner)
+        condition = (IS_FIRST_STEP, marker, marker)
+        bodies, following = await self.read(lambda db: _history(db, {"work_type": "plan"}, after, limit, condition))
         return [self._unseal(body) for body in bodies], following
 
     async def newest_row(self) -> int:
@@ -368,14 +387,21 @@ def _body(connection: sqlite3.Connection, key: str) -> bytes | None:
 
 
 def _history(
-    connection: sqlite3.Connection, filters: Mapping[str, str], after: tuple[int, str] | None, count: int
+    connection: sqlite3.Connection,
+    filters: Mapping[str, str],
+    after: tuple[int, str] | None,
+    count: int,
+    extra: tuple[Any, ...] = (),
 ) -> tuple[list[bytes], str | None]:
+    """``extra`` is a further SQL condition, followed by its parameters."""
     # Column names come from the fixed set in Archive.history, values only as parameters.
     conditions = [f"{column} = ?{' COLLATE NOCASE' if column == 'node_id' else ''}" for column in filters]
     values: list[Any] = list(filters.values())
     if filters.get("work_type") == "plan":
         # Plans are rare and often listed. SQLite uses their partial index only if the statement has the literal.
         conditions.append("work_type = 'plan'")
+    conditions += extra[:1]
+    values += extra[1:]
     if after is not None:
         conditions.append("(finished_wall_ms, key) < (?, ?)")
         values += after

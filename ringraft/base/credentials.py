@@ -70,6 +70,8 @@ def read_credentials(path: Path) -> list[str]:
     try:
         with path.open("rb") as file:
             raw = file.read(FILE_BYTES_MAX + 1)
+    except FileNotFoundError:
+        raise CredentialError("is missing: no such file") from None
     except OSError as error:
         raise CredentialError(f"cannot be read: {error.strerror or error}") from None
     if len(raw) > FILE_BYTES_MAX:

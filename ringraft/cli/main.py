@@ -31,7 +31,7 @@ SECTIONS = {
     "Training": {
         "game": ("training.game:game", "Create, check and register your own games."),
         "loop": ("training.plans:loop", "Run self-play, training and evaluation in a loop."),
-        "model": ("training.models:model", "List models and their lineage."),
+        "model": ("training.models:model", "Show or change the best model of each game config."),
         "elo": ("training.elo:elo", "Show ratings and record game results."),
         "gauntlet": ("training.plans:gauntlet", "Test a candidate model against opponents."),
         "tournament": ("training.plans:tournament", "Play several agents against each other."),

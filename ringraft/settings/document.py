@@ -44,6 +44,8 @@ def read_document(path: Path) -> Document:
         if len(raw) > FILE_BYTES_MAX:
             return _unreadable(path, f"{len(raw)} bytes, at most {FILE_BYTES_MAX}")
         content = parse_yaml(raw)
+    except FileNotFoundError:
+        return Document(faults=[f"{path} is missing: no such file"], unread={""})
     except OSError as error:
         return _unreadable(path, f"cannot be read: {error.strerror or error}")
     except ValueError as error:

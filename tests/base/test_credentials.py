@@ -195,6 +195,6 @@ def test_a_note_that_is_not_marked_as_a_comment_is_warned_of(tmp_path):
         "auth.secret_file", written(tmp_path / "a", f"Secret of the night cluster\n{SECRET}".encode())
     )
     assert "both lines of the cluster secret are admin credentials" in titled.warnings[0]
-    assert "two cluster secrets are accepted as admin" in [finding.saw for finding in _secrets(titled)]
+    assert "two cluster secrets are accepted as admin" in [finding.observed for finding in _secrets(titled)]
     inline = settings_with("auth.secret_file", written(tmp_path / "b", b"0123456789abcdef # night"))
     assert "a comment needs a line of its own" in inline.warnings[0]

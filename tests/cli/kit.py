@@ -1,13 +1,22 @@
-"""Runs ``ringraft`` as a process, for the tests of the command line."""
+"""Helpers for the tests of the command line: running it as a process or on a terminal, and listing its commands."""
 
 from __future__ import annotations
 
+import fcntl
 import os
+import pty
+import re
 import signal
+import struct
 import subprocess
 import sys
+import tempfile
+import termios
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+
+import click
 
 from tests import forking
 
@@ -48,3 +57,32 @@ Said = tuple[int, str, str]
 
 
 Command = Callable[..., Said]
+
+
+def all_commands(command, *words):
+    """Yield the words and the object of ``command`` and of every command under it."""
+    yield words, command
+    if isinstance(command, click.Group):
+        for name in command.list_commands(None):
+            yield from all_commands(command.get_command(None, name), *words, name)
+
+
+def on_terminal(arguments, *, columns=80, **options):
+    """Run Python with a pseudo-terminal as stdin and stdout. Return the lines it shows, without colours, and stderr."""
+    reader, terminal = pty.openpty()
+    fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
+    variables = {name: value for name, value in options.pop("env", os.environ).items() if name != "COLUMNS"}
+    with tempfile.TemporaryFile("w+") as errors, open(reader, "rb", buffering=0) as screen:
+        process = subprocess.Popen(
+            [sys.executable, *arguments], stdin=terminal, stdout=terminal, stderr=errors,
+            env=variables | {"TERM": "xterm", "PYTHONUTF8": "1"}, **options,
+        )  # fmt: skip
+        os.close(terminal)
+        shown = b""
+        with process, suppress(OSError):  # Linux reports the end of a terminal's output as EIO.
+            while piece := screen.read(65536):
+                shown += piece
+        errors.seek(0)
+        stderr = errors.read()
+    assert process.returncode == 0, stderr
+    return re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", shown.decode()).split("\r\n"), stderr

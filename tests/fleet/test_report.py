@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from ringraft.cli.fleet.commands import fleet
-from ringraft.cli.fleet.report import RESULTS, SURVEY, fitted, survey_row
+from ringraft.cli.fleet.report import SURVEY, print_results, survey_row
 from ringraft.fleet.fanout import Result
 from ringraft.fleet.hosts import Host
 from ringraft.fleet.survey import advice, differences, newest_release
@@ -97,24 +97,14 @@ def test_differences_are_sentences() -> None:
     assert differences([host("n1")], {"n1": status(None, ("n1",), ("n1",))}) == ["nobody leads"]
 
 
-@pytest.mark.parametrize("width", [60, 80, 132])
-def test_tables_fit_the_terminal(width: int) -> None:
-    results = [Result(f"a-rather-long-host-name-{i}", "because " * 40, "unhealthy", 3.0, facts()) for i in range(3)]
-    rows = [(r.name, str(r.kind), "3 s", r.detail) for r in results]
-    surveyed = [survey_row(Result(r.name, "", facts={**facts(), "advice": "OK"})) for r in results]
-    for columns, shown in ((RESULTS, rows), (SURVEY, surveyed)):
-        lines = fitted(columns, shown, width).splitlines()
-        assert len(lines) == 1 + len(shown)
-        assert max(map(len, lines)) <= width
-
-
-def test_a_file_is_not_cut() -> None:
-    assert "because " * 39 in fitted(RESULTS, [("n1", "unhealthy", "3 s", "because " * 40)], 10_000)
+def test_a_file_is_not_cut(capsys: pytest.CaptureFixture[str]) -> None:
+    print_results([Result("n1", "because " * 40, "unhealthy", 3.0)], as_json=False, more={})
+    assert "because " * 39 in capsys.readouterr().out
 
 
 def test_nat_is_told_by_the_two_addresses() -> None:
     row = survey_row(Result("n1", "", facts={**facts(), "advice": "OK"}))
-    assert dict(zip(SURVEY, row, strict=True))["NAT"] == "yes"
+    assert dict(zip(SURVEY, row, strict=True))["?NAT"] == "yes"
 
 
 SCRIPTS = sorted([*(ROOT / "bin").glob("*_p2p*.py"), ROOT / "bin" / "update_all_nodes.py"])
@@ -159,5 +149,5 @@ def test_earlier_options_are_taken_or_refused_with_a_reason(tmp_path: Path) -> N
     looked = said("local", "--nodes", "n1", "--max-concurrent", "3", "-v", "--issues-only")
     assert (looked.returncode, "ssh-keyscan -p 1 127.0.0.1" in looked.stdout) == (1, True), looked
     refused = said("update", "--safe-mode", "--distribute-ssh-key", "--dry-run")
-    assert (refused.returncode, "key_file in the list" in refused.stderr) == (2, True), refused
-    assert "every update is a safe one" in refused.stderr
+    assert (refused.returncode, "key_file in the hosts file" in refused.stderr) == (2, True), refused
+    assert "every update is safe" in refused.stderr

@@ -217,7 +217,7 @@ def restore(machines: Machines, *options: str) -> None:
     ringraft("backup", "create", "queue.backup")
     again = ("deploy", *options, "--restore", str(machines.directory / "queue.backup"))
     refused = machines.fleet(*again)
-    assert (refused.returncode, "voters run" in refused.stderr) == (1, True)
+    assert (refused.returncode, "voters are running" in refused.stderr) == (1, True)
     for name in machines.names:
         kill(machines, name)
         shutil.rmtree(machines.disk(name) / "data")
@@ -269,11 +269,11 @@ def test_every_command_of_the_documentation_does_what_it_says(checkout: Machines
     """They run as they stand, but for machines without network (``--wheels``) and this test's own interpreter."""
     expected = {
         "ringraft fleet check --issues-only": "leader n",
-        "ringraft fleet check": "list and cluster agree",
-        "ringraft fleet deploy --secret-file secret": "3 of 3 went well",
-        "ringraft fleet update": "3 of 3 went well",
-        "ringraft fleet rollback": "3 of 3 went well",
-        "ringraft fleet start --restart": "3 of 3 went well",
+        "ringraft fleet check": "the hosts file matches the cluster",
+        "ringraft fleet deploy --secret-file secret": "3 of 3 succeeded",
+        "ringraft fleet update": "3 of 3 succeeded",
+        "ringraft fleet rollback": "3 of 3 succeeded",
+        "ringraft fleet start --restart": "3 of 3 succeeded",
         "ringraft fleet unit": "ExecStart=/opt/ringraft/current/venv/bin/python",
         "ringraft fleet local": "Leader: n",
     }
@@ -324,7 +324,7 @@ def run_documented(machines: Machines, line: str) -> subprocess.CompletedProcess
         return machines.as_operator(sys.executable, "-m", *shlex.split(line))
     if line.startswith("ringraft fleet"):
         words = [name for word in shlex.split(line)[1:] for name in (sorted(map(str, directory.glob(word))) or [word])]
-        if words[1] in ("deploy", "update", "cover", "build") and "--release" not in words:
+        if words[1] in ("deploy", "update", "repair", "build") and "--release" not in words:
             words += ["--wheels", str(directory / "wheels")]
         if words[1] == "local":  # on a machine itself
             program = f"{machines.prefix}/current/venv/bin/python"

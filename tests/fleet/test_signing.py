@@ -114,5 +114,5 @@ def test_a_key_is_made_once(tmp_path: Path) -> None:
     made = (tmp_path / "release.key").read_bytes()
     assert (tmp_path / "release.key").stat().st_mode & 0o777 == 0o600
     again = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (again.returncode, "is there already" in again.stderr) == (2, True)
+    assert (again.returncode, "already exists" in again.stderr) == (2, True)
     assert (tmp_path / "release.key").read_bytes() == made

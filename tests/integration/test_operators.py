@@ -41,7 +41,7 @@ def test_status_says_what_is_wrong_while_voters_die(cluster: Cluster) -> None:
     rows = {line.split()[0]: line.split() for line in lines if line}
     assert rows["n1"][6] == "ms" and float(rows["n1"][5]) > 0, "each voter's own sync p99"
     assert {rows[name][1] for name in ("n1", "n2", "n3")} == {"leader", "follower"}
-    assert "unmet: 3 of" in well.stdout and "gpu=H100: no worker" in well.stdout, well.stdout
+    assert "waiting: 3 ×" in well.stdout and "gpu=H100: no worker" in well.stdout, well.stdout
     document = json.loads(ringraft(cluster, "status", "--json").stdout)
     assert document["work"]["queues"][kind] | {"oldest_age_s": 0} == {
         "ready": 3, "leased": 0, "delayed": 0, "blocked": 0, "failed": 0, "oldest_age_s": 0,
@@ -162,7 +162,7 @@ def test_doctor_finds_a_full_and_a_read_only_disk(tmp_path: Path) -> None:
     try:
         assert [one.check for one in disk_findings(disk) if one.level == "fail"] == ["disk"]
         subprocess.run(["mount", "-o", "remount,ro", str(disk)], check=True)
-        assert "cannot be written" in [one.saw for one in disk_findings(disk)][-1]
+        assert "cannot be written" in [one.observed for one in disk_findings(disk)][-1]
     finally:
         subprocess.run(["umount", str(disk)], check=True)
 

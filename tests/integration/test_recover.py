@@ -42,7 +42,7 @@ def test_the_last_voter_begins_again_with_all_it_had_and_grows_to_three(cluster:
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     shown = ringraft(*command, code=1)
     assert f"--confirm {cluster_id}" in shown.stderr
-    assert "Given up" in shown.stderr
+    assert "gone permanently" in shown.stderr
     refused = ringraft(*command, "--confirm", "c-another", code=2)
     assert cluster_id in refused.stderr
     assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before

@@ -93,7 +93,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         joining.start()
         joining.wait_ready()
         code, _, said = await cli("node", "members", "add", "n4", address, "--addr", known)
-        assert (code, said) == (0, "n4 votes\n")
+        assert (code, said) == (0, "n4 is a voter\n")
         await agree(cluster)
         status = await cluster.get("n4", "/status")
         assert status["cluster_id"] == (await cluster.get("n1", "/status"))["cluster_id"]
@@ -101,7 +101,7 @@ async def test_a_voter_joins_by_the_command_line_and_the_leader_leaves(tmp_path:
         assert status["quorum_size"] == 3
 
         code, _, said = await cli("node", "members", "remove", leader, "--addr", known)
-        assert (code, said) == (0, f"{leader} keeps the log no longer\n")
+        assert (code, said) == (0, f"{leader} was removed\n")
         left = cluster.voters.pop(leader)
         assert left.process is not None
         assert await asyncio.to_thread(left.process.wait, 20) == 0

@@ -101,7 +101,7 @@ def test_what_does_not_fit_is_told_together_with_what_cannot_be_read(tmp_path: P
     assert "unknown section queu" in said
     assert "node.log_level must be one of" in said
     assert "both set" in said
-    assert "auth.secret_file /nowhere cannot be read" in said
+    assert "auth.secret_file /nowhere is missing" in said
     assert "raft.election_max_ms (299) must exceed raft.election_min_ms (300)" in said
     assert "lease.lock_min_s (2) must not exceed" in said
     assert "set consensus.mode to bully" in said
@@ -169,7 +169,7 @@ def test_a_file_that_says_what_nobody_can_read_leaves_the_rest_in_doubt(tmp_path
         ({"scaling.target_rates": "{selfplay/hex8_2p: -5}"}, "entry selfplay/hex8_2p must be between 0 and"),
         ({"scaling.workers_min": "51"}, "scaling.workers_min (51) must not exceed scaling.workers_max (50)"),
         ({"auth.secret": "a", "auth.secret_file": "/nowhere"}, "both set"),
-        ({"auth.token_file": "/nowhere/token"}, "auth.token_file /nowhere/token cannot be read: No such file"),
+        ({"auth.token_file": "/nowhere/token"}, "auth.token_file /nowhere/token is missing"),
         ({"tracing.endpoint": "localhost:4318"}, "tracing.endpoint must be a URL such as http://localhost:4318"),
         ({"tracing.endpoint": "http://me:word@localhost:4318"}, "without credentials"),
         ({"raft.heartbeat_ms": "nan"}, "must be a number"),
@@ -203,7 +203,7 @@ def test_yaml_cannot_build_objects(tmp_path: Path) -> None:
 
 
 def test_missing_file_is_one_sentence(tmp_path: Path) -> None:
-    assert "cannot be read: No such file or directory" in faults({}, {}, tmp_path / "none.yaml")
+    assert "is missing: no such file" in faults({}, {}, tmp_path / "none.yaml")
 
 
 def test_legacy_variables_keep_their_meaning() -> None:

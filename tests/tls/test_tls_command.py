@@ -46,12 +46,12 @@ def test_a_certificate_says_whose_it_is_and_its_key_is_nobody_elses(
 
 
 def test_nothing_is_overwritten_unless_it_is_said(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "make an authority with: ringraft tls ca" in tls(capsys, "cert", "n1", code=2)[1]
+    assert "create the CA with: ringraft tls ca" in tls(capsys, "cert", "n1", code=2)[1]
     tls(capsys, "ca")
     tls(capsys, "cert", "n1")
     before = {path.name: path.read_bytes() for path in here.iterdir()}
     assert "--replace" in tls(capsys, "cert", "n1", code=2)[1]
-    assert "was left alone" in tls(capsys, "ca", code=2)[1]
+    assert "was not changed" in tls(capsys, "ca", code=2)[1]
     assert {path.name: path.read_bytes() for path in here.iterdir()} == before
     tls(capsys, "cert", "n1", "--replace")
     assert (here / "n1.pem").read_bytes() != before["n1.pem"]

@@ -16,13 +16,15 @@ from ringraft.api.server.bodies import REQUIREMENTS
 from ringraft.api.server.forward import Forwarded
 from ringraft.api.server.item_warnings import missing_extra_hint
 from ringraft.api.server.leader import ensure_fresh, ensure_key, submit
-from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, listed, shape, word
+from ringraft.api.server.query import PAGE_MAX, PAGING
+from ringraft.api.server.responses import ANY, COUNT, MAP, TEXT, TEXT_OR_NULL, TIME, listed, page, shape, word
 from ringraft.api.server.route import Answer, Call, Consistency, Reply, Route
 from ringraft.api.server.verbs import Verb
 from ringraft.api.work.routes import find_item
+from ringraft.archive.store import ArchiveBusy, BadCursor
 from ringraft.auth.principals import Role
 from ringraft.auth.problems import Problem, of_faults
-from ringraft.base.schema import ID, Checker, Fault, Field, Object
+from ringraft.base.schema import ID, Checker, Fault, Field, Integer, Object
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.state.records import ItemSpec
 from ringraft.state.scheduling.games import with_game
@@ -38,6 +40,12 @@ ID_DIGITS = 12
 STEPS_FOLLOWED_MAX = 2000
 """The maximum number of steps followed. The longest search has 1501 if every step fails."""
 FINAL = ("COMPLETED", "FAILED", "CANCELLED")
+ENDED = ("done", "failed", "cancelled")
+"""The final states of a plan."""
+LIST_DEFAULT, LIST_MAX = 50, 200
+"""Plans in one page of a list. Each takes a few reads of the archive."""
+STEP_KEYS = frozenset({"gauntlet", "tournament", "search", "loop"})
+"""A later step's config has one of these keys, with the id of its plan."""
 IS_ID = Checker(ID)
 BUILT_IN_OPTIONS = ("simulations", "first_simulations", "epochs")
 """Options of the built-in search and trainer. A registered game has its own in ``params``."""
@@ -131,8 +139,59 @@ class Plans:
         """Return the report of the newest finished step, updated with the items that have finished since."""
         name: str = call.query["id"]
         item = await find_item(call, name)
-        if item is None or item["work_type"] != WORK_TYPE or item["config"].get("planner") != self._kind.name:
+        if item is None or not self._is_own(item):
             raise Problem("not_found", f"there is no {self._kind.name} {name}")
+        return Reply(await self._report(call, name, item))
+
+    async def list_plans(self, call: Call) -> Reply:
+        """A page of plans, newest first. Within the page, unfinished plans come before the others."""
+        cursor, archive = call.query.get("cursor"), call.node.archive
+        # Read before the archive, so that a first step that finishes in between is not missed.
+        unstarted = self._unstarted(call) if cursor is None else []
+        await call.node.replica.wait_archived()
+        try:
+            limit = min(call.query.get("limit", LIST_DEFAULT), LIST_MAX)
+            started, following = await archive.plans(self._kind.name, cursor=cursor, limit=limit)
+            firsts = {item["work_id"]: item for item in (*started, *unstarted) if self._is_own(item)}
+            rows = [await self._row(call, item) for item in firsts.values()]
+        except BadCursor:
+            raise of_faults([Fault("?cursor", "is not a next_cursor of this list")]) from None
+        except ArchiveBusy as error:
+            raise Problem("rate_limited", str(error)) from None
+        rows.sort(key=lambda row: (row["state"] not in ENDED, row["created_at"]), reverse=True)
+        return Reply({"items": rows, "next_cursor": following})
+
+    def _is_own(self, item: Mapping[str, Any]) -> bool:
+        return bool(item["work_type"] == WORK_TYPE and item["config"].get("planner") == self._kind.name)
+
+    def _unstarted(self, call: Call) -> list[dict[str, Any]]:
+        """The newest first steps that are pending or leased, and therefore not in the archive."""
+        machine = call.node.replica.machine
+        tables = machine.tables
+        work_ids = [work_id for _, work_id in tables.indexes.pending.get(WORK_TYPE, ())][-LIST_MAX:]
+        for leases in tables.indexes.leases.values():
+            work_ids += (work_id for work_id in leases if tables.items[work_id].spec.new.work_type == WORK_TYPE)
+        steps = [item for item in map(machine.item, work_ids) if item is not None and self._is_own(item)]
+        parents = [step["parent"] and machine.item(step["parent"]) for step in steps]
+        return [
+            step
+            for step, parent in zip(steps, parents, strict=True)
+            if not (parent and self._is_own(parent)) and STEP_KEYS.isdisjoint(step["config"])
+        ]
+
+    async def _row(self, call: Call, first: dict[str, Any]) -> dict[str, Any]:
+        """The single-valued fields of a plan's report."""
+        name = first["work_id"]
+        # Start at the newest step that has a result, to avoid following a long chain from its beginning.
+        recent, _ = await call.node.archive.history(work_type=WORK_TYPE, group=name, limit=3)
+        start = next((step for step in recent if self._is_own(step) and _result_of(step)), None)
+        report = await self._report(call, name, start or call.node.replica.machine.item(name) or first)
+        requested = {key: first["config"].get(key) for key in ("board_type", "num_players")}
+        simple = {key: value for key, value in report.items() if not isinstance(value, list | dict)}
+        return {**requested, **simple, "created_at": first["created_at"]}
+
+    async def _report(self, call: Call, name: str, item: dict[str, Any]) -> dict[str, Any]:
+        """The report of the plan ``name``, found by following its steps from ``item`` on."""
         before, ended, following = item, item, None
         for _ in range(STEPS_FOLLOWED_MAX):
             following = await self._next(call, ended)
@@ -148,7 +207,7 @@ class Plans:
             )
         if following is not None:
             report |= await self._progress(call, following)
-        return Reply({"id": name, "error": ended["error"], **report})
+        return {"id": name, "error": ended["error"], **report}
 
     async def _next(self, call: Call, ended: Mapping[str, Any]) -> dict[str, Any] | None:
         """The step after ``ended``. A worker's result is untrusted, so the named item must be a child plan item."""
@@ -227,7 +286,17 @@ def routes() -> list[Route]:
             optional={"items": MAP, **{field: ANY for field in done if field != "state"}, "next": TEXT, "why": TEXT}
             | ({"files_left_out": COUNT} if kind.name == "loop" else {}),
         )
+        fields = {"id": TEXT, "state": TEXT, "error": TEXT_OR_NULL, "created_at": TIME}
+        simple = [field for field, value in done.items() if not isinstance(value, list | dict)]
+        others = (*simple, "board_type", "num_players", "next", "why", "files_left_out", "gauntlet", "final", "best")
+        row = shape(fields, optional={field: ANY for field in others if field not in fields})
+        example = {"id": name, "error": None, "created_at": "2026-01-31T12:00:00.000Z"} | {f: done[f] for f in simple}
+        limit = Field(Integer(1, PAGE_MAX), f"The page size: {LIST_DEFAULT} by default, and capped at {LIST_MAX}.")
         table += [
+            Route("GET", f"/{kind.name}/list", plans.list_plans, (Role.READER,), f"List {kind.name} runs", "training",
+                  answers=[Answer(200, "Newest first; within a page, unfinished runs come first.", page(row),
+                                  {"items": [example], "next_cursor": None})],
+                  problems=("rate_limited",), consistency=Consistency.STALE, query={**PAGING, "limit": limit}),
             Route("POST", f"/{kind.name}/start", plans.start, (Role.SUBMITTER,), starts, "training",
                   answers=[Answer(200, "The run was started.", started,
                                   {"status": "started", "id": name, "warnings": []})],

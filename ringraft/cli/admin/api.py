@@ -1,4 +1,4 @@
-"""``ringraft api``: any request of the REST interface, for what has no command of its own."""
+"""``ringraft api``: sends any REST request, for routes that have no command."""
 
 from __future__ import annotations
 
@@ -15,15 +15,20 @@ METHODS = ("GET", "POST", "DELETE")
 @click.command()
 @click.argument("path")
 @click.argument("fields", nargs=-1, metavar="[KEY=VALUE]…")
-@click.option("-X", "method", type=click.Choice(METHODS), help="POST when there are fields, else GET.")
+@click.option("-X", "method", type=click.Choice(METHODS), help="HTTP method. Default: POST with fields, GET without.")
 @cluster_command
 async def api(target: Target, path: str, fields: tuple[str, ...], method: str | None) -> int:
-    """Ask for any path: ``ringraft api /whoami``, ``ringraft api /work/release work_id=ID token=TOKEN``.
+    """Send a request to any path of the REST API.
 
-    The fields are the body. /openapi.json has every path and what it takes.
+    The KEY=VALUE fields form the JSON body. /openapi.json describes every path.
+
+    \b
+    Examples:
+      ringraft api /whoami
+      ringraft api /work/cancel group=night
     """
     if not path.startswith("/"):
-        raise click.UsageError(f"{path!r}: a path begins with /")
+        raise click.UsageError(f"{path!r}: the path must start with /")
     body = dict(parse_pairs(fields)) or None
     method = method or ("GET" if body is None else "POST")
     async with target.client() as client:

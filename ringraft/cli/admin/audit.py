@@ -1,4 +1,4 @@
-"""``ringraft audit``: what administrators asked for."""
+"""``ringraft audit``: the replicated record of administrative requests."""
 
 from __future__ import annotations
 
@@ -13,37 +13,52 @@ from ringraft.cli.support.watch import watchable
 
 @click.group()
 def audit() -> None:
-    """What administrators asked for, kept in the log."""
+    """Read or annotate the audit log.
+
+    The audit log records every administrative request.
+
+    \b
+    Examples:
+      ringraft audit list
+    """
 
 
 @audit.command("list")
-@click.option(
-    "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="How many, the newest first."
-)
+@click.option("--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Maximum number of entries.")
 @cluster_command
 @watchable
 async def list_audit(target: Target, limit: int) -> int:
-    """Show who asked for what."""
+    """List administrative requests, newest first.
+
+    \b
+    Examples:
+      ringraft audit list --limit 10
+    """
     async with target.client() as client:
         found = await client.get("/admin/audit", params={"limit": str(limit)})
     if target.as_json:
         print_json(found)
         return ExitCode.OK
     rows = [(ago(one["at"]), one["by"], one["node_id"], one["action"], one["detail"]) for one in found["items"]]
-    print_table(("when", "by", "at", "action", "with"), rows)
+    print_table(("WHEN", "BY", "?NODE", "!ACTION", "DETAIL~"), rows, empty="the audit log is empty")
     return ExitCode.OK
 
 
 @audit.command()
 @click.argument("action")
-@click.option("--detail", default="", help="More of it.")
+@click.option("--detail", default="", help="Further text for the entry.")
 @cluster_command
 async def note(target: Target, action: str, detail: str) -> int:
-    """Put a note of your own there."""
+    """Add your own entry to the audit log.
+
+    \b
+    Examples:
+      ringraft audit note maintenance --detail 'replaced the disk of gpu-1'
+    """
     async with target.client() as client:
-        told = await client.post("/admin/audit", {"action": action, "detail": detail}, key=client.new_key())
+        answer = await client.post("/admin/audit", {"action": action, "detail": detail}, key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"noted as number {told['number']}")
+        echo_err(f"added audit entry {answer['number']}")
     return ExitCode.OK

@@ -1,4 +1,4 @@
-"""``ringraft backup``: fetch the state of a running cluster, look into it, and begin anew from it."""
+"""``ringraft backup``: saves a running cluster's state to a file, inspects such a file, and restores it."""
 
 from __future__ import annotations
 
@@ -9,24 +9,32 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import byte_progress, echo_err, plural, print_json, with_output_options
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import (
+    byte_progress,
+    echo,
+    echo_err,
+    plural,
+    print_fields,
+    print_json,
+    with_output_options,
+)
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
-from ringraft.rescue.backup import BackupDamaged, VerifiedBackup, check
-from ringraft.rescue.generation import DIRECTORY_FAULTS, INDEX_GAP, RescueRefused
-from ringraft.rescue.restore import machine_of
-from ringraft.rescue.restore import restore as write_directory
-from ringraft.settings.convert import Fault, convert
+
+if TYPE_CHECKING:
+    from ringraft.rescue.backup import VerifiedBackup
 
 STALL_S = 60.0
-"""A download in which nothing comes for so long is given up."""
+"""A download that receives nothing for this long is abandoned."""
 
+INDEX_GAP = 10_000_000
+"""Repeats the constant of ``ringraft.rescue``, which is too slow to import for ``--help``."""
 FILE = click.argument("file", type=click.Path(path_type=Path))
 GAP = click.option(
     "--index-gap",
@@ -35,13 +43,16 @@ GAP = click.option(
     default=INDEX_GAP,
     show_default=True,
     metavar="N",
-    help="How far the log's index jumps ahead; more entries than were made after the backup.",
+    help="How far to advance the log index. Must exceed the number of entries that were lost.",
 )
 
 
 @contextmanager
-def sentences() -> Iterator[None]:
-    """What goes wrong with files becomes one sentence; the log's own lines are for nodes."""
+def reported_errors() -> Iterator[None]:
+    """Report errors in backups and data directories as one line, and silence the consensus code's logging."""
+    from ringraft.rescue.backup import BackupDamaged
+    from ringraft.rescue.generation import DIRECTORY_FAULTS, RescueRefused
+
     logging.getLogger("ringraft.consensus").setLevel(logging.ERROR)
     try:
         yield
@@ -52,7 +63,9 @@ def sentences() -> Iterator[None]:
 
 
 def voters_of(option: str, text: str) -> dict[str, str]:
-    """``n1=host:port,…`` as a mapping. Raises UsageError."""
+    """Parse ``n1=host:port,…``. Raises UsageError."""
+    from ringraft.settings.convert import Fault, convert
+
     try:
         voters: dict[str, str] = convert("cluster.voters", text, text=True)
     except Fault as fault:
@@ -62,25 +75,35 @@ def voters_of(option: str, text: str) -> dict[str, str]:
 
 @click.group()
 def backup() -> None:
-    """Keep a cluster's state in a file, and begin anew from one."""
+    """Back up and restore the cluster's state.
+
+    \b
+    Examples:
+      ringraft backup create cluster.backup
+    """
 
 
 @backup.command()
 @FILE
-@click.option("--force", is_flag=True, help="Replace FILE if it is there.")
-@click.option("--stale", is_flag=True, help="Do not wait until the node asked has everything acknowledged before.")
-@click.option("--no-archive", is_flag=True, help="Leave out the items that were final long before.")
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@click.option("--stale", is_flag=True, help="Do not wait for the node to catch up with the leader.")
+@click.option("--no-archive", is_flag=True, help="Omit archived items, which finished long ago.")
 @cluster_command
 async def create(target: Target, file: Path, force: bool, stale: bool, no_archive: bool) -> None:
-    """Fetch the state of the running cluster into FILE (mode 0600), and verify it.
+    """Save the cluster's state to FILE, and verify it.
 
-    The work goes on meanwhile. FILE is there whole or not at all.
+    The cluster keeps running. FILE is written atomically, with mode 0600.
+
+    \b
+    Examples:
+      ringraft backup create cluster.backup
     """
     if not force and await asyncio.to_thread(file.exists):
-        raise CommandFailed(ExitCode.USAGE, f"{file} is there already; name another file, or add --force")
+        raise CommandFailed(ExitCode.USAGE, f"{file} already exists; choose another name, or pass --force")
     params = {"consistency": "stale"} if stale else {}
     params |= {"archive": "0"} if no_archive else {}
-    with sentences():
+    require_path(file.parent, kind="directory", code=ExitCode.ERROR)
+    with reported_errors():
         whole = await _fetch(target, file, params)
     if target.as_json:
         print_json(_view(file, whole))
@@ -89,6 +112,9 @@ async def create(target: Target, file: Path, force: bool, stale: bool, no_archiv
 
 
 async def _fetch(target: Target, file: Path, params: dict[str, str]) -> VerifiedBackup:
+    from ringraft.rescue.backup import BackupDamaged, check
+    from ringraft.rescue.generation import RescueRefused
+
     unfinished = file.with_name(f".{file.name}.{os.getpid()}.tmp")
     descriptor = os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
@@ -107,7 +133,7 @@ async def _fetch(target: Target, file: Path, params: dict[str, str]) -> Verified
         unfinished.replace(file)
         _sync_directory(file.parent)
     except BackupDamaged as damage:
-        raise RescueRefused(f"the backup did not arrive whole ({damage}); nothing was kept") from damage
+        raise RescueRefused(f"the backup arrived damaged ({damage}); nothing was saved") from damage
     finally:
         unfinished.unlink(missing_ok=True)
     return whole
@@ -120,37 +146,52 @@ async def _download(client: Any, take: Any, params: dict[str, str]) -> None:
         if error.status != 307:
             raise
         voter = error.headers.get("Location", "").partition("/admin")[0]
-        raise CommandFailed(ExitCode.USAGE, f"that node keeps no log; ask a voter: --addr {voter}") from None
+        raise CommandFailed(ExitCode.USAGE, f"that node is not a voter; use one: --addr {voter}") from None
 
 
 @backup.command()
 @FILE
 @with_output_options
 def inspect(file: Path, as_json: bool) -> None:
-    """Read FILE through, check every checksum and the state's digest, and say what is in it."""
-    with sentences():
+    """Verify a backup and show its contents.
+
+    Reads the whole file, and checks every checksum and the state's digest.
+
+    \b
+    Examples:
+      ringraft backup inspect cluster.backup
+    """
+    from ringraft.rescue.backup import check
+    from ringraft.rescue.restore import machine_of
+
+    require_path(file, code=ExitCode.ERROR)
+    with reported_errors():
         whole = check(file)
         work = machine_of(file).work_status()
     view = _view(file, whole) | {"by_state": work["by_status"], "by_type": work["by_type"]}
     if as_json:
         print_json(view)
         return
-    rows = [(name.replace("_", " "), value) for name, value in view.items() if name not in ("by_state", "by_type")]
-    print_table(("BACKUP", "whole, every checksum is right"), rows)
-    for title in ("by_state", "by_type"):
-        if view[title]:
-            print_table((title.partition("_")[2].upper(), "ITEMS#"), sorted(view[title].items()))
+    print_fields([("checksums", "all correct"), *((name, view[name]) for name in _view(file, whole))])
+    for heading, counts in (("STATE", view["by_state"]), ("TYPE", view["by_type"])):
+        if counts:
+            echo()
+            print_table((heading, "ITEMS#"), sorted(counts.items()))
 
 
 @backup.command()
 @FILE
-@click.option("--data-dir", required=True, type=click.Path(path_type=Path), metavar="DIR", help="Made; or empty.")
-@click.option("--node-id", required=True, metavar="ID", help="Who this directory is for.")
-@click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster; this node alone when left out.")
-@click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, when it is alone.")
 @click.option(
-    "--cluster-id", metavar="ID", help="Another id than the backup's: for a copy beside a cluster that lives."
+    "--data-dir",
+    required=True,
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="The data directory to create. It may exist if it is empty.",
 )
+@click.option("--node-id", required=True, metavar="ID", help="The node that will use the directory.")
+@click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters of the new cluster. Default: only this node.")
+@click.option("--bind", metavar="HOST:PORT", default="127.0.0.1:8770", help="This node's address, without --peers.")
+@click.option("--cluster-id", metavar="ID", help="A new cluster id, for a copy beside the running original.")
 @GAP
 @with_output_options
 def restore(
@@ -163,21 +204,28 @@ def restore(
     gap: int,
     as_json: bool,
 ) -> None:
-    """Write a fresh data directory that begins with the state in FILE.
+    """Create a data directory from a backup.
 
-    With --peers, run it with the same arguments (but --node-id and --data-dir) on every voter before
-    any is started. The log begins a new generation: nodes of the old life are not heard.
+    With --peers, run this on every voter before starting any, changing only --node-id and --data-dir. The restored
+    cluster is a new generation, and ignores nodes of the old one.
+
+    \b
+    Examples:
+      ringraft backup restore cluster.backup --node-id n1 --data-dir data/n1
     """
+    from ringraft.rescue.restore import restore as write_directory
+
     voters = voters_of("--peers", peers) if peers else voters_of("--node-id/--bind", f"{node_id}={bind}")
-    with sentences():
+    require_path(file, code=ExitCode.ERROR)
+    with reported_errors():
         done = write_directory(file, data_dir=data_dir, node_id=node_id, voters=voters, cluster_id=cluster_id, gap=gap)
     if as_json:
         print_json({name: _plain(getattr(done, name)) for name in done.__slots__})
         return
     echo_err(f"{done.data_dir}: voter {done.node_id} of cluster {done.cluster_id}, generation {done.generation}")
     echo_err(f"  {plural(done.items, 'item')} and {done.archived} archived, log begins at index {done.index}")
-    echo_err("  leases that were held go on in log time: workers that live may hand in, the others' expire")
-    echo_err("  what was acknowledged after the backup was made is not in it")
+    echo_err("  leases continue: workers that still run can report their items, and the other leases expire")
+    echo_err("  writes made after the backup are lost")
     if len(done.voters) > 1:
         others = ", ".join(name for name in done.voters if name != done.node_id)
         echo_err(f"  restore {others} from the same file before any of them is started")

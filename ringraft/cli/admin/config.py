@@ -1,4 +1,4 @@
-"""``ringraft config``: what a node started here would be told, and by whom; and the cluster's own limits."""
+"""``ringraft config``: shows and validates this machine's settings, and changes cluster-wide limits."""
 
 from __future__ import annotations
 
@@ -9,30 +9,43 @@ from typing import Any
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import clip, echo_err, print_json, with_output_options
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import OutputFormat, clip, echo_err, output_format, print_json, with_output_options
 from ringraft.cli.support.settings import overrides
 from ringraft.cli.support.tables import print_table
-from ringraft.config import ConfigError, default_files, load_settings
-from ringraft.settings.convert import Fault, convert
-from ringraft.settings.limits import LIMIT_OF
 
 VALUE_CHARS_MAX = 60
-"""One list of machines would push where values came from out of sight."""
+"""Applies to files and pipes too, where one long list would pad every row."""
 
 
 @click.group()
 def config() -> None:
-    """Look at settings, and change the cluster's limits."""
+    """Show, validate and change settings.
+
+    \b
+    Examples:
+      ringraft config show --changed
+    """
 
 
 @config.command("show")
-@click.option("--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="Settings file.")
-@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="A setting on top.")
-@click.option("--changed", is_flag=True, help="Only what is not default.")
+@click.option(
+    "--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="Settings file. Repeatable."
+)
+@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Override a setting. Repeatable.")
+@click.option("--changed", is_flag=True, help="Only settings that differ from the default.")
 @with_output_options
 def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: bool, as_json: bool) -> None:
-    """Every setting with its value and where that came from; secrets stay hidden. --json has long values whole."""
+    """Show the settings that a node started here would have.
+
+    Each value is shown with its origin. Secrets are hidden. For a running node, use "node config".
+
+    \b
+    Examples:
+      ringraft config show --changed
+    """
+    from ringraft.config import default_files, load_settings
+
     settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
     for warning in settings.warnings:
         echo_err(f"warning: {warning}")
@@ -45,16 +58,30 @@ def show(config_files: tuple[Path, ...], assignments: tuple[str, ...], changed: 
     if as_json:
         print_json({key: {"value": value, "origin": origin} for key, value, origin in rows})
     else:
-        told = (
-            (key, None if value is None else clip(str(value), VALUE_CHARS_MAX), origin) for key, value, origin in rows
-        )
-        print_table(("KEY", "VALUE", "ORIGIN"), told)
+        print_table(("KEY", "!VALUE~", "!ORIGIN~"), ((key, _cell(value), origin) for key, value, origin in rows))
+
+
+def _cell(value: Any) -> str | None:
+    if value is None:
+        return None
+    return str(value) if output_format() is OutputFormat.WIDE else clip(str(value), VALUE_CHARS_MAX)
 
 
 @config.command("validate")
 @click.argument("config_files", nargs=-1, type=click.Path(path_type=Path))
 def validate(config_files: tuple[Path, ...]) -> int:
-    """Say everything that is wrong with settings files. Exit 0: nothing is, 1: something, 255: cannot be read."""
+    """Check settings files and report every error.
+
+    Exit 0 if they are valid, 1 if not, and 255 if a file cannot be read.
+
+    \b
+    Examples:
+      ringraft config validate ringraft.yaml
+    """
+    from ringraft.config import ConfigError, default_files, load_settings
+
+    for path in config_files:
+        require_path(path, code=ExitCode.CANNOT_TELL)
     if unread := [str(path) for path in config_files if not os.access(path, os.R_OK)]:
         raise CommandFailed(ExitCode.CANNOT_TELL, f"cannot read {', '.join(unread)}")
     try:
@@ -72,22 +99,32 @@ def validate(config_files: tuple[Path, ...]) -> int:
 @click.argument("assignments", nargs=-1, required=True, metavar="KEY=VALUE…")
 @cluster_command
 async def change(target: Target, assignments: tuple[str, ...]) -> int:
-    """Change cluster-wide limits while the cluster runs, all that are named or none: queue.retention_s=7200."""
+    """Change cluster-wide limits while the cluster runs.
+
+    The changes are applied together or not at all.
+
+    \b
+    Examples:
+      ringraft config set queue.retention_s=7200
+    """
     async with target.client() as client:
-        told = await client.post("/admin/config", dict(map(_limit, assignments)), key=client.new_key())
+        answer = await client.post("/admin/config", dict(map(_limit, assignments)), key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err("\n".join(f"{key} is {value}" for key, value in told.items() if key != "status"))
+        echo_err("\n".join(f"{key} is {value}" for key, value in answer.items() if key != "status"))
     return ExitCode.OK
 
 
 def _limit(assignment: str) -> tuple[str, Any]:
+    from ringraft.settings.convert import Fault, convert
+    from ringraft.settings.limits import LIMIT_OF
+
     key, is_there, text = assignment.partition("=")
     if not is_there:
-        raise click.BadParameter(f"{assignment!r} has no =; write KEY=VALUE")
+        raise click.BadParameter(f"{assignment!r}: expected KEY=VALUE")
     if key not in LIMIT_OF:
-        raise click.BadParameter(f"{key} is no cluster-wide limit; config/defaults.yaml marks them")
+        raise click.BadParameter(f"{key} is not a cluster-wide limit; config/defaults.yaml marks those that are")
     try:
         return key, convert(key, text, text=True)
     except Fault as fault:

@@ -1,77 +1,96 @@
-"""``ringraft tls``: the cluster's own certificate authority, and a certificate for each node."""
+"""``ringraft tls``: creates the cluster's certificate authority and the nodes' certificates."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, print_json, with_output_options
 from ringraft.cli.support.tables import print_table
-from ringraft.settings.convert import Fault, convert
-from ringraft.tls.authority import (
-    AUTHORITY_DAYS,
-    HERE,
-    NODE_DAYS,
-    Authority,
-    InvalidAuthority,
-    KeyPair,
-    check_host,
-    describe,
-    make_authority,
-    write,
-)
-from ringraft.tls.names import is_nameable
+
+if TYPE_CHECKING:
+    from ringraft.tls.authority import Authority
 
 DIRECTORY = Path("tls")
 CA_FILE = "ca.pem"
 CA_KEY_FILE = "ca.key"
+AUTHORITY_DAYS, NODE_DAYS = 3650, 365
+"""Repeat the constants of ``ringraft.tls``, which is too slow to import for ``--help``."""
 
 Command = Callable[..., Any]
 
 
-def options(lasts_days: int) -> Callable[[Command], Command]:
-    """Where certificates are kept, and for how long they are good."""
+def _options(lasts_days: int) -> Callable[[Command], Command]:
+    """Add ``--dir`` and ``--days``."""
     where = click.option("--dir", "directory", type=click.Path(path_type=Path), default=DIRECTORY, show_default=True,
-                         metavar="DIR", help="Where the authority and its certificates are.")  # fmt: skip
+                         metavar="DIR", help="Directory of the CA and the certificates.")  # fmt: skip
     how_long = click.option(
-        "--days", type=click.FloatRange(0, 36500, min_open=True), default=lasts_days, show_default=True
+        "--days",
+        type=click.FloatRange(0, 36500, min_open=True),
+        default=lasts_days,
+        show_default=True,
+        help="Days of validity.",
     )
     return lambda function: where(how_long(function))
 
 
 @click.group()
 def tls() -> None:
-    """Certificates: with one for each node, everything on its port is encrypted and both sides are checked."""
+    """Create and inspect TLS certificates.
+
+    With a certificate for each node, all traffic on its port is encrypted, and nodes authenticate each other.
+
+    \b
+    Examples:
+      ringraft tls ca
+      ringraft tls cert gpu-1 --host 10.0.0.1
+    """
 
 
 @tls.command()
-@options(AUTHORITY_DAYS)
+@_options(AUTHORITY_DAYS)
 def ca(directory: Path, days: float) -> int:
-    """Make the cluster's certificate authority: ca.pem for everybody, ca.key for nobody but you."""
+    """Create the cluster's certificate authority.
+
+    Every node and client needs ca.pem. Keep ca.key private.
+
+    \b
+    Examples:
+      ringraft tls ca --dir tls
+    """
+    from ringraft.tls.authority import make_authority
+
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     made = make_authority(f"ringraft {secrets.token_hex(4)}", days=days)
-    keep(directory / CA_KEY_FILE, made.key, is_secret=True)
-    keep(directory / CA_FILE, made.certificate, is_secret=False)
-    echo_err(
-        f"{directory / CA_FILE} goes to every node and client; {directory / CA_KEY_FILE} makes nodes, keep it here"
-    )
+    _write_file(directory / CA_KEY_FILE, made.key, is_secret=True)
+    _write_file(directory / CA_FILE, made.certificate, is_secret=False)
+    echo_err(f"copy {directory / CA_FILE} to every node and client; keep {directory / CA_KEY_FILE} private")
     return ExitCode.OK
 
 
 @tls.command()
 @click.argument("node_id")
 @click.option("--host", "hosts", multiple=True, metavar="HOST",
-              help="A name or address by which others reach it; again for more.")  # fmt: skip
-@click.option("--worker", "is_worker", is_flag=True, help="For a node that may not vote.")
-@click.option("--replace", is_flag=True, help="Put it in the place of an older one; the node reads it by itself.")
-@options(NODE_DAYS)
+              help="A name or address of the node. Repeatable.")  # fmt: skip
+@click.option("--worker", "is_worker", is_flag=True, help="Issue it for a node that may not vote.")
+@click.option("--replace", is_flag=True, help="Overwrite an existing certificate. The node reloads it.")
+@_options(NODE_DAYS)
 def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, directory: Path, days: float) -> int:
-    """Make the certificate of NODE_ID and its key."""
+    """Issue a certificate and key for a node.
+
+    \b
+    Examples:
+      ringraft tls cert gpu-1 --host 10.0.0.1 --worker
+    """
+    from ringraft.settings.convert import Fault, convert
+    from ringraft.tls.authority import check_host
+    from ringraft.tls.names import is_nameable
+
     try:
         convert("node.node_id", node_id, text=True)
         for host in hosts:
@@ -79,11 +98,11 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
     except (Fault, ValueError) as fault:
         raise CommandFailed(ExitCode.USAGE, f"{node_id}: {fault}") from None
     if not is_nameable(node_id):
-        raise CommandFailed(ExitCode.USAGE, f"{node_id} has an empty part between its dots; TLS takes no such name")
+        raise CommandFailed(ExitCode.USAGE, f"{node_id} is not a valid TLS name: it has an empty part between dots")
     made = read_authority(directory).issue(node_id, hosts, is_voter=not is_worker, days=days)
     certificate, key = directory / f"{node_id}.pem", directory / f"{node_id}.key"
-    keep(key, made.key, is_secret=True, replaces=replace)
-    keep(certificate, made.certificate, is_secret=False, replaces=replace)
+    _write_file(key, made.key, is_secret=True, replaces=replace)
+    _write_file(certificate, made.certificate, is_secret=False, replaces=replace)
     echo_err(f"for {node_id}: tls.cert_file {certificate}, tls.key_file {key}, tls.ca_file {directory / CA_FILE}")
     return ExitCode.OK
 
@@ -92,13 +111,23 @@ def cert(node_id: str, hosts: tuple[str, ...], is_worker: bool, replace: bool, d
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path))
 @with_output_options
 def show(files: tuple[Path, ...], as_json: bool) -> int:
-    """Whose certificates are in FILES (tls/*.pem), for which hosts, and until when. Exit 1 when one has ended."""
+    """Show the owner, hosts and expiry of certificates.
+
+    The default is tls/*.pem. Exit 1 if a certificate has expired.
+
+    \b
+    Examples:
+      ringraft tls show tls/gpu-1.pem
+    """
+    from ringraft.tls.authority import HERE, describe
+
     rows = []
     for path in files or sorted(DIRECTORY.glob("*.pem")):
+        require_path(path)
         try:
             rows += [{"file": str(path), **found} for found in describe(path.read_bytes())]
         except (OSError, ValueError) as fault:
-            raise CommandFailed(ExitCode.USAGE, f"{path} holds no certificate: {fault}") from None
+            raise CommandFailed(ExitCode.USAGE, f"{path} contains no certificate: {fault}") from None
     if as_json:
         print_json(rows)
     else:
@@ -109,30 +138,32 @@ def show(files: tuple[Path, ...], as_json: bool) -> int:
             )
             for row in rows
         ]  # fmt: skip
-        print_table(("FILE", "OF", "ROLE", "DAYS LEFT#", "HOSTS"), lines)
+        print_table(("FILE", "SUBJECT", "ROLE", "!DAYS LEFT#", "HOSTS~"), lines, empty="no certificates in tls/")
     return ExitCode.ERROR if any(row["days_left"] <= 0 for row in rows) else ExitCode.OK
 
 
 def read_authority(directory: Path) -> Authority:
-    """The authority in ``directory``. Raises CommandFailed."""
+    """Load the CA from ``directory``. Raises CommandFailed."""
+    from ringraft.tls.authority import Authority, InvalidAuthority, KeyPair
+
     try:
         found = KeyPair((directory / CA_FILE).read_bytes(), (directory / CA_KEY_FILE).read_bytes())
         return Authority(found)
     except FileNotFoundError as fault:
         raise CommandFailed(
-            ExitCode.USAGE, f"{fault.filename} is not there; make an authority with: ringraft tls ca"
+            ExitCode.USAGE, f"{fault.filename} is missing; create the CA with: ringraft tls ca"
         ) from None
     except (OSError, InvalidAuthority) as fault:
-        raise CommandFailed(ExitCode.USAGE, f"the authority in {directory} cannot be used: {fault}") from None
+        raise CommandFailed(ExitCode.USAGE, f"the CA in {directory} cannot be used: {fault}") from None
 
 
-def keep(path: Path, content: bytes, *, is_secret: bool, replaces: bool = False) -> None:
-    """Write a file, over an old one only if it ``replaces`` that. Raises CommandFailed."""
+def _write_file(path: Path, content: bytes, *, is_secret: bool, replaces: bool = False) -> None:
+    """Write a file. An existing file is overwritten only with ``replaces``. Raises CommandFailed."""
+    from ringraft.tls.authority import write
+
     if path.exists() and not replaces:
-        again = (
-            "the authority of a cluster stays" if path.name == CA_KEY_FILE else "--replace puts another in its place"
-        )
-        raise CommandFailed(ExitCode.USAGE, f"{path} is there already, and was left alone: {again}")
+        again = "a cluster keeps its CA" if path.name == CA_KEY_FILE else "pass --replace to overwrite it"
+        raise CommandFailed(ExitCode.USAGE, f"{path} already exists and was not changed; {again}")
     try:
         write(path, content, is_secret=is_secret)
     except OSError as fault:

@@ -1,4 +1,4 @@
-"""``ringraft events``: what happened, and what happens."""
+"""``ringraft events``: prints the cluster's events, or posts them to a webhook."""
 
 from __future__ import annotations
 
@@ -6,43 +6,57 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import aiohttp
 import click
-from yarl import URL
 
 from ringraft.base.credentials import read_credentials
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo, echo_err, print_json
-from ringraft.client import ApiError, Client, Unreachable
-from ringraft.client.webhook import NotWanted, Webhook, make_secret
-from ringraft.tls.authority import write
+from ringraft.client import ApiError, Unreachable
+
+if TYPE_CHECKING:
+    import aiohttp
+
+    from ringraft.client import Client
+    from ringraft.client.webhook import Webhook
 
 PAGE = 1000
 LONG_POLL_S = 20.0
-AWAY_S = 5.0
-"""Between two tries while the cluster does not answer."""
+RETRY_S = 5.0
+"""The pause between retries while the cluster does not answer."""
 LOST = "lost"
-"""The type of what stands for events that no node has any more."""
+"""The type of the placeholder for events that no node retains any longer."""
 
 
 @click.group()
 def events() -> None:
-    """What happened, as the log has it."""
+    """Print cluster events or post them to a webhook.
+
+    \b
+    Examples:
+      ringraft events tail --follow
+    """
 
 
 @events.command()
 @click.option(
-    "-n", "count", type=click.IntRange(0, 100_000), default=20, show_default=True, help="How many, the newest."
+    "-n", "count", type=click.IntRange(0, 100_000), default=20, show_default=True, help="Number of recent events."
 )
-@click.option("--since", type=click.IntRange(0), metavar="SEQ", help="All after this one instead.")
-@click.option("--without", metavar="WORD,…", help="Leave out types that begin so, such as WORK,LOCK.")
-@click.option("-f", "--follow", is_flag=True, help="Go on as more happens; Ctrl-C ends it.")
+@click.option(
+    "--since", type=click.IntRange(0), metavar="SEQ", help="Print all events after this sequence number instead."
+)
+@click.option("--without", metavar="WORD,…", help="Omit types that start with these words, such as WORK,LOCK.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events until Ctrl-C.")
 @cluster_command
 async def tail(target: Target, count: int, since: int | None, without: str | None, follow: bool) -> int:
-    """Print the last events, the newest at the end."""
+    """Print the latest events, oldest first.
+
+    \b
+    Examples:
+      ringraft events tail -n 50 --without WORK --follow
+    """
     query = {"limit": str(PAGE)} | ({"without": without} if without else {})
     async with target.client() as client:
         newest: deque[dict[str, Any]] = deque(maxlen=count if since is None else None)
@@ -63,12 +77,14 @@ async def tail(target: Target, count: int, since: int | None, without: str | Non
 
 
 def _web_address(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    from yarl import URL
+
     try:
         url = URL(value)
     except ValueError:
         url = URL()
     if url.scheme not in ("http", "https") or not url.host:
-        raise click.BadParameter(f"{value} is no http:// or https:// address", context, parameter)
+        raise click.BadParameter(f"{value} is not an http:// or https:// URL", context, parameter)
     return value
 
 
@@ -79,58 +95,72 @@ def _web_address(context: click.Context, parameter: click.Parameter, value: str)
     type=click.Path(path_type=Path),
     required=True,
     metavar="FILE",
-    help="What the posts are signed with, a whsec_… a line; made when it is not there.",
+    help="File with the signing secrets (whsec_…), one per line. Created if it is missing.",
 )
 @click.option(
     "--position",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Keeps how far this has come, so that a restart leaves nothing out.",
+    help="File that records the last posted event, so that a restart skips none.",
 )
-@click.option("--type", "types", multiple=True, metavar="TYPE", help="Only these, such as WORK_FAILED; again for more.")
+@click.option("--type", "types", multiple=True, metavar="TYPE", help="Only this type, such as WORK_FAILED. Repeatable.")
 @cluster_command
 async def post(target: Target, url: str, secret_file: Path, position: Path | None, types: tuple[str, ...]) -> int:
-    """Post events to URL as they happen: signed, in order, again until each is taken.
+    """Post events to a webhook as they happen.
 
-    A receiver that answers 410 ends it. Have systemd run it, or one of several machines: ringraft lock run NAME -- …
+    Posts are signed, sent in order, and retried until accepted. The command ends when the receiver answers 410. Run it
+    under systemd, or on several machines with "lock run".
+
+    \b
+    Examples:
+      ringraft events post https://example.com/hook --secret-file hook.secret
     """
+    import aiohttp
+
+    from ringraft.client.webhook import NotWanted
+
     wanted = frozenset((*types, LOST)) if types else None
     async with target.client() as client, aiohttp.ClientSession() as session:
         hook = _webhook(session, url, secret_file)
         try:
-            async for page in _pages(client, _kept(position)):
+            async for page in _pages(client, _read_position(position)):
                 for event in page["items"]:
                     if wanted is None or event["type"] in wanted:
                         await hook.post(event)
-                        _keep(position, event["seq"])
-                _keep(position, page["next"])
+                        _write_position(position, event["seq"])
+                _write_position(position, page["next"])
         except NotWanted as end:
             echo_err(str(end))
     return ExitCode.OK
 
 
 def _webhook(session: aiohttp.ClientSession, url: str, secret_file: Path) -> Webhook:
+    from ringraft.client.webhook import Webhook, make_secret
+    from ringraft.tls.authority import write
+
     try:
         if not secret_file.exists():
             write(secret_file, f"{make_secret()}\n".encode(), is_secret=True)
-            echo_err(f"made {secret_file}; the receiver needs it to check who posts")
+            echo_err(f"created {secret_file}; the receiver needs it to verify signatures")
         return Webhook(session, url, "\n".join(read_credentials(secret_file)), tell=echo_err)
     except (OSError, ValueError) as error:
         raise CommandFailed(ExitCode.USAGE, f"--secret-file {secret_file} cannot be used: {error}") from None
 
 
-def _kept(position: Path | None) -> int | None:
-    """The number of the last event that was dealt with; None at the first start."""
+def _read_position(position: Path | None) -> int | None:
+    """The sequence number of the last handled event, or None on the first start."""
     try:
         return int(position.read_text("ascii")) if position is not None else None
     except FileNotFoundError:
         return None
     except (OSError, ValueError) as error:
-        why = f"--position {position} cannot be used: {error}; remove it to begin with what happens from now on"
+        why = f"--position {position} cannot be used: {error}; delete it to start with new events"
         raise CommandFailed(ExitCode.USAGE, why) from None
 
 
-def _keep(position: Path | None, seq: int) -> None:
+def _write_position(position: Path | None, seq: int) -> None:
+    from ringraft.tls.authority import write
+
     if position is None:
         return
     try:
@@ -141,7 +171,7 @@ def _keep(position: Path | None, seq: int) -> None:
 
 
 async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any]]:
-    """What came after ``seq``, or comes from now on; while nobody answers it goes on asking."""
+    """Yield pages of the events after ``seq``, or of new events if it is None. Retries while no node answers."""
     page: dict[str, Any]
     while True:
         try:
@@ -153,8 +183,8 @@ async def _pages(client: Client, seq: int | None) -> AsyncIterator[dict[str, Any
         except (ApiError, Unreachable) as error:
             if isinstance(error, ApiError) and not error.retryable:
                 raise
-            echo_err(f"{error}; asking again")
-            await asyncio.sleep(AWAY_S)
+            echo_err(f"{error}; retrying")
+            await asyncio.sleep(RETRY_S)
             continue
         if page.get("lost"):
             page["items"].insert(0, {"seq": seq, "type": LOST, "data": {}})
@@ -175,7 +205,7 @@ async def _page(
 ) -> tuple[int, list[dict[str, Any]]]:
     page = await client.get("/events", params=query | {"since": str(seq), "wait_s": f"{wait_s:g}"}, wait_s=wait_s)
     if page.get("lost") and not is_first:
-        echo_err("some events are missing here: the node has no older ones")
+        echo_err("some events are missing here: the node no longer retains them")
     return page["next"], page["items"]
 
 

@@ -1,4 +1,4 @@
-"""``ringraft node members``: who keeps the log; adding a voter and removing one."""
+"""``ringraft node members``: lists, adds and removes voters."""
 
 from __future__ import annotations
 
@@ -15,21 +15,33 @@ from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
 POLL_WAIT_S = 10.0
-"""How long one request waits for the admission; the command asks again while --wait lasts."""
+"""How long one request waits for the promotion. The command repeats the request until ``--wait`` is over."""
 
 Answer = dict[str, Any]
 
 
 @click.group()
 def members() -> None:
-    """Who keeps the log: the voters, and learners on their way to vote."""
+    """List, add and remove voters.
+
+    \b
+    Examples:
+      ringraft node members list
+    """
 
 
 @members.command("list")
 @cluster_command
 @watchable
 async def list_members(target: Target) -> int:
-    """Show every node that keeps the log."""
+    """List the voters and learners.
+
+    BEHIND counts log entries, and STARTS counts the node's restarts.
+
+    \b
+    Examples:
+      ringraft node members list
+    """
     async with target.client() as client:
         found = await client.get("/raft/members")
     if target.as_json:
@@ -46,7 +58,7 @@ async def list_members(target: Target) -> int:
         )
         for row in found["items"]
     ]
-    print_table(("node", "role", "address", "behind#", "heard", "starts#"), rows)
+    print_table(("NODE", "!ROLE", "ADDRESS", "BEHIND#", "SEEN#", "?STARTS#"), rows)
     return ExitCode.OK
 
 
@@ -60,15 +72,21 @@ async def list_members(target: Target) -> int:
     default=60.0,
     show_default=True,
     metavar="S",
-    help="How long to wait until it votes; 0 returns at once.",
+    help="Seconds to wait until it is a voter; 0 returns at once.",
 )
 @cluster_command
 async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
-    """Add a voter: it is sent the log, and votes once it has caught up.
+    """Add a voter.
 
-    Start it with ``ringraft-voter --node-id NODE_ID --join …``, before or after. Exit 6 when it did not
-    catch up in time; it goes on catching up, and a repeat waits on.
-    """  # fmt: skip
+    The node joins as a learner, and becomes a voter once it has caught up. Start it with "ringraft-voter --node-id
+    NODE_ID --join ADDRESS", before or after this command.
+
+    Exit 6 if it did not catch up in time. It keeps catching up, and you can repeat the command.
+
+    \b
+    Examples:
+      ringraft node members add n4 10.0.0.4:8770
+    """
     until_s = time.monotonic() + wait_s
     async with target.client() as client:
         while True:
@@ -86,12 +104,12 @@ async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
     if target.as_json:
         print_json(row)
     elif row["role"] == "voter" and row["address"] != address:
-        told = f"{node_id} votes already, at {row['address']}; if it has moved, start it at {address} with --join"
-        raise CommandFailed(ExitCode.ERROR, told)
+        message = f"{node_id} is already a voter at {row['address']}; if it moved, start it at {address} with --join"
+        raise CommandFailed(ExitCode.ERROR, message)
     elif row["role"] == "voter":
-        echo_err(f"{node_id} votes")
+        echo_err(f"{node_id} is a voter")
     else:
-        state = "catches up" if row["connected"] else "is not connected; start it with --join"
+        state = "is catching up" if row["connected"] else "is not connected; start it with --join"
         echo_err(f"{node_id} is a learner, {row['behind']} entries behind, and {state}")
     return ExitCode.OK if row["role"] == "voter" or not wait_s else ExitCode.UNKNOWN
 
@@ -100,11 +118,18 @@ async def add(target: Target, node_id: str, address: str, wait_s: float) -> int:
 @click.argument("node_id", shell_complete=completion.node_ids)
 @cluster_command
 async def remove(target: Target, node_id: str) -> int:
-    """Remove a voter or learner; its process ends. A leader hands over first, the last voter stays."""
+    """Remove a voter or learner.
+
+    The node's process exits. A leader transfers leadership first. The last voter cannot be removed.
+
+    \b
+    Examples:
+      ringraft node members remove n4
+    """
     async with target.client() as client:
         done = (await client.request("DELETE", f"/raft/members/{node_id}")).body
     if target.as_json:
         print_json(done)
     else:
-        echo_err(f"{node_id} keeps the log no longer")
+        echo_err(f"{node_id} was removed")
     return ExitCode.OK

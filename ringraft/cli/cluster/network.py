@@ -1,4 +1,4 @@
-"""``ringraft gossip`` and ``ringraft swim``: what nodes heard of each other."""
+"""``ringraft gossip | swim | relay``: one node's view of the other nodes and of the paths to them."""
 
 from __future__ import annotations
 
@@ -18,35 +18,64 @@ def _named(model: dict[str, Any]) -> str:
     return f"{model['config']}:{model['version']}"
 
 
-HEARD = get_command(
-    "peers", "/gossip/peers", "Show whose soft state the node at --addr knows, and which models they have.",
-    Rows("items", {"NODE": "node_id", "STARTS#": "incarnation", "SEQUENCE#": "sequence",
+PEERS = get_command(
+    "peers", "/gossip/peers", "List the peers and models that a node knows by gossip.",
+    Rows("items", {"NODE": "node_id", "?STARTS#": "incarnation", "SEQUENCE#": "sequence",
                    "AGE#": lambda row: format_duration(row["age_s"]),
-                   "MODELS": lambda row: " ".join(_named(one) for one in row.get("models", ()))}),
+                   "MODELS~": lambda row: " ".join(_named(one) for one in row.get("models", ()))}),
+    example="gossip peers",
 )  # fmt: skip
-SWIM_STATUS = get_command("status", "/swim/status", "Show how SWIM fares at the node at --addr.")
+SWIM_STATUS = get_command("status", "/swim/status", "Show a node's SWIM settings and counters.", example="swim status")
 MEMBERS = get_command(
-    "members", "/swim/members", "Show whom it met.",
-    Rows("items", {"NODE": "node_id", "STATE": "state", "FOR#": lambda row: format_duration(row["since_s"]),
-                   "STARTS#": "incarnation", "ADDRESS": "address", "+VERSION": "version"}),
+    "members", "/swim/members", "List the nodes that a node knows by SWIM.",
+    Rows("items", {"NODE": "node_id", "STATE": "state", "SINCE#": lambda row: format_duration(row["since_s"]),
+                   "?STARTS#": "incarnation", "ADDRESS": "address", "+VERSION": "version"}),
+    example="swim members",
 )  # fmt: skip
 
-gossip = click.Group("gossip", help="Soft state that nodes tell each other.", commands=[HEARD])
-swim = click.Group(
-    "swim", help="Who is alive as SWIM sees it, where membership.mode has it.", commands=[SWIM_STATUS, MEMBERS]
-)
+
+@click.group(commands=[PEERS])
+def gossip() -> None:
+    """Inspect the state that nodes share by gossip.
+
+    \b
+    Examples:
+      ringraft gossip peers --addr 127.0.0.1:8771
+    """
+
+
+@click.group(commands=[SWIM_STATUS, MEMBERS])
+def swim() -> None:
+    """Inspect the SWIM failure detector.
+
+    SWIM runs only if the setting membership.mode enables it.
+
+    \b
+    Examples:
+      ringraft swim members
+    """
 
 
 @click.group()
 def relay() -> None:
-    """Nodes behind NAT, and the connections by which others reach them."""
+    """Inspect relayed connections to nodes behind NAT.
+
+    \b
+    Examples:
+      ringraft relay status
+    """
 
 
 @relay.command()
 @cluster_command
 @watchable
 async def status(target: Target) -> int:
-    """Show what goes through the node that is asked, and how it is reached itself."""
+    """Show how a node is reached, and whom it relays for.
+
+    \b
+    Examples:
+      ringraft relay status --addr 127.0.0.1:8771
+    """
     async with target.client() as client:
         found = await client.get("/relay/status")
     if target.as_json:
@@ -57,10 +86,10 @@ async def status(target: Target) -> int:
     fault = f" ({own['last_fault']})" if own["last_fault"] else ""
     echo_err(f"{found['node_id']} is reached: {own['reachable_via']}{through}{fault}")
     if found["is_holder"]:
-        echo_err(f"it holds {len(found['holds'])} of at most {found['connections_max']} connections for others")
+        echo_err(f"it relays for {len(found['holds'])} of at most {found['connections_max']} nodes")
         rows = [
             (row["node_id"], row["incarnation"], format_duration(row["age_s"]), row["requests"], row["under_way"])
             for row in found["holds"]
         ]
-        print_table(("node", "starts#", "connected", "requests#", "under way#"), rows)
+        print_table(("NODE", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), rows)
     return ExitCode.OK

@@ -1,4 +1,4 @@
-"""``ringraft node list | shutdown | config``: the nodes there are, and one of them."""
+"""Commands for running nodes: list, configure, drain, reset and shut down. Also ``ringraft work reset``."""
 
 from __future__ import annotations
 
@@ -18,21 +18,24 @@ def _gpus(peer: dict[str, Any]) -> str | None:
 
 
 list_nodes = get_command(
-    "list", "/peers", "Show every node that is known.",
+    "list", "/peers", "List all known nodes.",
     Rows("", {"NODE": "node_id", "STATE": "state", "ROLES": lambda row: ",".join(row["roles"]),
-              "SEEN#": lambda row: format_duration(row["last_seen_s"]), "VIA": "reachable_via", "DRAINED": "drained",
-              "GPUS": _gpus, "VERSION": "version", "+STARTS#": "incarnation",
+              "SEEN#": lambda row: format_duration(row["last_seen_s"]), "?VIA": "reachable_via", "DRAINED": "drained",
+              "GPUS~": _gpus, "?VERSION": "version", "+STARTS#": "incarnation",
               "+ADDRESSES": lambda row: ",".join(row["addresses"])}),
+    example="node list",
 )  # fmt: skip
 node_config = get_command(
-    "config", "/admin/config", "Show every setting of the node at --addr, and who set it; secrets stay hidden.",
-    Rows("settings", {"KEY": "key", "VALUE": "value", "ORIGIN": "origin"}),
+    "config", "/admin/config", "Show a running node's settings and their origins.\n\nSecrets are hidden.",
+    Rows("settings", {"KEY": "key", "!VALUE~": "value", "!ORIGIN~": "origin"}),
+    example="node config --addr 127.0.0.1:8771",
 )  # fmt: skip
 shutdown = post_command(
-    "shutdown", "/admin/shutdown", "End the node at --addr: it drains and hands leadership over first.",
-    "{node_id} ends",
-    options=(click.option("--graceful/--at-once", default=True, help="At once: without draining."),),
-    question="End the node at --addr?",
+    "shutdown", "/admin/shutdown", "Stop the node at --addr.\n\nIt first drains, and transfers leadership if it leads.",
+    "{node_id} is shutting down",
+    example="node shutdown --addr 127.0.0.1:8771 --yes",
+    options=(click.option("--graceful/--at-once", default=True, help="Drain first, or stop without draining."),),
+    question="Stop the node at --addr?",
 )  # fmt: skip
 
 
@@ -40,7 +43,14 @@ shutdown = post_command(
 @click.argument("node_id", shell_complete=completion.node_ids)
 @cluster_command
 async def drain(target: Target, node_id: str) -> int:
-    """Give a node no more work: what it holds goes on, and a leader hands leadership over."""
+    """Stop giving work to a node.
+
+    Its running items continue. If it is the leader, it transfers leadership.
+
+    \b
+    Examples:
+      ringraft node drain gpu-1
+    """
     return await _change(target, node_id, "/admin/drain")
 
 
@@ -48,17 +58,22 @@ async def drain(target: Target, node_id: str) -> int:
 @click.argument("node_id", shell_complete=completion.node_ids)
 @cluster_command
 async def undrain(target: Target, node_id: str) -> int:
-    """Give a node work again."""
+    """Give work to a drained node again.
+
+    \b
+    Examples:
+      ringraft node undrain gpu-1
+    """
     return await _change(target, node_id, "/admin/undrain")
 
 
 async def _change(target: Target, node_id: str, path: str) -> int:
     async with target.client() as client:
-        told = await client.post(path, {"node_id": node_id}, key=client.new_key())
+        answer = await client.post(path, {"node_id": node_id}, key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"{told['node_id']} is {told['status']}")
+        echo_err(f"{answer['node_id']} is {answer['status']}")
     return ExitCode.OK
 
 
@@ -69,26 +84,32 @@ MODES = ("raft", "bully", "hybrid")
 @click.argument("mode", required=False, type=click.Choice(MODES))
 @cluster_command
 async def mode(target: Target, mode: str | None) -> int:
-    """Show how it is decided who leads, or change it while the cluster runs.
+    """Show or change how the leader is chosen.
 
-    raft: the log's own leader. bully: the highest priority, by leases. hybrid: raft, steered to the highest
-    priority. The log keeps it: what nodes are configured with counts before it says anything.
+    In raft mode, Raft's election decides. In bully mode, the voter with the highest priority leads by lease. In hybrid
+    mode, Raft's leadership is transferred to that voter.
+
+    A mode set here is stored in the log, and overrides the nodes' settings.
+
+    \b
+    Examples:
+      ringraft node mode hybrid
     """
     async with target.client() as client:
         if mode is None:
-            told = {"consensus.mode": (await client.get("/status"))["mode"]["consensus"]}
+            answer = {"consensus.mode": (await client.get("/status"))["mode"]["consensus"]}
         else:
-            told = await client.post("/admin/config", {"consensus.mode": mode}, key=client.new_key())
+            answer = await client.post("/admin/config", {"consensus.mode": mode}, key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"consensus.mode is {told['consensus.mode']}")
+        echo_err(f"consensus.mode is {answer['consensus.mode']}")
     return ExitCode.OK
 
 
 LEVELS = ("DEBUG", "INFO", "WARNING", "ERROR")
 CONFIRM = click.option(
-    "--confirm", required=True, metavar="CLUSTER_ID", help="The cluster's id, as `ringraft status --json` shows it."
+    "--confirm", required=True, metavar="CLUSTER_ID", help="The cluster's id, as shown by ringraft status."
 )
 
 
@@ -96,7 +117,14 @@ CONFIRM = click.option(
 @CONFIRM
 @cluster_command
 async def reset_node(target: Target, confirm: str) -> int:
-    """End the node at --addr; at its next start it empties its directory and comes back as a learner."""
+    """Stop the node at --addr and erase its data.
+
+    At its next start the node empties its data directory and rejoins as a learner.
+
+    \b
+    Examples:
+      ringraft node reset --addr 127.0.0.1:8771 --confirm "$CLUSTER_ID"
+    """
     return await _reset(target, "node", confirm)
 
 
@@ -104,19 +132,24 @@ async def reset_node(target: Target, confirm: str) -> int:
 @CONFIRM
 @cluster_command
 async def reset_queue(target: Target, confirm: str) -> int:
-    """Cancel every item that is not final."""
+    """Cancel every unfinished item in the cluster.
+
+    \b
+    Examples:
+      ringraft work reset --confirm "$CLUSTER_ID"
+    """
     return await _reset(target, "queue", confirm)
 
 
 async def _reset(target: Target, scope: str, confirm: str) -> int:
     async with target.client() as client:
-        told = await client.post("/admin/reset", {"scope": scope, "confirm": confirm}, key=client.new_key())
+        answer = await client.post("/admin/reset", {"scope": scope, "confirm": confirm}, key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     elif scope == "queue":
-        echo_err(f"cancelled {plural(told['count'], 'item')}")
+        echo_err(f"cancelled {plural(answer['count'], 'item')}")
     else:
-        echo_err("the node ends; start it again")
+        echo_err("the node is stopping; start it again")
     return ExitCode.OK
 
 
@@ -124,12 +157,19 @@ async def _reset(target: Target, scope: str, confirm: str) -> int:
 @click.argument("level", required=False, type=click.Choice(LEVELS))
 @cluster_command
 async def loglevel(target: Target, level: str | None) -> int:
-    """Show how much the node at --addr writes to its log, or change it until it ends."""
+    """Show or change the log level of the node at --addr.
+
+    A change lasts until the node restarts.
+
+    \b
+    Examples:
+      ringraft node loglevel DEBUG
+    """
     async with target.client() as client:
         change = client.get if level is None else client.post
-        told = await change("/admin/loglevel", **({} if level is None else {"body": {"level": level}}))
+        answer = await change("/admin/loglevel", **({} if level is None else {"body": {"level": level}}))
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"{told['node_id']} logs {told['level']}")
+        echo_err(f"{answer['node_id']} logs at level {answer['level']}")
     return ExitCode.OK

@@ -1,4 +1,4 @@
-"""``ringraft raft``: the replicated log of the node that is asked."""
+"""``ringraft raft`` and ``ringraft election``: a node's log and state, and the cluster's leadership."""
 
 from __future__ import annotations
 
@@ -14,54 +14,75 @@ from ringraft.cli.support.request import Rows, get_command, post_command
 
 def _kinds(entry: dict[str, Any]) -> str:
     counts = Counter(command["kind"] for command in entry["commands"])
-    told = ", ".join(f"{count}×{kind}" if count > 1 else kind for kind, count in counts.items())
+    text = ", ".join(f"{count}×{kind}" if count > 1 else kind for kind, count in counts.items())
     more = entry["commands_total"] - len(entry["commands"])
-    return f"{told} and {more} more" if more else told
+    return f"{text} and {more} more" if more else text
 
 
 STATUS = get_command(
-    "status", "/raft/status", "Show how far this node's log is, and how far the others are.",
-    Rows("voters", {"VOTER": "node_id", "ROLE": "role", "APPLIED#": "applied_index", "BEHIND#": "behind",
+    "status", "/raft/status", "Show a node's log position and each voter's progress.",
+    Rows("voters", {"VOTER": "node_id", "!ROLE": "role", "APPLIED#": "applied_index", "BEHIND#": "behind",
                     "SEEN#": lambda row: format_duration(row["last_contact_s"]), "+URL": "url"}),
+    example="raft status",
 )  # fmt: skip
 LOG = get_command(
-    "log", "/raft/log", "Show entries of this node's log, committed or not.",
+    "log", "/raft/log", "List entries of a node's log, committed or not.",
     Rows("items", {"INDEX#": "index", "TERM#": "term", "WHEN": lambda row: ago(row["at"]), "BYTES#": "bytes",
-                   "COMMANDS": _kinds}),
-    options=(click.option("--from", "from_", type=click.IntRange(1), metavar="INDEX", help="The newest when left out."),
-             click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True)),
+                   "COMMANDS~": _kinds}),
+    example="raft log --limit 5",
+    options=(
+        click.option("--from", "from_", type=click.IntRange(1), metavar="INDEX", help="Default: the newest entries."),
+        click.option("--limit", type=click.IntRange(1, 1000), default=20, show_default=True, help="Maximum entries."),
+    ),
 )  # fmt: skip
 DIGEST = get_command(
-    "digest", "/raft/digest", "Show the digest of the state; equal on all nodes at an equal index.",
+    "digest", "/raft/digest", "Show the digest of a node's state.\n\nAll voters have the same one at the same index.",
+    example="raft digest --addr 127.0.0.1:8771",
     options=(click.option("--index", type=click.IntRange(1), help="Wait until this entry is applied."),),
 )  # fmt: skip
 SNAPSHOT = post_command(
-    "snapshot", "/raft/snapshot", "Make a snapshot of this node's state now.",
-    "{node_id} has a snapshot of index {index}: {bytes} bytes in {ms} ms",
+    "snapshot", "/raft/snapshot", "Take a snapshot of a node's state now.",
+    "{node_id} has a snapshot of index {index}: {bytes} bytes in {ms} ms", example="raft snapshot",
 )  # fmt: skip
 
-raft = click.Group(
-    "raft", commands=[STATUS, LOG, DIGEST, SNAPSHOT],
-    help="The replicated log of the node at --addr. Who keeps it: ringraft node members.",
-)  # fmt: skip
+
+@click.group(commands=[STATUS, LOG, DIGEST, SNAPSHOT])
+def raft() -> None:
+    """Inspect a node's Raft log and state.
+
+    These commands concern the node at --addr. To change the voters, use "node members".
+
+    \b
+    Examples:
+      ringraft raft status --addr 127.0.0.1:8771
+    """
 
 
 ELECTION_STATUS = get_command(
-    "status", "/election/status", "Show who leads, who could, and the last elections.",
+    "status", "/election/status", "Show the leader, the voters and recent elections.",
     Rows("voters", {"VOTER": "node_id", "PRIORITY#": "priority", "UP TO DATE": "up_to_date",
                     "SEEN#": lambda row: format_duration(row["last_contact_s"])}),
-    Rows("last_elections", {"WHEN": lambda row: ago(row["at"]), "WINNER": "winner", "REASON": "reason",
+    Rows("last_elections", {"WHEN": lambda row: ago(row["at"]), "!WINNER": "winner", "REASON~": "reason",
                             "TOOK#": lambda row: format_duration(row["duration_s"])}),
+    example="election status",
 )  # fmt: skip
 START = post_command(
-    "start", "/election/start", "Have another voter lead, or elect one where nobody leads.",
-    "an election is under way ({reason})", options=(click.option("--reason", help="For the log."),),
+    "start", "/election/start", "Replace the leader, or elect one if there is none.",
+    "an election has started ({reason})", example="election start --reason maintenance",
+    options=(click.option("--reason", help="A reason to record in the log."),),
 )  # fmt: skip
 TRANSFER = post_command(
-    "transfer", "/election/transfer", "Hand leadership to this voter; ends when it leads.", "{leader_id} leads",
+    "transfer", "/election/transfer", "Transfer leadership to a voter, and wait for it.", "{leader_id} is the leader",
+    example="election transfer n2",
     options=(click.argument("to", metavar="NODE_ID", shell_complete=completion.node_ids),),
 )  # fmt: skip
 
-election = click.Group(
-    "election", help="Who leads, who could, and handing leadership on.", commands=[ELECTION_STATUS, START, TRANSFER]
-)
+
+@click.group(commands=[ELECTION_STATUS, START, TRANSFER])
+def election() -> None:
+    """Show elections or transfer leadership.
+
+    \b
+    Examples:
+      ringraft election transfer n2
+    """

@@ -1,23 +1,25 @@
-"""``ringraft status``: is it well and why, who votes, who works, what waits, what happened last; on one screen."""
+"""``ringraft status``: collects the cluster's health, voters, workers, queues and latest events."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.cli.cluster.status_view import verdict, view
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.output import print_json, stdout_console
 from ringraft.cli.support.watch import watchable
-from ringraft.client import ApiError, Client, ClientError
+from ringraft.client import ApiError, ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 LEADER_S = 2.0
-"""How long the leader has to answer before the asked node's own view is shown."""
+"""How long to wait for the leader before showing the view of the node that answered."""
 VOTER_S = 1.0
-"""How long each voter has to speak for itself; who does not is shown as the others see it."""
+"""How long to wait for each voter's own status. A voter that does not answer is shown as the others see it."""
 
 Answer = dict[str, Any]
 
@@ -26,23 +28,32 @@ Answer = dict[str, Any]
 @cluster_command
 @watchable
 async def status(target: Target) -> int:
-    """Show the cluster on one screen. Exit 5 without a leader or a quorum, also where nobody answers."""
+    """Show the cluster's health, workers and queues.
+
+    Exit 5 if there is no leader or no quorum, or if no node answers.
+
+    \b
+    Examples:
+      ringraft status --watch
+    """
+    from ringraft.cli.cluster.status_view import exit_code_of, view
+
     async with target.client() as client:
-        seen = await look(client)
+        seen = await collect(client)
     if target.as_json:
         print_json(seen)
     else:
         stdout_console().print(view(seen))
-    return verdict(seen)
+    return exit_code_of(seen)
 
 
-async def look(client: Client) -> Answer:
-    """The cluster, what each voter says of itself, its work, its peers and the newest events in one."""
+async def collect(client: Client) -> Answer:
+    """Fetch everything that the status screen shows."""
     cluster, work = await asyncio.gather(
         cluster_status(client), client.get("/work/status", params={"consistency": "stale"})
     )
-    # Of whom the status is: a node that has started only now has not heard of every worker yet.
-    peers = await _asked_at(client, cluster.get("url"), "/peers") or await client.get("/peers")
+    # Ask the node that gave the status. A node that has just started does not know every worker yet.
+    peers = await _ask(client, cluster.get("url"), "/peers") or await client.get("/peers")
     listed = peers["items"] if isinstance(peers, dict) else peers
     try:
         events = await client.get("/events", params={"newest": "true"})
@@ -50,24 +61,24 @@ async def look(client: Client) -> Answer:
         # Release 0.1 refuses the parameter.
         events = await client.get("/events")
     rows = cluster["voters"]
-    told = await asyncio.gather(*(_asked_at(client, row["url"], "/raft/status", deadline_s=VOTER_S) for row in rows))
-    own = {row["node_id"]: said for row, said in zip(rows, told, strict=True) if said is not None}
+    answers = await asyncio.gather(*(_ask(client, row["url"], "/raft/status", deadline_s=VOTER_S) for row in rows))
+    own = {row["node_id"]: one for row, one in zip(rows, answers, strict=True) if one is not None}
     return {"status": cluster, "voters": own, "work": work, "peers": listed, "events": events["items"]}
 
 
 async def cluster_status(client: Client) -> Answer:
-    """``/status`` of the leader where it answers, for only it knows how far the others are; else of any node."""
+    """Fetch ``/status``, preferably from the leader, which alone knows the other voters' progress."""
     cluster: Answer = await client.get("/status")
     client.trust(voter["url"] for voter in cluster["voters"] if voter["url"])
     leader_id = cluster["leader_id"]
     url = next((voter["url"] for voter in cluster["voters"] if voter["node_id"] == leader_id), None)
     if url is None or leader_id == cluster["node_id"]:
         return cluster
-    return await _asked_at(client, url, "/status") or cluster
+    return await _ask(client, url, "/status") or cluster
 
 
-async def _asked_at(client: Client, url: str | None, path: str, *, deadline_s: float = LEADER_S) -> Any:
-    """What this very node answers; None when it does not."""
+async def _ask(client: Client, url: str | None, path: str, *, deadline_s: float = LEADER_S) -> Any:
+    """Ask one specific node. Return None if it does not answer."""
     if url is not None:
         with suppress(ClientError):
             return (await client.request("GET", path, address=url, deadline_s=deadline_s)).body

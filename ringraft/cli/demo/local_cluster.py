@@ -15,31 +15,33 @@ from pathlib import Path
 from typing import Any
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.config import inherited_environment
 
 READY_S = 30.0
-"""How long a node may take from start to its ready line."""
+"""How long a node may take to print its ready line."""
 STOP_S = 15.0
-"""How long a node may take to end after SIGTERM: drain, hand over, sync."""
+"""How long a node may take after SIGTERM to drain, transfer leadership and sync."""
 START_TRIES = 3
-"""Free ports are found and then used; somebody else may be quicker."""
+"""Another process may take a free port between our check and the node's bind."""
 READY_LINE_BYTES_MAX = 65_536
 LOG_TAIL_LINES = 2
 LOCALHOST = "127.0.0.1"
 
 
 def _interpreter() -> tuple[str, ...]:
-    """Python without the current directory on its path, unless ringraft is there: a game may have a ``queue.py``."""
-    return (sys.executable,) if Path(__file__).resolve().parents[2] == Path.cwd() else (sys.executable, "-P")
+    """Run Python without the current directory on its path, where a game's ``queue.py`` could shadow a module.
+
+    The exception is the directory that ringraft itself is in.
+    """
+    return (sys.executable,) if Path(__file__).resolve().parents[3] == Path.cwd() else (sys.executable, "-P")
 
 
 class PortTaken(Exception):
-    """A node could not listen where it was told."""
+    """A node's port was already in use."""
 
 
 @dataclass(slots=True)
 class LocalNode:
-    """One process: how it is started, and what its ready line said."""
+    """One node's process. ``url`` and ``pid`` come from its ready line."""
 
     node_id: str
     arguments: tuple[str, ...]
@@ -51,16 +53,17 @@ class LocalNode:
 
     @property
     def log(self) -> Path:
-        """What the node wrote to stderr."""
+        """The file that receives the node's stderr."""
         return self.directory.parent / f"{self.node_id}.log"
 
     @property
     def is_running(self) -> bool:
-        """It was started and has not ended."""
         return self.process is not None and self.process.returncode is None
 
     async def start(self) -> None:
-        """Start it and wait for its ready line. PortTaken, or CommandFailed with the end of its log."""
+        """Start the node and wait for its ready line. Raises PortTaken, or CommandFailed with the end of its log."""
+        from ringraft.config import inherited_environment
+
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with self.log.open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
@@ -73,7 +76,7 @@ class LocalNode:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
                 env=inherited_environment(),
-                # Its own session: Ctrl-C reaches this process only, which then stops the nodes in order.
+                # In its own session the node does not receive Ctrl-C. This process then stops the nodes in order.
                 start_new_session=True,
                 limit=READY_LINE_BYTES_MAX,
             )
@@ -92,35 +95,35 @@ class LocalNode:
         assert self.process is not None and self.process.stdout is not None
         while line := await self.process.stdout.readline():
             with suppress(ValueError):
-                said = json.loads(line)
-                if isinstance(said, dict) and said.get("event") == "ready":
-                    return said
+                message = json.loads(line)
+                if isinstance(message, dict) and message.get("event") == "ready":
+                    return message
         code = await self.process.wait()
         tail = self.log_tail()
         if code == ExitCode.USAGE and "in use" in tail and "data dir" not in tail:
             raise PortTaken(tail)
-        raise CommandFailed(ExitCode.ERROR, f"{self.node_id} ended with code {code} before it was ready: {tail}")
+        raise CommandFailed(ExitCode.ERROR, f"{self.node_id} exited with code {code} before it was ready: {tail}")
 
     async def _drain(self) -> None:
-        """Read on, so that a node that says more never blocks on a full pipe."""
+        """Keep reading stdout, so that the node never blocks on a full pipe."""
         assert self.process is not None and self.process.stdout is not None
         while await self.process.stdout.read(READY_LINE_BYTES_MAX):
             pass
 
     def log_tail(self) -> str:
-        """The last lines of its log, as one."""
+        """The last lines of the log, joined into one."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
         return " / ".join(lines[-LOG_TAIL_LINES:])
 
     def kill(self) -> None:
-        """kill -9. Nothing happens when it has ended."""
+        """Send SIGKILL, unless the process has exited."""
         if self.is_running:
             assert self.process is not None
             with suppress(ProcessLookupError):
                 self.process.send_signal(signal.SIGKILL)
 
     async def stop(self) -> None:
-        """SIGTERM, and kill -9 when that is not enough."""
+        """Send SIGTERM, and SIGKILL after ``STOP_S``."""
         if self.process is None:
             return
         if self.is_running:
@@ -139,22 +142,22 @@ class LocalNode:
 
 @dataclass(slots=True)
 class LocalCluster:
-    """Voters n1, n2, … and workers w1, w2, … below one directory."""
+    """Voters n1, n2, … and workers w1, w2, … under one directory."""
 
     directory: Path
     voters: int
     workers: int
     first_port: int | None = None
-    """The voters' first port when it and the following are free; else any free ones."""
+    """The first voter's port, if it and the following ports are free. Otherwise any free ports are used."""
     assignments: Mapping[str, str] = field(default_factory=dict)
-    """Settings on top, for every node."""
+    """Setting overrides for every node."""
     worker_assignments: Mapping[str, str] = field(default_factory=dict)
     flags: tuple[str, ...] = ()
-    """Further ones, for every node."""
+    """Further command-line flags for every node."""
     nodes: dict[str, LocalNode] = field(default_factory=dict)
 
     async def start(self, planned: Callable[[], None] | None = None) -> None:
-        """Start all; when one cannot, the rest is stopped again. ``planned`` is called before any voter listens."""
+        """Start all nodes, or stop them again if one fails. ``planned`` is called before any voter listens."""
         self.directory.mkdir(parents=True, exist_ok=True)
         for attempt in range(1, START_TRIES + 1):
             addresses = self._addresses(attempt)
@@ -182,27 +185,25 @@ class LocalCluster:
                 raise one
 
     async def stop(self) -> None:
-        """Stop workers first, so that they can hand back what they hold."""
+        """Stop the workers first, so that they can release their items."""
         await asyncio.gather(*(node.stop() for node in self.worker_nodes()))
         await asyncio.gather(*(node.stop() for node in self.voter_nodes()))
 
     def voter_nodes(self) -> list[LocalNode]:
-        """n1, n2, …"""
         return [node for node in self.nodes.values() if node.node_id.startswith("n")]
 
     def worker_nodes(self) -> list[LocalNode]:
-        """w1, w2, …"""
         return [node for node in self.nodes.values() if node.node_id.startswith("w")]
 
     def ended(self, but: str | None = None) -> str | None:
-        """A sentence on a node that ended by itself, ``but`` aside; None when all run."""
+        """Describe a node other than ``but`` that has exited. Return None if all are running."""
         for node in self.nodes.values():
             if node.process is not None and not node.is_running and node.node_id != but:
-                return f"{node.node_id} ended with code {node.process.returncode}: {node.log_tail()} ({node.log})"
+                return f"{node.node_id} exited with code {node.process.returncode}: {node.log_tail()} ({node.log})"
         return None
 
     def urls(self) -> list[str]:
-        """The voters that were started, running or not."""
+        """The URLs of all voters, running or not."""
         return [node.url for node in self.voter_nodes() if node.url]
 
     def _addresses(self, attempt: int) -> dict[str, str]:
@@ -226,14 +227,14 @@ class LocalCluster:
 
     def _node(self, node_id: str, kind: str, settings: Mapping[str, str], *more: str) -> LocalNode:
         directory = self.directory / node_id
-        # /dev/null as a settings file: a file that lies about in the present directory is not for this cluster.
+        # With /dev/null as the settings file, a ringraft.yaml in the current directory does not affect this cluster.
         identity = ("--node-id", node_id, "--data-dir", str(directory), "--config", os.devnull)
         assignments = [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
         return LocalNode(node_id, (f"ringraft.cli.{kind}", *identity, *more, *self.flags, *assignments), directory)
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of this machine that nobody listens on now."""
+    """Find loopback ports that are free now."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for one in sockets:
@@ -245,7 +246,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def ports_if_free(ports: Sequence[int]) -> list[int] | None:
-    """These ports, or None when one of them is taken."""
+    """Return the ports, or None if one of them is in use."""
     for port in ports:
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,4 +1,4 @@
-"""``ringraft demo --loop``: self-play, training, judgement and promotion, with the leader and a worker killed."""
+"""``ringraft demo --loop``: runs a training loop, and kills the leader and a worker during it."""
 
 from __future__ import annotations
 
@@ -8,96 +8,99 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ringraft.cli.demo.local_cluster import LocalCluster, LocalNode, usable_cpus
-from ringraft.cli.demo.verify import Audit, Kept, audit, kept
+from ringraft.cli.demo.verify import Audit, FileAudit, audit, audit_files
 from ringraft.cli.support import items
 from ringraft.cli.support.exits import CommandFailed, ExitCode
 from ringraft.cli.support.output import echo_err, format_duration
 from ringraft.cli.support.plot import Point, chart, page
-from ringraft.client import Client, ClientError
+from ringraft.client import ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 BOARD = "hex5"
 CONFIG = "hex5_2p"
-"""What its ratings go by."""
-LOOK_S = 0.5
+"""The game config under which the ratings are listed."""
+POLL_S = 0.5
 SAMPLE_S = 5.0
 GENERATION_S = 600.0
-"""How long one generation may take before the demo gives up: far above what it needs on two slow cores."""
+"""The time limit per generation. It is far above what two slow cores need."""
 RATED_S = 30.0
-"""How long the ratings may take to have the last games."""
+"""How long to wait for the ratings to include the last games."""
 AGENTS_MAX = 1000
 REPORT_FILE = "loop.html"
 
 
 @dataclass(frozen=True, slots=True)
 class LoopPlan:
-    """What was asked of the demo."""
+    """The options of a loop demo."""
 
     voters: int
     workers: int
     generations: int
     games: int
-    """In each generation."""
+    """Self-play games per generation."""
     kill: bool
     more: Mapping[str, Any] = field(default_factory=dict)
-    """Further fields of the loop's start."""
+    """Further fields for ``/loop/start``."""
 
     def body(self) -> dict[str, Any]:
-        """What the loop is started with."""
+        """The body of ``/loop/start``."""
         return {"board_type": BOARD, "generations": self.generations, "num_games": self.games, **self.more}
 
 
 @dataclass(frozen=True, slots=True)
 class LoopReport:
-    """What came of it."""
+    """The outcome of a loop demo."""
 
     status: Mapping[str, Any]
     games: Audit
-    files: Kept
-    """Of games."""
-    models: Kept
+    files: FileAudit
+    """The files of self-play games."""
+    models: FileAudit
     judged: int
-    """Games between models."""
+    """The number of evaluation games between models."""
     ratings: Sequence[Mapping[str, Any]]
-    """Of the models, as the cluster has them at the end."""
+    """The models' ratings at the end."""
     killed: Sequence[str]
     took_s: float
     page: str
 
     @property
     def rated(self) -> int:
-        """Games behind the ratings: each counts for both who played it."""
+        """The number of games behind the ratings. Each game is counted for both of its players."""
         return int(sum(row["games"] for row in self.ratings)) // 2
 
     @property
-    def is_whole(self) -> bool:
-        """Nothing is lost, and nothing is there twice."""
-        return self.games.is_right and self.files.is_right and self.models.is_right and self.rated == self.judged
+    def is_intact(self) -> bool:
+        """Whether nothing was lost or counted twice."""
+        return self.games.is_correct and self.files.is_correct and self.models.is_correct and self.rated == self.judged
 
     @property
-    def is_right(self) -> bool:
-        """It is whole, and the last model is better than the first beyond doubt."""
+    def is_correct(self) -> bool:
+        """Whether everything is intact, and the last model is significantly stronger than the first."""
         final = self.status.get("final")
         is_better = final is not None and final["score"]["low"] > 0.5
-        return self.status["state"] == "done" and self.is_whole and is_better
+        return self.status["state"] == "done" and self.is_intact and is_better
 
     def rows(self) -> list[tuple[str, str]]:
-        """Label and value, a line each."""
+        """The report as labels and values."""
         status, final = self.status, self.status.get("final")
         rows = [
             ("generations", f"{status['generation']} of {status['generations']}"),
             ("models promoted", str(sum(entry["promoted"] for entry in status["history"]))),
-            ("games asked", str(self.games.asked)),
+            ("games requested", str(self.games.asked)),
             ("games played", str(self.games.played)),
             ("games lost", str(self.games.lost)),
             ("games counted twice", str(self.games.twice)),
-            ("files of games lost", f"{self.files.lost} of {self.files.made}"),
-            ("files of games counted twice", str(self.files.twice)),
+            ("game files lost", f"{self.files.lost} of {self.files.made}"),
+            ("game files counted twice", str(self.files.twice)),
             ("models lost", f"{self.models.lost} of {self.models.made}"),
             ("models counted twice", str(self.models.twice)),
-            ("games between models, rated", f"{self.judged}, {self.rated}"),
+            ("evaluation games rated", f"{self.rated} of {self.judged}"),
         ]
         if final is not None:
             score = final["score"]
@@ -106,16 +109,15 @@ class LoopReport:
             rows.append(("last model against the first", f"{won}, {score['value']:.0%} ({bounds})"))
             strength = final["elo"]
             rows.append(("Elo gained", f"{strength['value']:+.0f} ({strength['low']:+.0f} to {strength['high']:+.0f})"))
-        rows.append(("killed with -9", ", ".join(self.killed) or "nobody"))
+        rows.append(("killed with -9", ", ".join(self.killed) or "none"))
         rows.append(("took", format_duration(self.took_s) or "-"))
-        rows.append(("games a minute", f"{60 * (self.games.played + self.judged) / self.took_s:.0f}"))
+        rows.append(("games per minute", f"{60 * (self.games.played + self.judged) / self.took_s:.0f}"))
         rows.append(("report", self.page))
         return rows
 
     def to_json(self) -> dict[str, Any]:
-        """The same as JSON."""
         return {
-            "ok": self.is_right,
+            "ok": self.is_correct,
             "loop": dict(self.status),
             "games": self.games.to_json(),
             "files": asdict(self.files),
@@ -131,18 +133,18 @@ class LoopReport:
 
 @dataclass(slots=True)
 class LoopRun:
-    """One loop on one cluster, from its start to its end."""
+    """Runs one loop on one cluster."""
 
     plan: LoopPlan
     cluster: LocalCluster
     client: Client
     killed: list[str] = field(default_factory=list)
     samples: list[tuple[float, int]] = field(default_factory=list)
-    """(seconds since the start, games completed, those between models included)."""
+    """Pairs of seconds since the start and games completed, including evaluation games."""
     start_s: float = field(default_factory=time.monotonic)
 
     async def run(self) -> tuple[dict[str, Any], list[items.Item]]:
-        """The loop's last report, and its items."""
+        """Run the loop, and return its last report and its items."""
         started = await self.client.post("/loop/start", self.plan.body())
         name = started["id"]
         echo_err(f"started {name}: {self.plan.generations} generations of {self.plan.games} games of {BOARD}")
@@ -150,18 +152,18 @@ class LoopRun:
             async with asyncio.timeout(GENERATION_S * self.plan.generations):
                 status = await self._follow(name)
         except TimeoutError:
-            raise CommandFailed(ExitCode.UNKNOWN, f"{name} was not over in time") from None
+            raise CommandFailed(ExitCode.UNKNOWN, f"{name} did not finish in time") from None
         query = {"group": name, "consistency": "linearizable"}
         found = [item async for item in items.paginate(self.client, query, None)]
         self.samples.append((time.monotonic() - self.start_s, games_in(found)))
         return status, found
 
     async def ratings(self, judged: int) -> list[dict[str, Any]]:
-        """The cluster's ratings once they have so many games; as they are when that takes too long."""
+        """Wait until the ratings include ``judged`` games and return them. On a timeout, return them as they are."""
         rows: list[dict[str, Any]] = []
         end_s = time.monotonic() + RATED_S
         while sum(row["games"] for row in rows) != 2 * judged and time.monotonic() < end_s:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             with suppress(ClientError):
                 rows = (await self.client.get(f"/elo/leaderboard?config={CONFIG}&limit={AGENTS_MAX}"))["items"]
         return rows
@@ -169,7 +171,7 @@ class LoopRun:
     async def _follow(self, name: str) -> dict[str, Any]:
         shown = ""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             try:
                 status = dict(await self.client.get(f"/loop/status?id={name}"))
                 await self._sample(name)
@@ -181,7 +183,7 @@ class LoopRun:
                 echo_err(line)
             if status["state"] in ("done", "failed", "cancelled"):
                 return status
-            await self._strike(status)
+            await self._inject_failures(status)
 
     async def _sample(self, name: str) -> None:
         now_s = time.monotonic() - self.start_s
@@ -195,10 +197,10 @@ class LoopRun:
         history = status.get("history") or []
         beaten = f"; the last candidate scored {history[-1]['score']:.0%}" if history and history[-1]["score"] else ""
         generation = min(status.get("generation", 0) + 1, self.plan.generations)
-        at = f"generation {generation}: {WAITS_FOR.get(status.get('step', ''), 'begins')}"
+        at = f"generation {generation}: {WAITS_FOR.get(status.get('step', ''), 'starting')}"
         return f"{at}{beaten}; items: {counts or '-'}"
 
-    async def _strike(self, status: Mapping[str, Any]) -> None:
+    async def _inject_failures(self, status: Mapping[str, Any]) -> None:
         """Kill the leader in the second generation, a worker in the third."""
         if not self.plan.kill:
             return
@@ -216,22 +218,24 @@ class LoopRun:
     async def _kill(self, node: LocalNode, who: str) -> None:
         node.kill()
         self.killed.append(f"{who} {node.node_id}")
-        echo_err(f"kill -9 {node.pid}: {who} {node.node_id} is dead")
+        echo_err(f"killed {who} {node.node_id} (kill -9 {node.pid})")
         if node.process is not None:
             await node.process.wait()
         await node.start()
-        echo_err(f"{node.node_id} runs again")
+        echo_err(f"{node.node_id} is running again")
 
 
 KINDS = ("selfplay", "training", "evaluation")
-WAITS_FOR = {"train": "playing", "judge": "training and playing on", "promote": "judging", "end": "the final match"}
-"""A plan's step says what follows; this is what it waits for."""
+WAITS_FOR = {"train": "playing", "judge": "training and self-play", "promote": "evaluating", "end": "the final match"}
+"""A loop's report names its next step. This maps that step to the activity that precedes it."""
 
 
 async def play_loop(
     plan: LoopPlan, directory: Path, first_leader: Callable[[LocalCluster, Client], Awaitable[str]]
 ) -> LoopReport:
-    """Run the loop on a cluster below ``directory`` and count what is left of it."""
+    """Run the loop on a new cluster under ``directory``, and verify its games, files and models."""
+    from ringraft.client import Client
+
     slots = max(1, usable_cpus() // plan.workers)
     cluster = LocalCluster(directory, plan.voters, plan.workers, worker_assignments={"worker.slots": str(slots)})
     echo_err(f"starting {plan.voters} voters and {plan.workers} workers on this machine")
@@ -251,8 +255,8 @@ async def play_loop(
     report = LoopReport(
         status,
         audit(directory, by_type["selfplay"]),
-        kept(directory, by_type["selfplay"], "sha256"),
-        kept(directory, by_type["training"], "model"),
+        audit_files(directory, by_type["selfplay"], "sha256"),
+        audit_files(directory, by_type["training"], "model"),
         judged,
         ratings,
         run.killed,
@@ -264,12 +268,12 @@ async def play_loop(
 
 
 def games_in(found: Iterable[items.Item]) -> int:
-    """Games that came to an end in completed items."""
+    """The number of games in completed items."""
     return sum(item["result"].get("games", 0) for item in found if item["state"] == "COMPLETED" and item["result"])
 
 
 def as_page(report: LoopReport, samples: Sequence[tuple[float, int]]) -> str:
-    """The report with each generation's model as the cluster rates it, and the games over time."""
+    """Render the report as HTML, with charts of each generation's rating and of the games over time."""
     by_model = {row["model"]: row for row in report.ratings}
     rated = [
         Point(entry["generation"] + 1, row["elo"], row["elo"] - row["error"], row["elo"] + row["error"])

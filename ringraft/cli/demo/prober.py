@@ -1,4 +1,4 @@
-"""Writes at a steady pace, to see for how long none is acknowledged."""
+"""Sends writes at a steady rate, to measure how long the cluster acknowledges none."""
 
 from __future__ import annotations
 
@@ -6,22 +6,26 @@ import asyncio
 import time
 from collections.abc import Sequence
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
-from ringraft.client import Client, ClientError
+from ringraft.client import ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 PROBES_PER_S = 50
 PROBE_TIMEOUT_S = 10.0
 IN_FLIGHT_MAX = 500
-"""Ten seconds without any answer: then the gap is long enough to be told."""
+"""Ten seconds of probes. A longer outage is measured without sending more."""
 PROBE_TYPE = "probe"
-"""A work type that no worker runs, so that probes change nothing that is measured."""
+"""No worker runs this type, so probes do not compete with the games."""
 SETTLE_S = 1.0
 
 
 class Prober:
-    """Adds tiny items, one each 20 ms whether or not the last was answered, and notes when each is acknowledged.
+    """Adds a tiny item every 20 ms without waiting for the previous answer, and records each acknowledgement.
 
-    The write a failover hits is repeated by the client with its key, as any client's would be.
+    The client retries a write that a failover interrupts with the same idempotency key, as any client would.
     """
 
     def __init__(self, client: Client, group: str) -> None:
@@ -33,7 +37,7 @@ class Prober:
         self._in_flight: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
-        """Probe until cancelled; what is in flight then is dropped."""
+        """Probe until cancelled. Probes in flight are then abandoned."""
         due_s = time.monotonic()
         try:
             while True:
@@ -56,12 +60,12 @@ class Prober:
         except ClientError:
             self.failed += 1
 
-    async def tidy(self) -> None:
-        """Cancel the probes."""
+    async def cancel_items(self) -> None:
+        """Cancel the probe items."""
         await self.client.post("/work/cancel", {"group": self.group})
 
     def gap_s(self, from_s: float, to_s: float) -> float | None:
-        """The longest time without an acknowledgement that touches the span; None when there was nothing to see."""
+        """The longest time without an acknowledgement that overlaps the interval, or None without measurements."""
         return longest_gap_s(self.acknowledged_s, from_s, to_s)
 
 

@@ -1,4 +1,4 @@
-"""Where a demo's data lies: a directory of its own, taken away by a later run unless it is to be kept."""
+"""The temporary data directory of a demo or dev cluster. A later run deletes it unless it is marked to be kept."""
 
 from __future__ import annotations
 
@@ -18,30 +18,30 @@ KEEP = "keep"
 
 
 def private_directory(name: str) -> Path:
-    """``$TMPDIR/NAME-UID``, ours alone. CommandFailed when somebody else has it."""
+    """Create ``$TMPDIR/NAME-UID``. Raises CommandFailed if another user owns it or can write to it."""
     path = Path(tempfile.gettempdir()) / f"{name}-{os.getuid()}"
     path.mkdir(mode=0o700, exist_ok=True)
     status = path.lstat()
     if path.is_symlink() or status.st_uid != os.getuid() or status.st_mode & 0o022:
-        raise CommandFailed(ExitCode.ERROR, f"{path} is not this user's alone; remove it or set TMPDIR")
+        raise CommandFailed(ExitCode.ERROR, f"{path} is not private to this user; delete it or set TMPDIR")
     return path
 
 
 class RunDirectory:
-    """A fresh directory that is held while the run lasts; earlier ones that nobody holds or keeps are removed."""
+    """A new directory that is locked during the run. Earlier ones that are neither locked nor kept are deleted."""
 
     def __init__(self, base: Path, *, keep: bool) -> None:
         _remove_abandoned(base)
         self.path = base / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
         self.path.mkdir()
         held = _hold(self.path)
-        assert held is not None, "a directory just made is nobody else's"
+        assert held is not None, "a new directory cannot be locked yet"
         self._held = held
         if keep:
             (self.path / KEEP).touch()
 
     def close(self) -> None:
-        """Let go; the data stays until the next run."""
+        """Release the lock. The data remains until the next run."""
         self._held.close()
 
 

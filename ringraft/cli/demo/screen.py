@@ -1,4 +1,4 @@
-"""The demo as it goes: a bar and the cluster on a terminal, a line now and then elsewhere."""
+"""Shows the demo's progress: a live display on a terminal, and occasional lines in a log."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from types import TracebackType
-from typing import Any
-
-from rich.console import Group
-from rich.live import Live
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
-from rich.table import Table
+from typing import TYPE_CHECKING, Any
 
 from ringraft.cli.support.output import echo_err, stderr_console
+from ringraft.cli.support.tables import Table
+
+if TYPE_CHECKING:
+    from rich.live import Live
 
 LINE_EVERY_S = 3.0
 RATE_WINDOW_S = 5.0
@@ -22,9 +21,11 @@ STATES = ("PENDING", "ASSIGNED", "RUNNING", "COMPLETED", "FAILED")
 
 
 class Screen:
-    """Shows what ``show`` is given. A context manager; stderr only."""
+    """A context manager that draws on stderr."""
 
     def __init__(self, games: int) -> None:
+        from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+
         self.games = games
         self._live: Live | None = None
         self._progress = Progress(
@@ -35,6 +36,8 @@ class Screen:
         self._line_s = 0.0
 
     def __enter__(self) -> Screen:
+        from rich.live import Live
+
         if sys.stderr.isatty():
             self._live = Live(console=stderr_console(), refresh_per_second=10, transient=False)
             self._live.__enter__()
@@ -46,17 +49,19 @@ class Screen:
         if self._live is not None:
             self._live.__exit__(kind, error, trace)
 
-    def note(self, sentence: str) -> None:
-        """Something happened."""
+    def note(self, message: str) -> None:
+        """Print a message above the live display."""
         if self._live is not None:
-            self._live.console.print(sentence)
+            self._live.console.print(message)
         else:
-            echo_err(sentence)
+            echo_err(message)
 
     def show(
         self, status: Mapping[str, Any], items: Sequence[Mapping[str, Any]], done: int, killed: str | None
     ) -> None:
-        """The cluster and the games as they are now."""
+        """Update the display with the current state of the cluster and the games."""
+        from rich.console import Group
+
         states = Counter(str(item["state"]) for item in items)
         rate = f"{self._rate(done):.1f} games/s"
         self._progress.update(self._task, completed=done, rate=rate)
@@ -77,26 +82,18 @@ class Screen:
 
 
 def cluster_table(status: Mapping[str, Any], killed: str | None) -> Table:
-    """The voters: who leads, how far each has applied the log."""
-    made = Table(box=None, pad_edge=False)
-    for column in ("VOTER", "ROLE", "APPLIED", "BEHIND", "URL"):
-        made.add_column(column, justify="right" if column in ("APPLIED", "BEHIND") else "left")
+    """The voters with their roles and log positions."""
+    rows = []
     for voter in status["voters"]:
-        dead = voter["node_id"] == killed
-        leads = voter["node_id"] == status["leader_id"] and not dead
-        role = "killed" if dead else "leader" if leads else "follower"
-        style = "red" if dead else "bold green" if leads else ""
-        cells = (None, None) if dead else (voter["applied_index"], voter["behind"])
-        numbers = ("-" if cell is None else str(cell) for cell in cells)
-        made.add_row(voter["node_id"], role, *numbers, str(voter["url"]), style=style)
-    return made
+        if voter["node_id"] == killed:
+            rows.append((voter["node_id"], "killed", None, None, voter["url"]))
+        else:
+            role = "leader" if voter["node_id"] == status["leader_id"] else "follower"
+            rows.append((voter["node_id"], role, voter["applied_index"], voter["behind"], voter["url"]))
+    return Table(("VOTER", "STATE", "APPLIED#", "BEHIND#", "URL"), rows)
 
 
 def states_table(states: Mapping[str, int]) -> Table:
-    """The work items, by state."""
-    made = Table(box=None, pad_edge=False)
+    """The number of work items in each state."""
     shown = [state for state in STATES if state != "FAILED" or states.get(state)]
-    for state in shown:
-        made.add_column(state, justify="right")
-    made.add_row(*(str(states.get(state, 0)) for state in shown))
-    return made
+    return Table([f"{state}#" for state in shown], [[states.get(state, 0) for state in shown]])

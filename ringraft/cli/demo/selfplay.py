@@ -1,4 +1,4 @@
-"""``ringraft demo``: real games on a real cluster, and the leader killed half way."""
+"""``ringraft demo``: plays games on a local cluster, and kills the leader halfway through."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -30,27 +30,30 @@ from ringraft.cli.support.output import (
     with_output_options,
 )
 from ringraft.cli.support.tables import print_table
-from ringraft.client import Client, ClientError
+from ringraft.client import ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 T = TypeVar("T")
 
 BOARD = "hex8"
 GAMES_PER_ITEM = 10
 SIMULATIONS = 120
-"""Tree search simulations a move: about 0.1 s a game on one core, so that there is something to watch."""
+"""Tree search simulations per move. A game then takes about 0.1 s on one core, which is slow enough to watch."""
 GROUP = "demo"
 PROBES = "demo-probes"
-LOOK_S = 0.2
+POLL_S = 0.2
 LEADER_S = 20.0
 FINISH_BASE_S, FINISH_PER_GAME_S = 120.0, 3.0
-"""How long the games may take before the demo gives up: far above what they need on two slow cores."""
+"""The time limit for the games. It is far above what two slow cores need."""
 AFTER_KILL_S = 5.0
-"""The span after the kill in which the write gap is looked for."""
+"""The period after the kill in which the write gap is measured."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """Who was killed when, and who leads since."""
+    """The leader that was killed, and its successor."""
 
     node_id: str
     pid: int
@@ -61,29 +64,28 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What the final table shows."""
+    """The outcome of a self-play demo."""
 
     audit: Audit
     kill: Kill | None
     kill_wanted: bool
     gap_s: float | None
     quiet_gap_s: float | None
-    """The longest gap before the kill: what the machine does when nothing happens."""
+    """The longest write gap before the kill, as a baseline."""
     probes: int
     took_s: float
     directory: str
 
     @property
-    def is_right(self) -> bool:
-        """Every game is there once."""
-        return self.audit.is_right
+    def is_correct(self) -> bool:
+        """Whether every game exists exactly once."""
+        return self.audit.is_correct
 
     def to_json(self) -> dict[str, Any]:
-        """The table as JSON; times in ms and s as the names say."""
         kill = self.kill
         return {
             "games": self.audit.to_json(),
-            "ok": self.audit.is_right,
+            "ok": self.audit.is_correct,
             "killed": None
             if kill is None
             else {"node_id": kill.node_id, "pid": kill.pid, "games_done": kill.games_done, "successor": kill.successor},
@@ -95,22 +97,22 @@ class Report:
         }
 
     def rows(self) -> list[tuple[str, str]]:
-        """Label and value, a line each."""
+        """The report as labels and values."""
         counts = self.audit
         rows = [
-            ("games asked", str(counts.asked)),
+            ("games requested", str(counts.asked)),
             ("games played", str(counts.played)),
             ("games lost", str(counts.lost)),
             ("games counted twice", str(counts.twice)),
         ]
         if counts.strangers:
-            rows.append(("games of no item", str(counts.strangers)))
+            rows.append(("games that belong to no item", str(counts.strangers)))
         if counts.repeated:
             rows.append(("played again, not counted", str(counts.repeated)))
         if self.kill is not None:
             killed = f"{self.kill.node_id} (pid {self.kill.pid}) after {plural(self.kill.games_done, 'game')}"
             rows.append(("leader killed with -9", killed))
-            rows.append(("leader since then", self.kill.successor or "none"))
+            rows.append(("new leader", self.kill.successor or "none"))
             before = "" if self.quiet_gap_s is None else f" (before the kill {format_duration(self.quiet_gap_s)})"
             rows.append(("longest time without a write", f"{format_duration(self.gap_s) or 'not measured'}{before}"))
         elif self.kill_wanted:
@@ -126,7 +128,7 @@ def _ms(seconds: float | None) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What was asked of the demo."""
+    """The options of a self-play demo."""
 
     voters: int
     workers: int
@@ -139,7 +141,7 @@ class Plan:
         return max(1, (usable_cpus() - 1) // self.workers)
 
     def work(self) -> list[dict[str, Any]]:
-        """The items to add, each with its own seed: ten games each, or fewer so that every slot plays twice."""
+        """The items to add, each with its own seed. An item has ten games, or fewer so that every slot runs two."""
         each = min(GAMES_PER_ITEM, max(1, self.games // (2 * self.workers * self.slots)))
         sizes = [min(each, self.games - first) for first in range(0, self.games, each)]
         first_seed = secrets.randbits(32)
@@ -160,13 +162,15 @@ class Plan:
 
 
 @click.command()
-@click.option("--voters", type=click.IntRange(1, 9), default=3, show_default=True, help="Nodes that keep the log.")
-@click.option("--workers", type=click.IntRange(1, 32), help="Nodes that play: 2, or 3 for a loop, when left out.")
-@click.option("--games", type=click.IntRange(1, 10_000), help="Games of hex8 to play (200), or of a loop's generation.")
-@click.option("--loop", "is_loop", is_flag=True, help="Play, train, judge and promote, generation after generation.")
-@click.option("--generations", type=click.IntRange(3, 100), default=4, show_default=True, help="Of a loop.")
-@click.option("--no-kill", is_flag=True, help="Let the leader live.")
-@click.option("--keep", is_flag=True, help="Keep the data; otherwise the next demo takes it away.")
+@click.option("--voters", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of voters.")
+@click.option("--workers", type=click.IntRange(1, 32), help="Number of workers. Default: 2, or 3 with --loop.")
+@click.option(
+    "--games", type=click.IntRange(1, 10_000), help="Games to play (default 200), or per generation with --loop (300)."
+)
+@click.option("--loop", "is_loop", is_flag=True, help="Run a training loop instead of self-play alone.")
+@click.option("--generations", type=click.IntRange(3, 100), default=4, show_default=True, help="Generations of --loop.")
+@click.option("--no-kill", is_flag=True, help="Do not kill any node.")
+@click.option("--keep", is_flag=True, help="Keep the data, which the next demo would otherwise delete.")
 @with_output_options
 def demo(
     voters: int,
@@ -178,17 +182,22 @@ def demo(
     keep: bool,
     as_json: bool,
 ) -> int:
-    """Play games on 3 voters and 2 workers, kill the leader half way, and count the games.
+    """Run self-play on a local cluster and kill its leader.
 
-    With --loop the games train a network, which plays the next ones once it has beaten the one before; the leader
-    and a worker are killed on the way.
+    The demo then checks that every game was recorded exactly once. With --loop, the games train a network that plays
+    the next games once it beats its predecessor, and a worker is killed too.
 
-    Exit 1 when a game or a model is lost or counted twice, or a loop's last model is not better than its first.
+    Exit 1 if a game or model is lost or counted twice, or if a loop's last model is not stronger than its first.
+
+    \b
+    Examples:
+      ringraft demo
+      ringraft demo --loop --generations 3
     """
     if hint := missing_extra("selfplay", "pyspiel", "numpy", "cmaes"):
         raise CommandFailed(ExitCode.ERROR, f"the demo's games need {hint}")
     if voters < 3 and not no_kill:
-        raise click.UsageError(f"none of {plural(voters, 'voter')} may die; take 3 or more, or --no-kill")
+        raise click.UsageError(f"{plural(voters, 'voter')} cannot survive a kill; use 3 or more, or --no-kill")
     directory = RunDirectory(private_directory("ringraft-demo"), keep=keep)
     try:
         report: Report | LoopReport
@@ -203,12 +212,12 @@ def demo(
     if as_json:
         print_json(report.to_json())
     else:
-        print_table(("GAMES AND FILES", "FOUND"), report.rows())
-    return ExitCode.OK if report.is_right else ExitCode.ERROR
+        print_table(("MEASURE", "!VALUE"), report.rows())
+    return ExitCode.OK if report.is_correct else ExitCode.ERROR
 
 
 async def _interruptible(playing: Coroutine[Any, Any, T]) -> T:
-    """SIGTERM ends the demo as Ctrl-C does: with every process stopped."""
+    """Make SIGTERM end the demo like Ctrl-C, so that all of its nodes are stopped."""
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -219,6 +228,8 @@ async def _interruptible(playing: Coroutine[Any, Any, T]) -> T:
 
 
 async def _play(plan: Plan, directory: RunDirectory) -> Report:
+    from ringraft.client import Client
+
     assignments = {"worker.slots": str(plan.slots)}
     cluster = LocalCluster(directory.path, plan.voters, plan.workers, worker_assignments=assignments)
     echo_err(f"starting {plural(plan.voters, 'voter')} and {plural(plan.workers, 'worker')} on this machine")
@@ -235,13 +246,13 @@ async def _play(plan: Plan, directory: RunDirectory) -> Report:
             finally:
                 probes.cancel()
                 await asyncio.gather(probes, return_exceptions=True)
-            await prober.tidy()
+            await prober.cancel_items()
     finally:
         await cluster.stop()
     gap_s = quiet_gap_s = None
     if run.kill is not None:
         gap_s = prober.gap_s(run.kill.at_s, run.kill.at_s + AFTER_KILL_S)
-        quiet_gap_s = prober.gap_s(run.start_s + SETTLE_S, run.kill.at_s - LOOK_S)
+        quiet_gap_s = prober.gap_s(run.start_s + SETTLE_S, run.kill.at_s - POLL_S)
     counts = audit(directory.path, found)
     took_s = time.monotonic() - start_s
     return Report(
@@ -250,7 +261,7 @@ async def _play(plan: Plan, directory: RunDirectory) -> Report:
 
 
 class _Run:
-    """The games from adding them to their end, with the kill in between."""
+    """Adds the games, follows them to the end, and kills the leader in between."""
 
     def __init__(self, plan: Plan, cluster: LocalCluster, client: Client, prober: Prober) -> None:
         self.plan = plan
@@ -263,7 +274,7 @@ class _Run:
         """The last item. It is added after the kill, so even a short run has games on both sides of it."""
 
     async def play(self) -> list[items.Item]:
-        """Add the work and follow it; the items as the cluster knows them at the end."""
+        """Add the work and follow it. Return the final items."""
         work = self.plan.work()
         echo_err(f"playing {plural(self.plan.games, 'game')} of {BOARD} in {plural(len(work), 'item')}")
         if self.plan.kill and len(work) > 1:
@@ -276,20 +287,20 @@ class _Run:
                     await self._follow(screen)
                 return [item async for item in items.paginate(self.client, self._all("linearizable"), None)]
         except TimeoutError:
-            raise CommandFailed(ExitCode.UNKNOWN, f"the games were not over after {give_up_s:.0f} s") from None
+            raise CommandFailed(ExitCode.UNKNOWN, f"the games did not finish within {give_up_s:.0f} s") from None
 
     def _all(self, consistency: str) -> dict[str, str]:
         return {"group": GROUP, "consistency": consistency}
 
     async def _follow(self, screen: Screen) -> None:
-        """Look, show, and kill once half of the games are played."""
+        """Poll and display the progress, and kill the leader when half of the games are played."""
         while True:
             try:
                 status = await cluster_status(self.client)
                 found = [item async for item in items.paginate(self.client, self._all("stale"), None)]
             except ClientError:
                 fail_if_ended(self.cluster, self.kill.node_id if self.kill else None)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
                 continue
             done = games_done(found)
             self._note_successor(status)
@@ -302,7 +313,7 @@ class _Run:
             if self._after_kill and self.kill is not None:
                 await self.client.post("/work/add_batch", {"items": self._after_kill}, deadline_s=LEADER_S)
                 self._after_kill = []
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _kill_leader(self, leader_id: str | None, done: int, screen: Screen) -> None:
         if leader_id is None:
@@ -310,7 +321,7 @@ class _Run:
         node = self.cluster.nodes[leader_id]
         node.kill()
         self.kill = Kill(leader_id, node.pid, time.monotonic(), done)
-        screen.note(f"kill -9 {node.pid}: the leader {leader_id} is dead, {plural(done, 'game')} played")
+        screen.note(f"killed the leader {leader_id} (kill -9 {node.pid}) after {plural(done, 'game')}")
 
     def _note_successor(self, status: dict[str, Any]) -> None:
         kill, leader_id = self.kill, status["leader_id"]
@@ -319,7 +330,7 @@ class _Run:
 
 
 def games_done(found: list[items.Item]) -> int:
-    """Games of finished items, and what running ones say they have played."""
+    """The games of completed items, plus those that running items have reported."""
     done = 0
     for item in found:
         if item["state"] == "COMPLETED":
@@ -330,7 +341,7 @@ def games_done(found: list[items.Item]) -> int:
 
 
 async def first_leader(cluster: LocalCluster, client: Client) -> str:
-    """The leader of a cluster just started. CommandFailed when a node ended instead."""
+    """Wait for the first leader of a new cluster. Raises CommandFailed if a node exits instead."""
     try:
         return await leader(client)
     except (ClientError, CommandFailed):
@@ -339,18 +350,18 @@ async def first_leader(cluster: LocalCluster, client: Client) -> str:
 
 
 async def leader(client: Client) -> str:
-    """The leader's node id, once there is one. CommandFailed when there is none in time."""
+    """Wait for a leader and return its id. Raises CommandFailed on a timeout."""
     end_s = time.monotonic() + LEADER_S
     while time.monotonic() < end_s:
         leader_id = (await client.get("/status"))["leader_id"]
         if leader_id is not None:
             return str(leader_id)
-        await asyncio.sleep(LOOK_S / 2)
+        await asyncio.sleep(POLL_S / 2)
     raise CommandFailed(ExitCode.UNHEALTHY, f"no leader within {LEADER_S:g} s")
 
 
 def fail_if_ended(cluster: LocalCluster, but: str | None = None) -> None:
-    """CommandFailed with the end of its log when a node, ``but`` aside, is no longer there."""
-    sentence = cluster.ended(but)
-    if sentence is not None:
-        raise CommandFailed(ExitCode.ERROR, sentence)
+    """Raise CommandFailed with the end of its log if a node other than ``but`` has exited."""
+    message = cluster.ended(but)
+    if message is not None:
+        raise CommandFailed(ExitCode.ERROR, message)

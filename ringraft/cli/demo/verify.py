@@ -1,9 +1,8 @@
-"""What became of the games that were asked for: counted from the files on disk and the items' histories.
+"""Verifies that every requested game was recorded once, from the files on disk and the items' histories.
 
-A game is known by its seed, which follows from its item's seed. It counts when it stands in the file
-that its item's accepted result names (same path, same bytes). Any further file that holds it would
-train on it twice, unless the item's history explains it: an attempt on that node which lost its
-lease and whose result was therefore not taken.
+A game is identified by its seed, which derives from its item's seed. A game counts if it is in the file that the item's
+accepted result names, with the same path and content. Another file with the same game would be trained on twice, unless
+the history explains it: an attempt on that node lost its lease, and its result was not accepted.
 """
 
 from __future__ import annotations
@@ -20,45 +19,44 @@ from typing import Any
 Item = Mapping[str, Any]
 
 
-class Standing(Enum):
-    """What a file on disk is to the item whose games it holds."""
+class FileKind(Enum):
+    """How a file on disk relates to the item whose games it contains."""
 
     COUNTED = "the file of the accepted result"
-    CHANGED = "that file, with other bytes"
-    EXPLAINED = "of an attempt whose result was not taken"
-    EXTRA = "one file more"
-    STRANGER = "of no item"
+    CHANGED = "that file, with different content"
+    EXPLAINED = "the file of an attempt whose result was not accepted"
+    EXTRA = "an unexplained duplicate"
+    UNOWNED = "a file that belongs to no item"
 
 
 @dataclass(frozen=True, slots=True)
 class Audit:
-    """Games, by what became of them. Right is: ``played == asked``, and 0 in all that follow."""
+    """Counts of games. A correct run has ``played == asked``, and none lost, counted twice or without an item."""
 
     asked: int
     played: int
-    """Different games on disk that belong to an accepted result."""
+    """Distinct games on disk that belong to an accepted result."""
     lost: int
-    """Asked, and not among them."""
+    """Requested games that are not among those played."""
     twice: int
-    """More than once on disk without an explanation, or in more than one accepted result."""
+    """Games that are on disk twice without an explanation, or in more than one accepted result."""
     strangers: int
-    """On disk, and in no item's result."""
+    """Games on disk that are in no item's result."""
     repeated: int
-    """Played again after a lost lease; their files lie beside the counted ones, and none of them counts."""
+    """Games that were replayed after a lost lease. Their files remain on disk but do not count."""
     files: int
 
     @property
-    def is_right(self) -> bool:
-        """Every game asked for is there, once."""
+    def is_correct(self) -> bool:
+        """Whether every requested game exists exactly once."""
         return self.lost == self.twice == self.strangers == 0 and self.played == self.asked
 
     def to_json(self) -> dict[str, int]:
-        """All counts by name."""
         return asdict(self)
 
 
 def audit(directory: Path, items: Iterable[Item]) -> Audit:
-    """Count the games below ``directory`` (one directory a worker, NPZ files in it) against the items."""
+    """Compare the games in the NPZ files under ``directory``, which has one subdirectory per worker, with the items."""
     items = list(items)
     accepted: Counter[int] = Counter()
     owner: dict[int, Item] = {}
@@ -66,57 +64,57 @@ def audit(directory: Path, items: Iterable[Item]) -> Audit:
         for seed in _accepted_seeds(item):
             accepted[seed] += completions(item)
             owner[seed] = item
-    found: dict[Standing, Counter[int]] = {standing: Counter() for standing in Standing}
+    found: dict[FileKind, Counter[int]] = {kind: Counter() for kind in FileKind}
     files = sorted(directory.rglob("*.npz"))
     for path in files:
         seeds = seeds_in(path)
         owners = {id(item): item for item in (owner.get(seed) for seed in seeds)}
-        standings = {key: _standing(path, directory, item) for key, item in owners.items()}
+        kinds = {key: _file_kind(path, directory, item) for key, item in owners.items()}
         for seed in seeds:
-            found[standings[id(owner.get(seed))]][seed] += 1
-    counted = found[Standing.COUNTED]
+            found[kinds[id(owner.get(seed))]][seed] += 1
+    counted = found[FileKind.COUNTED]
     asked = sum(int(item["config"]["num_games"]) for item in items)
     played = sum(1 for seed in counted if accepted[seed])
-    twice = sum(1 for seed in owner if accepted[seed] > 1 or counted[seed] > 1 or found[Standing.EXTRA][seed])
+    twice = sum(1 for seed in owner if accepted[seed] > 1 or counted[seed] > 1 or found[FileKind.EXTRA][seed])
     return Audit(
         asked=asked,
         played=played,
         lost=max(asked - played, 0),
         twice=twice,
-        strangers=found[Standing.STRANGER].total(),
-        repeated=found[Standing.EXPLAINED].total(),
+        strangers=found[FileKind.UNOWNED].total(),
+        repeated=found[FileKind.EXPLAINED].total(),
         files=len(files),
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
-    """Files that accepted results name, by what became of them."""
+class FileAudit:
+    """Counts of the files that accepted results name."""
 
     made: int
     lost: int
-    """No node has them whole."""
+    """Files that no node has intact."""
     twice: int
-    """Of more than one accepted result."""
+    """Files that more than one accepted result names."""
 
     @property
-    def is_right(self) -> bool:
-        """Each is there, of one result."""
+    def is_correct(self) -> bool:
+        """Whether each file exists and belongs to one result."""
         return self.lost == self.twice == 0
 
 
-def kept(directory: Path, items: Iterable[Item], member: str) -> Kept:
-    """Look in the stores below ``directory`` for the files that results name in ``member``."""
+def audit_files(directory: Path, items: Iterable[Item], member: str) -> FileAudit:
+    """Check the file stores under ``directory`` for the files that the results name in the field ``member``."""
     named: Counter[str] = Counter()
     for item in items:
         if item["state"] == "COMPLETED" and item["result"]:
             named[item["result"][member]] += completions(item)
-    lost = sum(not is_there(directory, sha256) for sha256 in named)
-    return Kept(len(named), lost, sum(count > 1 for count in named.values()))
+    lost = sum(not is_stored(directory, sha256) for sha256 in named)
+    return FileAudit(len(named), lost, sum(count > 1 for count in named.values()))
 
 
-def is_there(directory: Path, sha256: str) -> bool:
-    """Whether a node still has the file, whole."""
+def is_stored(directory: Path, sha256: str) -> bool:
+    """Whether any node has the file intact."""
     return any(
         hashlib.sha256(path.read_bytes()).hexdigest() == sha256
         for path in directory.glob(f"*/files/{sha256[:2]}/{sha256}")
@@ -129,8 +127,8 @@ def completions(item: Item) -> int:
 
 
 def seeds_in(path: Path) -> list[int]:
-    """The games of one file; none when it is no whole NPZ file."""
-    import numpy as np  # Of the extra selfplay; `ringraft --help` imports this module without it.
+    """The seeds of the games in a file. A damaged file has none."""
+    import numpy as np  # numpy comes with the extra "selfplay", and this module must load without it.
 
     try:
         with path.open("rb") as file, np.load(file, allow_pickle=False) as arrays:
@@ -149,15 +147,14 @@ def _accepted_seeds(item: Item) -> Iterator[int]:
         yield from (int(seed) for seed in item["result"]["seeds"])
 
 
-def _standing(path: Path, directory: Path, item: Item | None) -> Standing:
-    """What a file is to the item whose games it holds."""
+def _file_kind(path: Path, directory: Path, item: Item | None) -> FileKind:
     if item is None:
-        return Standing.STRANGER
+        return FileKind.UNOWNED
     for artifact in item["artifacts"] or ():
         if Path(artifact["path"]).resolve() == path.resolve():
             whole = hashlib.sha256(path.read_bytes()).hexdigest() == artifact["sha256"]
-            return Standing.COUNTED if whole else Standing.CHANGED
-    # A node that held the item and was not heard wrote its file under the item's own name.
-    unheard = {entry["node_id"] for entry in item["history"] if entry["outcome"] != "completed"}
-    explained = path.relative_to(directory).parts[0] in unheard and path.name == f"{item['work_id']}.npz"
-    return Standing.EXPLAINED if explained else Standing.EXTRA
+            return FileKind.COUNTED if whole else FileKind.CHANGED
+    # A node whose attempt was not accepted still wrote its file, under the item's name.
+    unaccepted = {entry["node_id"] for entry in item["history"] if entry["outcome"] != "completed"}
+    explained = path.relative_to(directory).parts[0] in unaccepted and path.name == f"{item['work_id']}.npz"
+    return FileKind.EXPLAINED if explained else FileKind.EXTRA

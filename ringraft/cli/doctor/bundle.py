@@ -1,4 +1,4 @@
-"""``ringraft debug bundle``: what somebody who helps needs, in one file, without secrets."""
+"""``ringraft debug bundle``: collects diagnostics into one archive, with secrets redacted."""
 
 from __future__ import annotations
 
@@ -12,56 +12,80 @@ import tarfile
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringraft import __version__
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.support.exits import ExitCode, require_path
 from ringraft.cli.support.output import echo_err, plural, print_json
 from ringraft.cli.support.settings import overrides
-from ringraft.client import Client, ClientError
-from ringraft.config import ConfigError, Settings, default_files, load_settings
+from ringraft.client import ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
+    from ringraft.config import Settings
 
 ASK_S = 5.0
 LOG_BYTES_MAX = 4 * 1024 * 1024
-"""The tail of each log file that is taken."""
+"""How much of the end of each log file is included."""
 LOGS_MAX = 10
 PATHS = (
     "/health", "/status", "/peers", "/raft/status", "/election/status", "/work/status", "/metrics",
     "/events?limit=1000", "/events?limit=1000&newest=true", "/gossip/peers", "/swim/status", "/admin/config",
     "/raft/log?limit=200",
 )  # fmt: skip
-"""What each node is asked; work items themselves are not taken, for they are the user's."""
+"""The paths requested from each node. Work items are left out, because they are the user's data."""
 
 HIDDEN = "***"
 SECRET_NAMES = re.compile(r"(secret|password|passwd|credential|authorization|private_key|api_key|(^|_)token$)", re.I)
-"""Members of a document whose text is hidden. A number is a fencing token, and stays."""
+"""Fields whose text values are redacted. A numeric ``token`` is a fencing token, and is kept."""
 SECRET_TEXTS = (
     re.compile(r"(?i)\b(bearer|basic)\s+[^\s\"',;]+"),
     re.compile(r"(?i)\b(\w*(?:secret|password|passwd|api_key|auth_token))(\"?\s*[=:]\s*\"?)[^\s\"',;&]+"),
     re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.S),
     re.compile(r"(?<=://)[^/\s@:]+:[^/\s@]+(?=@)"),
 )
-"""What looks like a secret in a line of a log."""
+"""Patterns of secrets in log lines."""
 
 
 @click.group()
 def debug() -> None:
-    """For when somebody else has to look at it."""
+    """Collect diagnostics for a bug report.
+
+    \b
+    Examples:
+      ringraft debug bundle
+    """
 
 
 @debug.command()
+@click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Default: ringraft-debug-TIME.tar.gz.")
 @click.option(
-    "--out", type=click.Path(path_type=Path), metavar="FILE", help="ringraft-debug-TIME.tar.gz when left out."
+    "--config",
+    "config_files",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    help="This node's settings file. Repeatable.",
 )
-@click.option("--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="This node's settings.")
-@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="A setting on top.")
+@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Override a setting. Repeatable.")
 @cluster_command
 async def bundle(target: Target, out: Path | None, config_files: tuple[Path, ...], assignments: tuple[str, ...]) -> int:
-    """Write what each node says, this machine's settings and the ends of its logs to one file, secrets hidden."""
+    """Write node status, settings and logs to one archive.
+
+    The archive has the status of every node, and this machine's settings and recent logs. Secrets are redacted.
+
+    \b
+    Examples:
+      ringraft debug bundle --out report.tar.gz
+    """
+    from ringraft.config import ConfigError, default_files, load_settings
+
     path = out or Path(f"ringraft-debug-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
+    require_path(path.parent, option="--out", kind="directory", code=ExitCode.ERROR)
+    for file in config_files:
+        require_path(file, option="--config")
     settings: Settings | None = None
     parts: dict[str, str] = {"machine.json": json.dumps(_machine(), indent=2)}
     try:
@@ -74,18 +98,18 @@ async def bundle(target: Target, out: Path | None, config_files: tuple[Path, ...
         parts |= await asyncio.to_thread(_logs, settings)
     async with target.client() as client:
         parts |= await nodes(client)
-    cleaned = {name: hide(text, known) for name, text in parts.items()}
+    cleaned = {name: redact(text, known) for name, text in parts.items()}
     await asyncio.to_thread(_write, path, cleaned)
     if target.as_json:
         print_json({"file": str(path), "parts": sorted(cleaned)})
     else:
         print(path)
-        echo_err(f"{plural(len(cleaned), 'part')}; secrets are hidden, names of nodes, files and work types are not")
+        echo_err(f"{plural(len(cleaned), 'part')}; secrets are redacted, but not names of nodes, files or work types")
     return ExitCode.OK
 
 
-def hide(text: str, known: Iterable[str | None]) -> str:
-    """``text`` without the secrets that are known and without what looks like one."""
+def redact(text: str, known: Iterable[str | None]) -> str:
+    """Redact the known secrets, and anything that looks like a secret."""
     for secret in sorted({one for one in known if one}, key=len, reverse=True):
         text = text.replace(secret, HIDDEN).replace(json.dumps(secret)[1:-1], HIDDEN)
     for pattern in SECRET_TEXTS:
@@ -126,7 +150,7 @@ def _machine() -> dict[str, Any]:
 
 
 def _logs(settings: Settings) -> dict[str, str]:
-    """The ends of the log files, and what lies in the data directory by name and size."""
+    """The ends of the log files, and the names and sizes of the files in the data directory."""
     found: dict[str, str] = {}
     if settings.node.log_dir is not None and settings.node.log_dir.is_dir():
         newest = sorted(settings.node.log_dir.glob("*.log*"), key=lambda path: -path.stat().st_mtime)[:LOGS_MAX]
@@ -142,10 +166,10 @@ def _logs(settings: Settings) -> dict[str, str]:
 
 
 async def nodes(client: Client) -> dict[str, str]:
-    """What every node that is known answers to each of ``PATHS``; a refusal is an answer too.
+    """Request each of ``PATHS`` from every known node. Errors are recorded in place of the answer.
 
-    Voters are asked where the log says they are, the others through a voter: where a worker listens it says
-    itself, and nobody is shown a credential there.
+    Voters are contacted at their addresses in the log, and other nodes through a voter. A worker reports its own
+    address, so no credential may be sent there.
     """
     asked = {_named_as(url): (url, "") for url in client.addresses}
     try:
@@ -159,10 +183,10 @@ async def nodes(client: Client) -> dict[str, str]:
         others = [peer["node_id"] for peer in listed if peer["node_id"] not in voters and peer["state"] != "left"]
         asked |= {node_id: (holder, f"/relay/to/{node_id}") for node_id in others}
     except ClientError as error:
-        echo_err(f"the cluster does not answer: {error}; the bundle has this machine only")
+        echo_err(f"the cluster does not answer: {error}; the bundle covers only this machine")
     found: dict[str, str] = {}
     for name, (url, before) in asked.items():
-        answers = await asyncio.gather(*(_asked(client, url, before + path) for path in PATHS))
+        answers = await asyncio.gather(*(_fetch(client, url, before + path) for path in PATHS))
         for path, text in zip(PATHS, answers, strict=True):
             found[f"nodes/{name}/{re.sub(r'[^a-z]+', '-', path).strip('-')}.txt"] = text
     return found
@@ -172,7 +196,7 @@ def _named_as(url: str) -> str:
     return re.sub(r"[^\w.-]+", "_", url.partition("://")[2])
 
 
-async def _asked(client: Client, url: str, path: str) -> str:
+async def _fetch(client: Client, url: str, path: str) -> str:
     try:
         body = (await client.request("GET", path, address=url, deadline_s=ASK_S)).body
     except ClientError as error:

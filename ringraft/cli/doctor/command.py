@@ -1,4 +1,4 @@
-"""``ringraft doctor``: look at this machine and at the cluster, and say what to do about each thing found."""
+"""``ringraft doctor``: checks this machine and the cluster, and suggests a fix for each problem."""
 
 from __future__ import annotations
 
@@ -6,33 +6,50 @@ from pathlib import Path
 
 import click
 
-from ringraft.cli.doctor.cluster_checks import cluster_findings
 from ringraft.cli.doctor.finding import Finding, Level, fail
-from ringraft.cli.doctor.node_checks import node_findings
-from ringraft.cli.support.connect import Target, cluster_command
+from ringraft.cli.support.connect import DEFAULT_ADDRESS, Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
 from ringraft.cli.support.output import echo, echo_err, plural, print_json
 from ringraft.cli.support.settings import overrides
-from ringraft.config import ConfigError, default_files, load_settings
 
 
 @click.command()
-@click.option("--config", "config_files", multiple=True, type=click.Path(path_type=Path), help="The node's settings.")
-@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="A setting on top.")
-@click.option("--node/--no-node", "look_here", default=True, help="Look at this machine too, as a node started here.")
-@click.option("-q", "--quiet", is_flag=True, help="Only what is wrong.")
+@click.option(
+    "--config",
+    "config_files",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    help="The node's settings file. Repeatable.",
+)
+@click.option("--set", "assignments", multiple=True, metavar="KEY=VALUE", help="Override a setting. Repeatable.")
+@click.option("--node/--no-node", "checks_node", default=True, help="Also check this machine as a host for a node.")
+@click.option("-q", "--quiet", is_flag=True, help="Print only warnings and failures.")
 @cluster_command
 async def doctor(
-    target: Target, config_files: tuple[Path, ...], assignments: tuple[str, ...], look_here: bool, quiet: bool
+    target: Target, config_files: tuple[Path, ...], assignments: tuple[str, ...], checks_node: bool, quiet: bool
 ) -> int:
-    """Examine this machine and the cluster; each finding with its mend. Exit 1 when something is broken."""
+    """Check this machine and the cluster for problems.
+
+    Each problem comes with a suggested fix. Exit 1 if a check fails. With --addr or a context, a local port is checked
+    only if the settings name one.
+
+    \b
+    Examples:
+      ringraft doctor
+      ringraft doctor --addr gpu-1:8770 --no-node
+    """
+    from ringraft.cli.doctor.cluster_checks import cluster_findings
+    from ringraft.cli.doctor.node_checks import node_findings
+    from ringraft.config import ConfigError, default_files, load_settings
+
     found: list[Finding] = []
-    if look_here:
+    if checks_node:
         try:
             settings = load_settings(overrides({}, assignments, {}), files=config_files or default_files())
-            found += node_findings(settings)
+            has_port = any(settings.origin(key) != "default" for key in ("node.bind", "node.port"))
+            found += node_findings(settings, checks_port=has_port or target.addresses == (DEFAULT_ADDRESS,))
         except ConfigError as error:
-            found += [fail("settings", "this machine", fault, "correct it; ringraft config validate") for fault in
+            found += [fail("settings", "this machine", fault, "fix it; see ringraft config validate") for fault in
                       error.faults]  # fmt: skip
     async with target.client() as client:
         found += await cluster_findings(client)
@@ -41,10 +58,10 @@ async def doctor(
     else:
         for one in found:
             if not quiet or one.level is not Level.OK:
-                echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.saw}")
-                if one.mend:
-                    echo(f"       -> {one.mend}")
+                echo(f"[{one.level:>4}] {one.check} {one.subject}: {one.observed}")
+                if one.fix:
+                    echo(f"       -> {one.fix}")
         bad = sum(one.level is Level.FAIL for one in found)
         poor = sum(one.level is Level.WARN for one in found)
-        echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} well")
+        echo_err(f"{plural(bad, 'failure')}, {plural(poor, 'warning')}, {len(found) - bad - poor} passed")
     return ExitCode.ERROR if any(one.level is Level.FAIL for one in found) else ExitCode.OK

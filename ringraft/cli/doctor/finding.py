@@ -1,4 +1,4 @@
-"""What an examination found: what was looked at, what was seen, and what to do about it."""
+"""The result of one check of ``ringraft doctor``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class Level(StrEnum):
-    """How bad it is; ``fail`` ends the command with 1."""
+    """The severity. Any ``fail`` makes the command exit with 1."""
 
     OK = "ok"
     WARN = "warn"
@@ -16,35 +16,34 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One line of ``ringraft doctor``. ``mend`` says what to type or change; empty where nothing is wrong."""
+    """One line of the report. ``fix`` says what to run or change, and is empty if nothing is wrong."""
 
     check: str
     subject: str
     level: Level
-    saw: str
-    mend: str = ""
+    observed: str
+    fix: str = ""
 
     def view(self) -> dict[str, str]:
-        """As JSON shows it."""
+        """The JSON form. Its keys ``saw`` and ``mend`` are public names."""
         return {
             "check": self.check,
             "subject": self.subject,
             "level": self.level.value,
-            "saw": self.saw,
-            "mend": self.mend,
+            "saw": self.observed,
+            "mend": self.fix,
         }
 
 
-def ok(check: str, subject: str, saw: str) -> Finding:
-    """Nothing to do."""
-    return Finding(check, subject, Level.OK, saw)
+def ok(check: str, subject: str, observed: str) -> Finding:
+    return Finding(check, subject, Level.OK, observed)
 
 
-def warn(check: str, subject: str, saw: str, mend: str) -> Finding:
-    """Works, and will not for ever."""
-    return Finding(check, subject, Level.WARN, saw, mend)
+def warn(check: str, subject: str, observed: str, fix: str) -> Finding:
+    """Something that works now but needs attention."""
+    return Finding(check, subject, Level.WARN, observed, fix)
 
 
-def fail(check: str, subject: str, saw: str, mend: str) -> Finding:
-    """Broken, or about to be."""
-    return Finding(check, subject, Level.FAIL, saw, mend)
+def fail(check: str, subject: str, observed: str, fix: str) -> Finding:
+    """Something that is broken, or about to break."""
+    return Finding(check, subject, Level.FAIL, observed, fix)

@@ -1,4 +1,4 @@
-"""What ``ringraft doctor`` looks at on this machine: settings, secrets, disk, port, limits."""
+"""The checks of this machine: settings, secrets, certificate, disk, port and resource limits."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from ringraft.tls.contexts import WARN_DAYS, Contexts, Files, TlsFault
 SYNCS = 50
 SYNC_BYTES = 4096
 SYNC_WARN_MS, SYNC_FAIL_MS = 25.0, 100.0
-"""A sync above a third of the shortest heartbeats delays writes; above 100 ms elections begin for nothing."""
+"""An fsync longer than a third of the shortest heartbeat delays writes. Above 100 ms it causes needless elections."""
 FREE_BYTES_MIN = 1 << 30
 FREE_PERCENT_MIN = 5.0
 FILES_SPARE = 1024
-"""File descriptors beside the connections: the log's, the archive's, workers' pipes."""
+"""File descriptors needed besides connections: the log, the archive and the pipes of running items."""
 ASK_S = 2.0
 
 
-def node_findings(settings: Settings) -> Iterator[Finding]:
-    """Each check of this machine; what does not exist here is not looked at."""
+def node_findings(settings: Settings, *, checks_port: bool) -> Iterator[Finding]:
+    """Run the checks that apply to this machine. ``checks_port`` includes the node's listening port."""
     for warning in settings.warnings:
-        yield warn("settings", settings.node.node_id, warning, "ringraft config show tells where each value comes from")
+        yield warn("settings", settings.node.node_id, warning, "ringraft config show shows where each value comes from")
     yield from _secrets(settings)
     yield from _certificate(settings)
     directory = settings.node.data_dir
@@ -44,24 +44,29 @@ def node_findings(settings: Settings) -> Iterator[Finding]:
         yield from disk_findings(directory)
     else:
         yield ok("disk", str(directory), "no data directory here yet")
-    yield port_finding(settings)
+    if checks_port:
+        yield port_finding(settings)
     yield _files_finding(settings)
 
 
 def _certificate(settings: Settings) -> Iterator[Finding]:
-    """Whether others would believe this node, and for how long."""
+    """Check that the node's certificate is valid, and for how long."""
     tls, node = settings.tls, settings.node
     if tls.cert_file is None or tls.key_file is None or tls.ca_file is None:
         return
     subject = str(tls.cert_file)
-    mend = "ringraft tls cert makes another; in the place of the old one it is used without a restart"
+    fix = "create a new one with ringraft tls cert --replace; the node loads it without a restart"
     try:
         found = Contexts(Files(tls.cert_file, tls.key_file, tls.ca_file, node.node_id, node.is_voter, ()))
     except TlsFault as fault:
-        yield fail("certificate", subject, str(fault), mend)
+        yield fail("certificate", subject, str(fault), fix)
         return
-    said = f"{node.node_id}'s, good for {found.days_left:.0f} more days"
-    yield warn("certificate", subject, said, mend) if found.days_left < WARN_DAYS else ok("certificate", subject, said)
+    observed = f"issued to {node.node_id}, valid for {found.days_left:.0f} more days"
+    yield (
+        warn("certificate", subject, observed, fix)
+        if found.days_left < WARN_DAYS
+        else ok("certificate", subject, observed)
+    )
 
 
 def _secrets(settings: Settings) -> Iterator[Finding]:
@@ -74,32 +79,32 @@ def _secrets(settings: Settings) -> Iterator[Finding]:
         else:
             yield ok("secrets", str(path), f"only its owner can read it (mode {mode:03o})")
     if len(settings.auth.keys()) > 1:
-        mend = "remove the old one when the change of the secret is finished; start a comment with #"
-        yield warn("secrets", settings.node.node_id, "two cluster secrets are accepted as admin", mend)
+        fix = "remove the old secret when the rotation is finished; a comment must start with #"
+        yield warn("secrets", settings.node.node_id, "two cluster secrets are accepted as admin", fix)
 
 
 def disk_findings(directory: Path) -> Iterator[Finding]:
-    """Room on the data directory's disk, and how long a write and sync take there."""
+    """Check the free space and the fsync time of the data directory's disk."""
     found = psutil.disk_usage(str(directory))
-    said = f"{found.free / 2**30:.1f} GiB free ({100 - found.percent:.0f} %)"
+    observed = f"{found.free / 2**30:.1f} GiB free ({100 - found.percent:.0f} %)"
     if found.free < FREE_BYTES_MIN or 100 - found.percent < FREE_PERCENT_MIN:
-        yield fail("disk", str(directory), said, "free some space, or move node.data_dir; a full disk stops writes")
+        yield fail("disk", str(directory), observed, "free some space, or move node.data_dir; a full disk stops writes")
     else:
-        yield ok("disk", str(directory), said)
+        yield ok("disk", str(directory), observed)
     try:
         slowest_ms = _slowest_sync_ms(directory)
     except OSError as fault:
         yield fail("disk", str(directory), f"cannot be written: {fault.strerror}",
-                   "mount it writable, and give it to the user that runs the node")  # fmt: skip
+                   "mount it read-write, and make the node's user its owner")  # fmt: skip
         return
-    said = f"the slowest of {SYNCS} syncs took {slowest_ms:.1f} ms"
-    mend = "put node.data_dir on a local SSD, away from training data; ringraft_raft_fsync_seconds shows it over time"
+    observed = f"the slowest of {SYNCS} syncs took {slowest_ms:.1f} ms"
+    fix = "put node.data_dir on a local SSD, away from training data; ringraft_raft_fsync_seconds shows it over time"
     if slowest_ms > SYNC_FAIL_MS:
-        yield fail("disk speed", str(directory), said, mend)
+        yield fail("disk speed", str(directory), observed, fix)
     elif slowest_ms > SYNC_WARN_MS:
-        yield warn("disk speed", str(directory), said, mend)
+        yield warn("disk speed", str(directory), observed, fix)
     else:
-        yield ok("disk speed", str(directory), said)
+        yield ok("disk speed", str(directory), observed)
 
 
 def _slowest_sync_ms(directory: Path) -> float:
@@ -108,10 +113,10 @@ def _slowest_sync_ms(directory: Path) -> float:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         for _ in range(SYNCS):
-            begun_s = time.monotonic()
+            started_s = time.monotonic()
             os.write(descriptor, bytes(SYNC_BYTES))
             os.fsync(descriptor)
-            slowest_s = max(slowest_s, time.monotonic() - begun_s)
+            slowest_s = max(slowest_s, time.monotonic() - started_s)
     finally:
         os.close(descriptor)
         path.unlink()
@@ -119,11 +124,11 @@ def _slowest_sync_ms(directory: Path) -> float:
 
 
 def port_finding(settings: Settings) -> Finding:
-    """Whether the port is free for the node, or held by it."""
+    """Check that the node's port is free, or that a node listens on it."""
     host, _, port = settings.node.bind.rpartition(":")
     subject = settings.node.bind
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
-        # As the node does: a port in TIME_WAIT is free.
+        # The node sets this too, so that a port in TIME_WAIT counts as free.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((host.strip("[]"), int(port)))
@@ -137,15 +142,17 @@ def port_finding(settings: Settings) -> Finding:
                 "ports",
                 subject,
                 "free: no node listens here",
-                "start it again; where systemd keeps it: systemctl start ringraft-node",
+                "start the node; with systemd: systemctl start ringraft-node",
             )
-    holder = _who_answers(host, port, settings.tls.ca_file)
+    holder = _listening_node(host, port, settings.tls.ca_file)
     if holder is None:
-        return fail("ports", subject, "held by another program", f"lsof -i :{port} names it; end it, or set node.port")
-    return ok("ports", subject, f"node {holder} listens")
+        return fail(
+            "ports", subject, "in use by another program", f"stop that program (lsof -i :{port}), or set node.port"
+        )
+    return ok("ports", subject, f"node {holder} is listening")
 
 
-def _who_answers(host: str, port: str, ca_file: Path | None) -> str | None:
+def _listening_node(host: str, port: str, ca_file: Path | None) -> str | None:
     asked = "127.0.0.1" if host in ("0.0.0.0", "[::]", "::") else host
     try:
         context = trusting(ca_file) if ca_file is not None else None
@@ -156,7 +163,7 @@ def _who_answers(host: str, port: str, ca_file: Path | None) -> str | None:
         try:
             answer = direct.open(url, timeout=ASK_S)
         except urllib.error.HTTPError as refusal:
-            answer = refusal  # A node that is not well answers 503, and names itself all the same.
+            answer = refusal  # An unhealthy node answers 503, but the body still has its id.
         with answer:
             return str(json.load(answer)["node_id"])
     except (OSError, ValueError, KeyError, TypeError, HTTPException):
@@ -168,7 +175,7 @@ def _files_finding(settings: Settings) -> Finding:
     needed = settings.http.connections_max + settings.http.connections_reserve + FILES_SPARE
     if soft != resource.RLIM_INFINITY and soft < needed:
         return warn(
-            "limits", "open files", f"{soft}, and http.connections_max needs {needed}",
+            "limits", "open files", f"the limit is {soft}, but http.connections_max needs {needed}",
             f"LimitNOFILE={needed} in the unit (ulimit -n {needed}), or lower http.connections_max",
         )  # fmt: skip
     return ok("limits", "open files", str(soft))

@@ -1,4 +1,4 @@
-"""``ringraft data``: files by content, who has them, which stay, and which copies lack."""
+"""``ringraft data``: lists and pins stored files, and shows their replication."""
 
 from __future__ import annotations
 
@@ -9,17 +9,24 @@ import click
 from ringraft.cli.files import transfer
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.output import ago, echo_err, format_duration, print_json
+from ringraft.cli.support.items import paginate
+from ringraft.cli.support.output import ago, echo_err, format_duration, plural, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
-PAGE = 1000
 UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 @click.group()
 def data() -> None:
-    """Files by content: upload, download, who has them, which stay, which copies lack."""
+    """Upload, download and manage files.
+
+    Files are identified by their SHA-256, and are replicated between nodes.
+
+    \b
+    Examples:
+      ringraft data put model.pt
+    """
 
 
 data.add_command(transfer.put)
@@ -27,28 +34,29 @@ data.add_command(transfer.get)
 
 
 async def _all(target: Target, path: str) -> list[dict[str, Any]]:
-    """Every row of a list."""
-    found: list[dict[str, Any]] = []
-    cursor: str | None = None
     async with target.client() as client:
-        while True:
-            page = await client.get(path, params={"limit": str(PAGE)} | ({"cursor": cursor} if cursor else {}))
-            found += page["items"]
-            cursor = page["next_cursor"]
-            if cursor is None:
-                return found
+        return [row async for row in paginate(client, {}, None, path)]
 
 
 @data.command("list")
 @cluster_command
 @watchable
 async def list_files(target: Target) -> int:
-    """Show the files that lie at the node asked (--addr)."""
+    """List the files stored on one node.
+
+    \b
+    Examples:
+      ringraft data list --addr 127.0.0.1:8771
+    """
     found = await _all(target, "/data/catalog")
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
-        print_table(("sha256", "size#"), ((one["sha256"], size(one["size_bytes"])) for one in found))
+        print_table(
+            ("SHA-256", "SIZE#"),
+            ((one["sha256"], size(one["size_bytes"])) for one in found),
+            empty="this node stores no files",
+        )
     return ExitCode.OK
 
 
@@ -56,7 +64,12 @@ async def list_files(target: Target) -> int:
 @click.argument("sha256")
 @cluster_command
 async def where(target: Target, sha256: str) -> int:
-    """Say which nodes have a file."""
+    """List the nodes that have a file.
+
+    \b
+    Examples:
+      ringraft data where "$SHA256"
+    """
     async with target.client() as client:
         found = await client.get(f"/data/where/{sha256}")
     if target.as_json:
@@ -69,10 +82,15 @@ async def where(target: Target, sha256: str) -> int:
 
 @data.command()
 @click.argument("sha256")
-@click.option("--note", help="What it is, for people.")
+@click.option("--note", help="A description of the file.")
 @cluster_command
 async def pin(target: Target, sha256: str, note: str | None) -> int:
-    """Keep a file, whatever its age."""
+    """Protect a file from garbage collection.
+
+    \b
+    Examples:
+      ringraft data pin "$SHA256" --note 'opening book'
+    """
     return await _change(target, "pin", {"sha256": sha256} | ({"note": note} if note else {}))
 
 
@@ -80,17 +98,22 @@ async def pin(target: Target, sha256: str, note: str | None) -> int:
 @click.argument("sha256")
 @cluster_command
 async def unpin(target: Target, sha256: str) -> int:
-    """Let a file go when nothing else keeps it."""
+    """Let a pinned file be garbage collected again.
+
+    \b
+    Examples:
+      ringraft data unpin "$SHA256"
+    """
     return await _change(target, "unpin", {"sha256": sha256})
 
 
 async def _change(target: Target, verb: str, body: dict[str, str]) -> int:
     async with target.client() as client:
-        told = await client.post(f"/data/{verb}", body, key=client.new_key())
+        answer = await client.post(f"/data/{verb}", body, key=client.new_key())
     if target.as_json:
-        print_json(told)
+        print_json(answer)
     else:
-        echo_err(f"{told['sha256']} is {told['status']}")
+        echo_err(f"{answer['sha256']} is {answer['status']}")
     return ExitCode.OK
 
 
@@ -98,21 +121,31 @@ async def _change(target: Target, verb: str, body: dict[str, str]) -> int:
 @cluster_command
 @watchable
 async def pins(target: Target) -> int:
-    """Show the files that are pinned."""
+    """List the pinned files.
+
+    \b
+    Examples:
+      ringraft data pins
+    """
     found = await _all(target, "/data/pins")
     if target.as_json:
         print_json({"items": found, "next_cursor": None})
     else:
         rows = ((one["sha256"], one["note"], one["by"], ago(one["at"])) for one in found)
-        print_table(("sha256", "note", "by", "since"), rows)
+        print_table(("SHA-256", "!NOTE~", "BY", "SINCE"), rows, empty="no files are pinned")
     return ExitCode.OK
 
 
 @data.command()
-@click.option("--now", "is_now", is_flag=True, help="Have it done; without, nothing is.")
+@click.option("--now", "is_now", is_flag=True, help="Carry out the plan now.")
 @cluster_command
 async def plan(target: Target, is_now: bool) -> int:
-    """Show which files would be copied and removed, and why."""
+    """Show which files would be copied or removed, and why.
+
+    \b
+    Examples:
+      ringraft data plan
+    """
     async with target.client() as client:
         found = await (client.post("/sync/plan", {}) if is_now else client.get("/sync/plan"))
     if target.as_json:
@@ -120,10 +153,10 @@ async def plan(target: Target, is_now: bool) -> int:
         return ExitCode.OK
     rows = [("copy", one["sha256"], size(one["size_bytes"]), f"{one['from']} → {one['to']}") for one in found["copies"]]
     rows += [(one["why"], one["sha256"], size(one["size_bytes"]), one["at"]) for one in found["removals"]]
-    print_table(("what", "sha256", "size#", "where"), rows)
+    print_table(("ACTION", "!SHA-256", "SIZE#", "NODES"), rows, empty="nothing to copy or remove")
     echo_err(
         f"{found['copies_count']} copies ({size(found['copies_bytes'])}), {found['removals_count']} removals "
-        f"({size(found['removals_bytes'])}); {found['lacking']} files lack copies, {found['waiting']} have to wait"
+        f"({size(found['removals_bytes'])}); {found['lacking']} files have too few copies, {found['waiting']} must wait"
     )
     return ExitCode.OK
 
@@ -131,7 +164,12 @@ async def plan(target: Target, is_now: bool) -> int:
 @data.command()
 @cluster_command
 async def status(target: Target) -> int:
-    """Show how many copies there are, and the room at each node."""
+    """Show file replication and each node's free space.
+
+    \b
+    Examples:
+      ringraft data status
+    """
     async with target.client() as client:
         found = await client.get("/sync/status")
     if target.as_json:
@@ -139,17 +177,19 @@ async def status(target: Target) -> int:
         return ExitCode.OK
     rows = (
         (one["node_id"], one["files"], size(one["size_bytes"]), size(one["room_bytes"]), format_duration(one["told_s"]),
-         "away" if not one["is_up"] else "short of room" if one["is_short"] else "ok")
+         "down" if not one["is_up"] else "low on space" if one["is_short"] else "ok")
         for one in found["nodes"]
     )  # fmt: skip
-    print_table(("node", "files#", "size#", "room#", "told", "state"), rows)
-    echo_err(f"{found['files']} files, {found['lacking']} lack copies ({found['copies']} are wanted), "
-        f"{found['coming']} copies are on their way")  # fmt: skip
+    print_table(("NODE", "FILES#", "SIZE#", "FREE#", "LAST REPORT#", "STATE"), rows)
+    echo_err(
+        f"{plural(found['files'], 'file')}, {found['lacking']} with fewer than {found['copies']} copies, "
+        f"{found['coming']} copies in progress"
+    )
     return ExitCode.OK
 
 
 def size(count: float) -> str:
-    """Bytes in their largest fitting unit: ``12 KiB``."""
+    """Format a number of bytes: ``12 KiB``."""
     for unit in UNITS[:-1]:
         if count < 1024:
             return f"{count:.3g} {unit}" if count < 100 else f"{count:.0f} {unit}"

@@ -11,8 +11,8 @@ import click
 
 from ringraft.cli.support import completion, items
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import echo, echo_err, print_json, transfer_bar
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.output import echo, echo_err, plural, print_json, transfer_bar
 
 
 @contextmanager
@@ -26,16 +26,21 @@ def _local_files() -> Iterator[None]:
 
 
 @click.command()
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @cluster_command
 async def put(target: Target, file: Path) -> int:
-    """Upload a file and print its SHA-256, by which items name it.
+    """Upload a file and print its SHA-256.
 
-    It returns when other nodes have copies. Programs get the file under the name it has here. Run the command again
-    to resume a broken upload.
+    Items refer to the file by this hash, and programs receive it under its original name. The command returns when
+    other nodes have copies. Run it again to resume an interrupted upload.
+
+    \b
+    Examples:
+      ringraft data put model.pt
     """
     from ringraft.client import Queue
 
+    require_path(file)
     async with target.client() as client:
         with _local_files(), transfer_bar(file.name) as progress:
             sha256 = await Queue(client).put_file(file, progress=progress)
@@ -49,10 +54,17 @@ async def put(target: Target, file: Path) -> int:
 
 @click.command()
 @click.argument("sha256")
-@click.option("--to", default=".", metavar="FILE", help="Where to write it. In a directory it gets its original name.")
+@click.option("--to", default=".", metavar="FILE", help="Target file, or a directory to keep the original name.")
 @cluster_command
 async def get(target: Target, sha256: str, to: str) -> int:
-    """Download a file from whichever node has it, and verify it. Run the command again to resume."""
+    """Download a file by its SHA-256, and verify it.
+
+    Run the command again to resume an interrupted download.
+
+    \b
+    Examples:
+      ringraft data get "$SHA256" --to model.pt
+    """
     from ringraft.client import Queue
     from ringraft.client.transfer import SHA256
 
@@ -79,14 +91,22 @@ def _described(sha256: str, path: Path) -> dict[str, object]:
 @click.argument("work_id", required=False, shell_complete=completion.work_ids)
 @click.option("--group", help="All completed items of this group, each into DIR/WORK_ID.")
 @click.option("--to", type=click.Path(file_okay=False, path_type=Path), default=".", metavar="DIR",
-              help="The directory to write into; the current one by default.")  # fmt: skip
+              help="The directory to write into. Default: the current one.")  # fmt: skip
 @cluster_command
 async def download(target: Target, work_id: str | None, group: str | None, to: Path) -> int:
-    """Download the artifacts of an item under their names. Run the command again to resume."""
+    """Download the artifacts of an item or a group.
+
+    Run the command again to resume an interrupted download.
+
+    \b
+    Examples:
+      ringraft work download 7f3a --to results
+      ringraft work download --group night --to results
+    """
     from ringraft.client import artifacts
 
     if (work_id is None) == (group is None):
-        raise click.UsageError("name one item, or a --group")
+        raise click.UsageError("give either one work id or --group")
     async with target.client() as client:
         if work_id is not None:
             found = [artifacts.completed(await items.read(client, work_id))]
@@ -102,5 +122,5 @@ async def download(target: Target, work_id: str | None, group: str | None, to: P
     for artifact in saved:
         echo(str(artifact.path))
     left_out = f"; {len(incomplete)} of {len(found)} items are not completed" if incomplete else ""
-    echo_err(f"{len(saved)} {'file' if len(saved) == 1 else 'files'} in {to}{left_out}")
+    echo_err(f"{plural(len(saved), 'file')} in {to}{left_out}")
     return ExitCode.OK

@@ -1,4 +1,4 @@
-"""``ringraft fleet``: the machines of a cluster over SSH: what runs where, deploying, starting, updating."""
+"""``ringraft fleet``: inspects, deploys, starts and updates the machines of a cluster over SSH."""
 
 from __future__ import annotations
 
@@ -13,44 +13,42 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.base.credentials import CredentialError, read_credentials
 from ringraft.base.extras import missing_extra
 from ringraft.cli.fleet.local import local
 from ringraft.cli.fleet.release import RELEASE, build, key, release_of
 from ringraft.cli.fleet.report import print_results, print_survey
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.connect import credentials_in
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
+from ringraft.cli.support.help import add_alias
 from ringraft.cli.support.output import echo_err, options, with_output_options
-from ringraft.fleet.certificates import Certificates
-from ringraft.fleet.deploy import Deployment, covered, deploy, end
-from ringraft.fleet.fanout import HostPool, Result
-from ringraft.fleet.hosts import Cluster, Host, names, read_cluster
-from ringraft.fleet.remote import CONNECT_S, Access
-from ringraft.fleet.restore import restore_cluster
-from ringraft.fleet.rollout import coverage_percent, waves
-from ringraft.fleet.survey import differences, running_scheme, statuses, survey, view
-from ringraft.fleet.unit import unit_text
-from ringraft.fleet.update import Pace, Update
-from ringraft.settings.secret import cluster_secret
+
+if TYPE_CHECKING:
+    from ringraft.fleet.certificates import Certificates
+    from ringraft.fleet.fanout import HostPool, Result
+    from ringraft.fleet.hosts import Cluster, Host
+    from ringraft.fleet.remote import Access
+    from ringraft.fleet.update import Pace
 
 PREFIX = "/opt/ringraft"
 HEALTH_S = 60.0
+CONNECT_TIMEOUT_S = 10.0
 CONCURRENCY = 10
 ROUNDS = 3
-"""Times that ``cover`` tries before it gives up, unless it is to go on for ever."""
+"""How many rounds ``repair`` tries without ``--daemon``."""
 
-ELSEWHERE = frozenset({"--nodes", "--node", "--max-concurrent", "--concurrency", "--hosts"})
-"""Options that only make sense for machines of the list."""
+REMOTE_OPTIONS = frozenset({"--nodes", "--node", "--max-concurrent", "--concurrency", "--hosts"})
+"""Options that select machines from the hosts file."""
 
 Command = Callable[..., Any]
 
 
 @dataclass(frozen=True, slots=True)
-class Operator:
-    """What every command of this group is told."""
+class FleetOptions:
+    """The values of the options that all fleet commands share."""
 
     cluster: Cluster
     hosts: tuple[Host, ...]
@@ -61,41 +59,40 @@ class Operator:
 
     @asynccontextmanager
     async def pool(self) -> AsyncIterator[HostPool]:
-        """The machines; connections are closed at the end."""
+        """Open SSH connections to the machines on demand, and close them at the end."""
+        from ringraft.fleet.fanout import HostPool
         from ringraft.fleet.ssh import connect
 
-        def echo(name: str, sentence: str) -> None:
-            echo_err(f"{name}: {sentence}")
+        def report(name: str, message: str) -> None:
+            if self.is_verbose or not self.as_json:
+                echo_err(f"{name}: {message}")
 
-        def keep_quiet(name: str, sentence: str) -> None:
-            if self.is_verbose:
-                echo(name, sentence)
-
-        chatter = keep_quiet if self.as_json else echo
-        async with HostPool(
-            partial(connect, access=self.access), self.concurrency, chatter, self.access.prefix
-        ) as pool:
+        async with HostPool(partial(connect, access=self.access), self.concurrency, report, self.access.prefix) as pool:
             yield pool
 
 
 def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
-    """Make an async function of an ``Operator`` a command's body, with the options that all have."""
+    """Turn an async function of ``FleetOptions`` into a command body, and add the shared options."""
 
     @wraps(function)
     def run(
         hosts: Path, nodes: str, prefix: str, known_hosts: Path, user: str | None, python: str | None,
         connect_timeout: float, max_concurrent: int, as_json: bool, verbose: bool, **rest: Any,
     ) -> int:  # fmt: skip
+        from ringraft.fleet.hosts import read_cluster
+        from ringraft.fleet.remote import Access
+
         if hint := missing_extra("fleet", "asyncssh"):
             raise CommandFailed(ExitCode.ERROR, f"SSH to the machines needs {hint}")
+        require_path(hosts, option="--hosts")
         cluster = read_cluster(hosts)
         if not re.fullmatch(r"/[A-Za-z0-9_./-]+", prefix) or ".." in prefix:
-            raise click.UsageError(f"--prefix {prefix}: an absolute path of letters, digits and _ . - /")
+            raise click.UsageError(f"--prefix {prefix}: expected an absolute path of letters, digits and _ . - /")
         for warning in cluster.warnings:
             echo_err(f"warning: {warning}")
         chosen = cluster.choose(name.strip() for name in nodes.split(",") if name.strip())
         access = Access(prefix.rstrip("/"), known_hosts.expanduser(), user, python, connect_timeout)
-        return asyncio.run(function(Operator(cluster, chosen, access, max_concurrent, as_json, verbose), **rest))
+        return asyncio.run(function(FleetOptions(cluster, chosen, access, max_concurrent, as_json, verbose), **rest))
 
     command = with_output_options(run)
     for option in reversed(SHARED):
@@ -105,79 +102,83 @@ def fleet_command(function: Callable[..., Coroutine[Any, Any, int]]) -> Command:
 
 SHARED = (
     click.option("--hosts", type=click.Path(path_type=Path), default=Path("config/distributed_hosts.yaml"),
-                 show_default=True, metavar="FILE", help="The machines; see config/distributed_hosts.template.yaml."),
-    click.option("--nodes", "--node", default="", metavar="NAME,…", help="Only these; all when left out."),
+                 show_default=True, metavar="FILE", help="Hosts file; see config/distributed_hosts.template.yaml."),
+    click.option("--nodes", "--node", default="", metavar="NAME,…", help="Only these machines. Default: all."),
     click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR",
-                 help="Where everything lies on a machine; the SSH user must be able to write there."),
+                 help="Install directory on the machines. The SSH user must be able to write to it."),
     click.option("--known-hosts", type=click.Path(path_type=Path), default=Path("~/.ssh/known_hosts"),
-                 show_default=True, metavar="FILE", help="Host keys; every machine's is checked against it."),
-    click.option("--user", metavar="NAME", help="SSH user where a machine's entry names none."),
-    click.option("--python", metavar="NAME", help="Python 3.11 or newer on the machines; searched for when left out."),
-    click.option("--connect-timeout", type=click.FloatRange(0.5, 300), default=CONNECT_S, show_default=True,
-                 metavar="S", help="Seconds until a machine counts as silent."),
+                 show_default=True, metavar="FILE", help="SSH host keys to verify the machines with."),
+    click.option("--user", metavar="NAME", help="SSH user for machines whose entry has none."),
+    click.option("--python", metavar="NAME", help="Python 3.11 or newer on the machines. Default: detected."),
+    click.option("--connect-timeout", type=click.FloatRange(0.5, 300), default=CONNECT_TIMEOUT_S, show_default=True,
+                 metavar="S", help="Seconds until a machine counts as unreachable."),
     click.option("--max-concurrent", "--concurrency", type=click.IntRange(1, 200), default=CONCURRENCY,
-                 show_default=True, help="Machines worked on at once."),
-    click.option("-v", "--verbose", is_flag=True, help="Progress also with --json."),
+                 show_default=True, help="Machines to work on at once."),
+    click.option("-v", "--verbose", is_flag=True, help="Print progress also with --json."),
 )  # fmt: skip
-ISSUES_ONLY = click.option("--issues-only", is_flag=True, help="Only the machines with something to do.")
-SETTLED = (
+ISSUES_ONLY = click.option("--issues-only", is_flag=True, help="Only the machines that need attention.")
+SECURITY_AND_HEALTH = (
     click.option("--tls", "tls_directory", type=click.Path(path_type=Path), default=Path("tls"), show_default=True,
-                 metavar="DIR", help="The authority and the machines' certificates; what is missing is made."),
-    click.option("--insecure-transport", is_flag=True, help="No certificates: whoever is on the way reads along."),
+                 metavar="DIR", help="Directory of the CA and the certificates. Missing ones are created."),
+    click.option("--insecure-transport", is_flag=True, help="Use no TLS. Anyone on the network can read the traffic."),
     click.option("--secret-file", type=click.Path(path_type=Path), metavar="FILE",
-                 help="The cluster secret, for the voters only; the other nodes get a token each."),
+                 help="The cluster secret. Only voters receive it; other nodes get a token each."),
     click.option("--health-timeout", "health_s", type=click.FloatRange(1, 3600), default=HEALTH_S, show_default=True,
-                 metavar="S", help="How long a node may take to be well."),
+                 metavar="S", help="Seconds that a node may take to become healthy."),
 )  # fmt: skip
 
 
-def _told(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
-    """For an option that changes nothing here: say why."""
+def _ignored(sentence: str) -> Callable[[click.Context, click.Parameter, Any], None]:
+    """The callback of a legacy option that has no effect. It prints the reason."""
 
-    def echo(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
+    def explain(_context: click.Context, _parameter: click.Parameter, is_given: Any) -> None:
         if is_given:
             echo_err(sentence)
 
-    return echo
+    return explain
 
 
 def _refused(_context: click.Context, parameter: click.Parameter, is_given: Any) -> None:
     if is_given:
         raise click.UsageError(
-            f"{parameter.opts[0]}: no SSH key is handed out; key_file in the list names one that is there"
+            f"{parameter.opts[0]}: SSH keys are not distributed; set key_file in the hosts file to an existing key"
         )
 
 
-EARLIER = tuple(
+LEGACY = tuple(
     click.option(name, is_flag=True, hidden=True, expose_value=False, callback=callback)
     for name, callback in {
-        "--safe-mode": _told("every update is a safe one"),
-        "--no-safe-mode": _told("there is no other mode: voters are restarted one at a time all the same"),
-        "--include-coordinators": _told("every node of the list takes part"),
-        "--sync-config-atomic": _told("settings are replaced whole or not at all"),
-        "--validate-tailscale": _told("ringraft fleet check says which machines cannot be reached"),
+        "--safe-mode": _ignored("--safe-mode has no effect: every update is safe"),
+        "--no-safe-mode": _ignored("--no-safe-mode has no effect: voters are still restarted one at a time"),
+        "--include-coordinators": _ignored("--include-coordinators has no effect: every node is included"),
+        "--sync-config-atomic": _ignored("--sync-config-atomic has no effect: settings are always replaced atomically"),
+        "--validate-tailscale": _ignored("--validate-tailscale has no effect: use ringraft fleet check"),
         "--distribute-ssh-key": _refused,
     }.items()
 )
-"""What ``update_all_nodes.py`` took elsewhere."""
+"""Options of the legacy ``update_all_nodes.py``."""
 
 
 class _Fleet(click.Group):
     def resolve_command(
         self, context: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """``local`` with one of ``ELSEWHERE`` is about other machines: ``status``."""
-        if args[0] == "local" and any(word.partition("=")[0] in ELSEWHERE for word in args):
+        """Run ``status`` for ``local`` with an option that selects other machines, as the legacy script did."""
+        if args[0] == "local" and any(word.partition("=")[0] in REMOTE_OPTIONS for word in args):
             args = ["status", *args[1:]]
         return super().resolve_command(context, args)
 
 
 @click.group(cls=_Fleet)
 def fleet() -> None:
-    """The machines of a cluster over SSH: what runs where, deploying, starting, updating.
+    """Deploy and update machines over SSH.
 
-    Reads the list of machines in --hosts; a node's ``port`` there is its SSH port. Exit codes: 0 all went well,
-    1 not on every machine, 2 usage, 5 nobody leads.
+    The machines are listed in the --hosts file, where a node's port is its SSH port. Exit codes: 0 success, 1 failure
+    on some machine, 2 wrong usage, 5 no leader.
+
+    \b
+    Examples:
+      ringraft fleet deploy --hosts hosts.yaml --secret-file secret
     """
 
 
@@ -189,27 +190,43 @@ fleet.add_command(build)
 @fleet.command()
 @ISSUES_ONLY
 @fleet_command
-async def status(operator: Operator, issues_only: bool) -> int:
-    """All nodes at once: does SSH answer, does the node, its release, its disk, what to do."""
-    async with operator.pool() as pool:
-        found = await survey(pool, operator.hosts)
-    print_survey(wanting(found) if issues_only else found, as_json=operator.as_json)
+async def status(shared: FleetOptions, issues_only: bool) -> int:
+    """Show each machine's SSH access, node, release and disk.
+
+    \b
+    Examples:
+      ringraft fleet status --hosts hosts.yaml
+    """
+    from ringraft.fleet.survey import survey
+
+    async with shared.pool() as pool:
+        found = await survey(pool, shared.hosts)
+    print_survey(needing_attention(found) if issues_only else found, as_json=shared.as_json)
     return ExitCode.OK if all(result.facts.get("advice") == "OK" for result in found) else ExitCode.ERROR
 
 
 @fleet.command()
 @ISSUES_ONLY
 @fleet_command
-async def check(operator: Operator, issues_only: bool) -> int:
-    """The list beside what the nodes say: who is missing or too many, who leads, what to do. Exit 5: nobody leads."""
-    async with operator.pool() as pool:
-        found = await survey(pool, operator.hosts)
-        told = await statuses(pool, [host for host, seen in zip(operator.hosts, found, strict=True) if seen.is_ok])
-    wrong = differences(operator.cluster.hosts, told)
-    leaders = {told_by["leader_id"] for told_by in told.values()} - {None}
+async def check(shared: FleetOptions, issues_only: bool) -> int:
+    """Compare the hosts file with the running cluster.
+
+    Reports missing and unlisted nodes, and the leader. Exit 5 if there is no leader.
+
+    \b
+    Examples:
+      ringraft fleet check --hosts hosts.yaml --issues-only
+    """
+    from ringraft.fleet.survey import differences, statuses, survey
+
+    async with shared.pool() as pool:
+        found = await survey(pool, shared.hosts)
+        reports = await statuses(pool, [host for host, seen in zip(shared.hosts, found, strict=True) if seen.is_ok])
+    wrong = differences(shared.cluster.hosts, reports)
+    leaders = {report["leader_id"] for report in reports.values()} - {None}
     print_survey(
-        wanting(found) if issues_only else found,
-        as_json=operator.as_json,
+        needing_attention(found) if issues_only else found,
+        as_json=shared.as_json,
         differences=wrong,
         leader_id=min(leaders, default=None),
     )
@@ -219,14 +236,14 @@ async def check(operator: Operator, issues_only: bool) -> int:
 
 
 @fleet.command("deploy")
-@click.option("--dry-run", is_flag=True, help="Look at every machine, say what would be done, do nothing.")
-@click.option("--skip-config-sync", is_flag=True, help="Leave the settings on the machines as they are.")
-@click.option("--restore", "backup", type=click.Path(path_type=Path, exists=True, dir_okay=False), metavar="FILE",
-              help="Begin with this backup: for a cluster of which no voter is left.")  # fmt: skip
-@options(RELEASE, SETTLED)
+@click.option("--dry-run", is_flag=True, help="Inspect the machines and show the plan, but change nothing.")
+@click.option("--skip-config-sync", is_flag=True, help="Do not change the settings on the machines.")
+@click.option("--restore", "backup", type=click.Path(path_type=Path, dir_okay=False), metavar="FILE",
+              help="Restore this backup first, if all voters were lost.")  # fmt: skip
+@options(RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def deploy_command(
-    operator: Operator,
+    shared: FleetOptions,
     dry_run: bool,
     skip_config_sync: bool,
     backup: Path | None,
@@ -236,152 +253,242 @@ async def deploy_command(
     insecure_transport: bool,
     **source: Any,
 ) -> int:
-    """Install this release and start the nodes that do not run. What runs is left alone: ``update`` restarts it."""
+    """Install a release and start the stopped nodes.
+
+    Running nodes are not touched; use "fleet update" to restart them.
+
+    \b
+    Examples:
+      ringraft fleet deploy --hosts hosts.yaml --secret-file secret
+    """
+    from ringraft.fleet.deploy import Deployment, deploy
+    from ringraft.fleet.restore import restore_cluster
+    from ringraft.fleet.survey import running_scheme
+
+    if backup is not None:
+        require_path(backup, option="--restore")
     secret = read_secret(secret_file)
-    if backup is not None and not set(operator.cluster.voters) <= set(operator.hosts):
-        raise click.UsageError("--restore is for all voters of the list at once; leave out --nodes")
+    if backup is not None and not set(shared.cluster.voters) <= set(shared.hosts):
+        raise click.UsageError("--restore applies to all voters at once; remove --nodes")
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = await release_of(source, Path(workspace))
-        async with operator.pool() as pool:
+        async with shared.pool() as pool:
             if dry_run:
-                return await _rehearse(
-                    operator, pool, f"would install {release.release_id} and start what does not run"
-                )
+                return await _dry_run(shared, pool, f"would install {release.release_id} and start the stopped nodes")
             signed = certificates(tls_directory, insecure_transport)
-            plan = Deployment(operator.cluster, release, secret, health_s, not skip_config_sync, signed)
+            plan = Deployment(shared.cluster, release, secret, health_s, not skip_config_sync, signed)
             if backup is not None:
-                if await running_scheme(pool, operator.cluster.voters) is not None:
+                if await running_scheme(pool, shared.cluster.voters) is not None:
                     raise CommandFailed(
                         ExitCode.ERROR,
-                        "voters run, and --restore is for a cluster of which none is left: nothing was done",
+                        "voters are running, and --restore is only for when all are lost; nothing was done",
                     )
                 restored = await restore_cluster(pool, plan, backup)
                 if not all(result.is_ok for result in restored):
-                    echo_err("nothing was started: every voter must have the backup first; then repeat this")
-                    return conclude(operator, restored, release=release.release_id)
-            results = await deploy(pool, operator.hosts, plan)
-    return conclude(operator, results, release=release.release_id)
+                    echo_err("nothing was started, because not every voter has the backup; fix that and run this again")
+                    return _report_results(shared, restored, release=release.release_id)
+            results = await deploy(pool, shared.hosts, plan)
+    return _report_results(shared, results, release=release.release_id)
 
 
 @fleet.command()
-@click.option("--daemon", is_flag=True, help="Go on for ever, a look each --interval.")
+@click.option("--daemon", is_flag=True, help="Keep running, and check every --interval seconds.")
 @click.option(
-    "--interval", "interval_s", type=click.FloatRange(1, 86400), default=300.0, show_default=True, metavar="S"
+    "--interval",
+    "interval_s",
+    type=click.FloatRange(1, 86400),
+    default=300.0,
+    show_default=True,
+    metavar="S",
+    help="Seconds between rounds.",
 )
-@click.option("--check-only", is_flag=True, help="Only say how many nodes are well.")
-@click.option("--min-coverage", type=click.FloatRange(0, 100), default=90.0, show_default=True, metavar="PERCENT")
-@click.option("--restart", is_flag=True, help="End a node that runs and is not well, then start it.")
-@options(RELEASE, SETTLED)
+@click.option("--check-only", is_flag=True, help="Only report how many nodes are healthy.")
+@click.option(
+    "--min-coverage",
+    type=click.FloatRange(0, 100),
+    default=90.0,
+    show_default=True,
+    metavar="PERCENT",
+    help="Share of the machines that must be healthy.",
+)
+@click.option("--restart", is_flag=True, help="Restart nodes that are running but unhealthy.")
+@options(RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
-async def cover(
-    operator: Operator, daemon: bool, interval_s: float, check_only: bool, min_coverage: float, restart: bool,
+async def repair(
+    shared: FleetOptions, daemon: bool, interval_s: float, check_only: bool, min_coverage: float, restart: bool,
     secret_file: Path | None, health_s: float, tls_directory: Path, insecure_transport: bool, **source: Any,
 ) -> int:  # fmt: skip
-    """Deploy to the machines that lack a healthy node, again and again until --min-coverage of them have one."""
+    """Deploy to the machines that have no healthy node.
+
+    Tries up to three rounds, until --min-coverage percent of the machines are healthy.
+
+    \b
+    Examples:
+      ringraft fleet repair --hosts hosts.yaml --secret-file secret --daemon
+    """
+    from ringraft.fleet.deploy import Deployment, covered, deploy
+    from ringraft.fleet.rollout import coverage_percent
+
     secret = read_secret(secret_file)
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = None if check_only else await release_of(source, Path(workspace))
         number = 0
         while True:
             number += 1
-            async with operator.pool() as pool:
-                results = await covered(pool, operator.hosts)
-                lacking = [host for host, seen in zip(operator.hosts, results, strict=True) if not seen.is_ok]
+            async with shared.pool() as pool:
+                results = await covered(pool, shared.hosts)
+                lacking = [host for host, seen in zip(shared.hosts, results, strict=True) if not seen.is_ok]
                 if lacking and release is not None:
                     signed = certificates(tls_directory, insecure_transport)
-                    plan = Deployment(operator.cluster, release, secret, health_s, certificates=signed)
+                    plan = Deployment(shared.cluster, release, secret, health_s, certificates=signed)
                     if restart:
-                        await restart_unwell(pool, lacking)
+                        await stop_unhealthy(pool, lacking)
                     await deploy(pool, lacking, plan)
-                    results = await covered(pool, operator.hosts)
+                    results = await covered(pool, shared.hosts)
             percent = coverage_percent(sum(result.is_ok for result in results), len(results))
             is_enough = percent >= min_coverage
-            echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node, {min_coverage:g} % are asked for")
+            echo_err(f"{percent:.0f} % of {len(results)} machines run a healthy node; the target is {min_coverage:g} %")
             if not daemon and (is_enough or check_only or number == ROUNDS):
                 break
             await asyncio.sleep(interval_s)
-    conclude(operator, results, coverage_percent=round(percent, 1))
+    _report_results(shared, results, coverage_percent=round(percent, 1))
     return ExitCode.OK if is_enough else ExitCode.ERROR
 
 
+add_alias(fleet, repair, "cover")
+
+
 @fleet.command()
-@click.option("--check", is_flag=True, help="Only say which nodes run.")
-@click.option("--restart", is_flag=True, help="Restart those that run too, one voter at a time.")
-@options(SETTLED[-1:])
+@click.option("--check", is_flag=True, help="Only report which nodes are running.")
+@click.option("--restart", is_flag=True, help="Also restart running nodes, one voter at a time.")
+@options(SECURITY_AND_HEALTH[-1:])
 @fleet_command
-async def start(operator: Operator, check: bool, restart: bool, health_s: float) -> int:
-    """Start the nodes that do not run, with what is installed."""
-    plan = Deployment(operator.cluster, None, None, health_s, configures=False)
-    async with operator.pool() as pool:
+async def start(shared: FleetOptions, check: bool, restart: bool, health_s: float) -> int:
+    """Start the stopped nodes with the installed release.
+
+    \b
+    Examples:
+      ringraft fleet start --hosts hosts.yaml --nodes gpu-1
+    """
+    from ringraft.fleet.deploy import Deployment, covered, deploy
+    from ringraft.fleet.update import Pace, Update
+
+    plan = Deployment(shared.cluster, None, None, health_s, configures=False)
+    async with shared.pool() as pool:
         if check:
-            return conclude(operator, await covered(pool, operator.hosts))
+            return _report_results(shared, await covered(pool, shared.hosts))
         if restart:
-            update = Update(pool, operator.hosts, plan, Pace(batch_size=operator.concurrency), holder(), stays=True)
-            return conclude(operator, await update.run())
-        return conclude(operator, await deploy(pool, operator.hosts, plan))
+            update = Update(pool, shared.hosts, plan, Pace(batch_size=shared.concurrency), holder(), stays=True)
+            return _report_results(shared, await update.run())
+        return _report_results(shared, await deploy(pool, shared.hosts, plan))
 
 
 @fleet.command()
 @click.option(
-    "--restart-p2p/--no-restart-p2p", "restarts", default=True, help="Restart the nodes on it; else only install."
+    "--restart-p2p/--no-restart-p2p",
+    "restarts",
+    default=True,
+    help="Restart the nodes on the new release, or only install it.",
 )
-@click.option("--dry-run", is_flag=True, help="Say who would be restarted in which order, do nothing.")
+@click.option("--dry-run", is_flag=True, help="Show the order of restarts, but change nothing.")
 @click.option("--max-parallel", "batch_size", type=click.IntRange(1, 200), default=3, show_default=True,
-              help="Nodes that do not vote restarted at once.")  # fmt: skip
+              help="Non-voters to restart at once.")  # fmt: skip
 @click.option("--batch-delay", "batch_delay_s", type=click.FloatRange(0, 86400), default=0.0, show_default=True,
-              metavar="S", help="Pause between two batches.")  # fmt: skip
-@click.option("--skip-voters", is_flag=True)
-@click.option("--skip-non-voters", is_flag=True)
+              metavar="S", help="Seconds between batches.")  # fmt: skip
+@click.option("--skip-voters", is_flag=True, help="Do not update voters.")
+@click.option("--skip-non-voters", is_flag=True, help="Update only voters.")
 @click.option("--convergence-timeout", "settle_s", type=click.FloatRange(1, 3600), default=120.0, show_default=True,
-              metavar="S", help="How long the voters may take to be in step again.")  # fmt: skip
-@click.option("--sync-config/--no-sync-config", "configures", default=True, help="Write the settings too.")
-@options(EARLIER, RELEASE, SETTLED)
+              metavar="S", help="Seconds that the voters may take to catch up.")  # fmt: skip
+@click.option("--sync-config/--no-sync-config", "configures", default=True, help="Also write the settings.")
+@options(LEGACY, RELEASE, SECURITY_AND_HEALTH)
 @fleet_command
 async def update(
-    operator: Operator, dry_run: bool, configures: bool, secret_file: Path | None, health_s: float,
+    shared: FleetOptions, dry_run: bool, configures: bool, secret_file: Path | None, health_s: float,
     tls_directory: Path, insecure_transport: bool,
     **given: Any,
 ) -> int:  # fmt: skip
-    """Bring all nodes to this release, the cluster up all the time.
+    """Update all nodes with a rolling restart.
 
-    Everyone is sent the release first. Then those that do not vote are restarted in batches, then the voters one at
-    a time, who leads last and after handing over; before each, a majority of the others must have the log. It
-    stops at the first failure, and a node that is not well on the new release is put back on the one before.
+    The release is first copied to every machine. Non-voters are then restarted in batches. Voters follow one at a time,
+    each only when a majority of the others has caught up, and the leader goes last after transferring leadership.
+
+    The update stops at the first failure. A node that is unhealthy on the new release is rolled back.
+
+    \b
+    Examples:
+      ringraft fleet update --hosts hosts.yaml --secret-file secret --dry-run
     """
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.hosts import names
+    from ringraft.fleet.rollout import waves
+    from ringraft.fleet.survey import view
+    from ringraft.fleet.update import Update
+
     pace = read_pace(given)
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         release = await release_of(given, Path(workspace))
-        async with operator.pool() as pool:
+        async with shared.pool() as pool:
             if dry_run:
-                seen = await view(pool, operator.cluster.voters)
-                steps = [names(wave.hosts) for wave in waves(operator.hosts, seen.leader_id, pace.batch_size)]
-                return await _rehearse(operator, pool, f"would update to {release.release_id}: {', then '.join(steps)}")
+                seen = await view(pool, shared.cluster.voters)
+                steps = [names(wave.hosts) for wave in waves(shared.hosts, seen.leader_id, pace.batch_size)]
+                return await _dry_run(shared, pool, f"would update to {release.release_id}: {', then '.join(steps)}")
             signed = certificates(tls_directory, insecure_transport)
-            plan = Deployment(operator.cluster, release, read_secret(secret_file), health_s, configures, signed)
-            results = await Update(pool, operator.hosts, plan, pace, holder()).run()
-    return conclude(operator, results, release=release.release_id)
+            plan = Deployment(shared.cluster, release, read_secret(secret_file), health_s, configures, signed)
+            results = await Update(pool, shared.hosts, plan, pace, holder()).run()
+    return _report_results(shared, results, release=release.release_id)
 
 
 @fleet.command()
-@click.option("--max-parallel", "batch_size", type=click.IntRange(1, 200), default=3, show_default=True)
-@click.option("--convergence-timeout", "settle_s", type=click.FloatRange(1, 3600), default=120.0, show_default=True)
-@options(SETTLED[-1:])
+@click.option(
+    "--max-parallel",
+    "batch_size",
+    type=click.IntRange(1, 200),
+    default=3,
+    show_default=True,
+    help="Non-voters to restart at once.",
+)
+@click.option(
+    "--convergence-timeout",
+    "settle_s",
+    type=click.FloatRange(1, 3600),
+    default=120.0,
+    show_default=True,
+    help="Seconds that the voters may take to catch up.",
+)
+@options(SECURITY_AND_HEALTH[-1:])
 @fleet_command
-async def rollback(operator: Operator, batch_size: int, settle_s: float, health_s: float) -> int:
-    """Put every node back on the release before the present one, in the order of an update."""
-    plan = Deployment(operator.cluster, None, None, health_s, configures=False)
-    async with operator.pool() as pool:
-        results = await Update(pool, operator.hosts, plan, Pace(batch_size, settle_s=settle_s), holder()).run()
-    return conclude(operator, results)
+async def rollback(shared: FleetOptions, batch_size: int, settle_s: float, health_s: float) -> int:
+    """Return all nodes to their previous release.
+
+    Nodes are restarted in the same order as in an update.
+
+    \b
+    Examples:
+      ringraft fleet rollback --hosts hosts.yaml
+    """
+    from ringraft.fleet.deploy import Deployment
+    from ringraft.fleet.update import Pace, Update
+
+    plan = Deployment(shared.cluster, None, None, health_s, configures=False)
+    async with shared.pool() as pool:
+        results = await Update(pool, shared.hosts, plan, Pace(batch_size, settle_s=settle_s), holder()).run()
+    return _report_results(shared, results)
 
 
 @fleet.command()
-@click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR")
-@click.option("--worker", "is_worker", is_flag=True, help="For a node that does not vote.")
-@click.option("--no-secret", is_flag=True, help="Without a credential.")
-@click.option("--insecure-transport", is_flag=True, help="Without a certificate.")
+@click.option("--prefix", default=PREFIX, show_default=True, metavar="DIR", help="Install directory.")
+@click.option("--worker", "is_worker", is_flag=True, help="Print the unit of a worker instead of a voter.")
+@click.option("--no-secret", is_flag=True, help="Omit the credential.")
+@click.option("--insecure-transport", is_flag=True, help="Omit the certificate.")
 def unit(prefix: str, is_worker: bool, no_secret: bool, insecure_transport: bool) -> int:
-    """Print the systemd unit that deploying writes."""
+    """Print the systemd unit that deploy installs.
+
+    \b
+    Examples:
+      ringraft fleet unit --worker
+    """
+    from ringraft.fleet.unit import unit_text
+
     text = unit_text(
         prefix,
         only_votes=not is_worker,
@@ -393,12 +500,13 @@ def unit(prefix: str, is_worker: bool, no_secret: bool, insecure_transport: bool
     return ExitCode.OK
 
 
-def wanting(found: Sequence[Result]) -> list[Result]:
-    """The machines with something to do."""
+def needing_attention(found: Sequence[Result]) -> list[Result]:
     return [result for result in found if result.facts.get("advice") != "OK"]
 
 
 def read_pace(given: dict[str, Any]) -> Pace:
+    from ringraft.fleet.update import Pace
+
     return Pace(
         batch_size=given["batch_size"],
         batch_delay_s=given["batch_delay_s"],
@@ -410,44 +518,49 @@ def read_pace(given: dict[str, Any]) -> Pace:
 
 
 def certificates(directory: Path, insecure_transport: bool) -> Certificates | None:
-    """Where the machines' certificates come from; None without any."""
+    """The source of the machines' certificates, or None without TLS."""
+    from ringraft.fleet.certificates import Certificates
+
     return None if insecure_transport else Certificates(directory)
 
 
 def read_secret(path: Path | None) -> str | None:
-    """The cluster secret as it is written to hosts: without comments, which an older release takes for a secret."""
+    """Read the cluster secret for the hosts. Comments are dropped, because an older release reads them as secrets."""
+    from ringraft.settings.secret import cluster_secret
+
     if path is None:
         return None
-    try:
-        return "\n".join(cluster_secret(read_credentials(path)).keys())
-    except CredentialError as error:
-        raise CommandFailed(ExitCode.USAGE, f"--secret-file {path} {error}") from None
+    return "\n".join(cluster_secret(credentials_in("--secret-file", path)).keys())
 
 
 def holder() -> str:
-    """Who holds the lock of updates, for whoever meets it."""
+    """The name under which this process holds the update lock: user, host and process id."""
     words = f"{getpass.getuser()}-{platform.node()}-{os.getpid()}"
     return re.sub(r"[^A-Za-z0-9._-]", "-", words)[:64]
 
 
-async def restart_unwell(pool: HostPool, hosts: Sequence[Host]) -> None:
-    """End nodes that run and are not well; deploying starts them again."""
+async def stop_unhealthy(pool: HostPool, hosts: Sequence[Host]) -> None:
+    """Stop the nodes on these hosts, so that deploying starts them again."""
+    from ringraft.fleet.deploy import end
+    from ringraft.fleet.fanout import Result
 
     async def stop(host: Host) -> Result:
         await end(pool, host)
-        return Result(host.name, "ended")
+        return Result(host.name, "stopped")
 
     await pool.each(hosts, stop, is_quiet=True)
 
 
-async def _rehearse(operator: Operator, pool: HostPool, intent: str) -> int:
+async def _dry_run(shared: FleetOptions, pool: HostPool, intent: str) -> int:
+    from ringraft.fleet.survey import survey
+
     echo_err(intent)
-    found = await survey(pool, operator.hosts)
-    print_survey(found, as_json=operator.as_json, intent=intent)
+    found = await survey(pool, shared.hosts)
+    print_survey(found, as_json=shared.as_json, intent=intent)
     return ExitCode.OK if all(result.is_ok for result in found) else ExitCode.ERROR
 
 
-def conclude(operator: Operator, results: Sequence[Result], **more: Any) -> int:
-    """Print what became of each host; 0 when all went well, else 1."""
-    print_results(results, as_json=operator.as_json, more=more)
+def _report_results(shared: FleetOptions, results: Sequence[Result], **more: Any) -> int:
+    """Print the outcome for each host. Return 0 if all succeeded, else 1."""
+    print_results(results, as_json=shared.as_json, more=more)
     return ExitCode.OK if all(result.is_ok for result in results) else ExitCode.ERROR

@@ -1,4 +1,4 @@
-"""``ringraft fleet local``: is the node on this machine well, in a few lines."""
+"""``ringraft fleet local``: a short health report of the node on this machine."""
 
 from __future__ import annotations
 
@@ -13,11 +13,18 @@ from ringraft.client import ApiError
 
 
 @click.command()
-@click.option("-v", "--verbose", is_flag=True, help="Every check of the node, also those that pass.")
-@click.option("--issues-only", is_flag=True, help="Say nothing when all is well.")
+@click.option("-v", "--verbose", is_flag=True, help="Also show the checks that pass.")
+@click.option("--issues-only", is_flag=True, help="Print nothing if the node is healthy.")
 @cluster_command
 async def local(target: Target, verbose: bool, issues_only: bool) -> int:
-    """The node on this machine: its health, who leads, how many are alive, what there is to do. Exit 5: not well."""
+    """Show the health of the node on this machine.
+
+    Exit 5 if the node is unhealthy or knows no leader.
+
+    \b
+    Examples:
+      ringraft fleet local --verbose
+    """
     async with target.client() as client:
         try:
             health = await client.get("/health", address=target.addresses[0])
@@ -26,17 +33,16 @@ async def local(target: Target, verbose: bool, issues_only: bool) -> int:
                 raise
             health = error.body
         status = await client.get("/status", address=target.addresses[0])
-    is_well = health["status"] == "ok" and status["leader_id"] is not None
+    is_healthy = health["status"] == "ok" and status["leader_id"] is not None
     if target.as_json:
         print_json({"health": health, "status": status})
-    elif not (issues_only and is_well):
+    elif not (issues_only and is_healthy):
         for line in lines(health, status, verbose=verbose):
             echo(line)
-    return ExitCode.OK if is_well else ExitCode.UNHEALTHY
+    return ExitCode.OK if is_healthy else ExitCode.UNHEALTHY
 
 
 def lines(health: dict[str, Any], status: dict[str, Any], *, verbose: bool) -> list[str]:
-    """What is printed."""
     work = ", ".join(f"{count} {state.lower()}" for state, count in status["work"]["by_state"].items() if count)
     found = [
         f"Node: {health['node_id']} ({health['role']}), {health['status']}, up {format_duration(health['uptime_s'])}",

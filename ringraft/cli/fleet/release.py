@@ -1,4 +1,4 @@
-"""What ``ringraft fleet`` installs: built from a checkout as it goes, or before, and signed."""
+"""The release that ``ringraft fleet`` installs: built from a checkout on demand, or built and signed beforehand."""
 
 from __future__ import annotations
 
@@ -7,66 +7,86 @@ import shutil
 import tempfile
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, options
-from ringraft.fleet.release import CannotBuild, Release, Source, make_release
-from ringraft.fleet.signing import NotSigned, check, make_key, read_release, sign, write_note
-from ringraft.tls.authority import write
+
+if TYPE_CHECKING:
+    from ringraft.fleet.release import Release
 
 KEY = Path("release.key")
 SOURCE = (
     click.option("--source", type=click.Path(path_type=Path), metavar="DIR", default=Path(),
-                 help="The checkout whose wheel and locks are taken; this directory."),
+                 help="The checkout to build from. Default: this directory."),
     click.option("--commit", metavar="REF",
-                 help="Build from this commit of the checkout; its files as they are without it."),
-    click.option("--wheel", type=click.Path(path_type=Path), metavar="FILE", help="A wheel that was built before."),
+                 help="Build this commit. Default: the working tree."),
+    click.option("--wheel", type=click.Path(path_type=Path), metavar="FILE", help="Use this prebuilt wheel."),
     click.option("--locks", type=click.Path(path_type=Path), metavar="DIR",
-                 help="The locks run.txt and build.txt; requirements/ of the checkout."),
-    click.option("--ship-wheels", is_flag=True, help="For machines without network: fetch all wheels here, send them."),
+                 help="Directory with run.txt and build.txt. Default: the checkout's requirements/."),
+    click.option("--ship-wheels", is_flag=True, help="Download all wheels here, for machines without internet."),
     click.option("--wheels", type=click.Path(path_type=Path), metavar="DIR",
-                 help="The same with wheels that lie in a directory already; nothing is fetched anywhere."),
+                 help="Like --ship-wheels, with the wheels in this directory; nothing is downloaded."),
 )  # fmt: skip
 RELEASE = (
     *SOURCE,
     click.option("--release", type=click.Path(path_type=Path), metavar="FILE",
-                 help="What ringraft fleet build made, its signature beside it; nothing is built here."),
+                 help="A release from ringraft fleet build, with its signature beside it."),
     click.option("--release-key", type=click.Path(path_type=Path), metavar="FILE",
-                 help="The public key that it is signed with; machines keep it, and take no other releases then."),
+                 help="The release's public key. Machines store it and then accept only its releases."),
 )  # fmt: skip
 
 
 @click.command()
 @click.argument("path", type=click.Path(path_type=Path), default=KEY, metavar="[FILE]")
 def key(path: Path) -> int:
-    """Make a key to sign releases with: FILE (release.key) for nobody but you, FILE.pub for who deploys them."""
+    """Create a key pair for signing releases.
+
+    Keep FILE (default: release.key) private. Give FILE.pub to those who deploy.
+
+    \b
+    Examples:
+      ringraft fleet key
+    """
+    from ringraft.fleet.signing import make_key
+    from ringraft.tls.authority import write
+
     public = path.with_name(path.name + ".pub")
     if path.exists() or public.exists():
-        raise CommandFailed(ExitCode.USAGE, f"{path} or {public} is there already, and was left alone")
+        raise CommandFailed(ExitCode.USAGE, f"{path} or {public} already exists and was not changed")
     made, shown = make_key()
     try:
         write(path, made, is_secret=True)
         write(public, shown, is_secret=False)
     except OSError as fault:
         raise CommandFailed(ExitCode.ERROR, f"{fault.filename} cannot be written: {fault.strerror}") from None
-    echo_err(f"{path} signs releases, keep it here; {public} goes to who deploys them")
+    echo_err(f"wrote {path} (keep it private) and {public} (give it to those who deploy)")
     return ExitCode.OK
 
 
 @click.command()
 @click.option("--key", "key_file", type=click.Path(path_type=Path), default=KEY, show_default=True, metavar="FILE",
-              help="What to sign with; ringraft fleet key makes it.")  # fmt: skip
+              help="The signing key from ringraft fleet key.")  # fmt: skip
 @click.option("--out", type=click.Path(path_type=Path), default=Path("dist"), show_default=True, metavar="DIR",
-              help="Where the release and its signature are put.")  # fmt: skip
+              help="Directory for the release and its signature.")  # fmt: skip
 @options(SOURCE)
 def build(key_file: Path, out: Path, **source: Any) -> int:
-    """Build a release and sign it, for deploy, update and cover with --release. Prints its file."""
+    """Build and sign a release, and print its path.
+
+    Pass the file to deploy, update or repair with --release.
+
+    \b
+    Examples:
+      ringraft fleet build --commit main
+    """
+    from ringraft.fleet.signing import NotSigned, sign, write_note
+
+    require_path(key_file, option="--key")
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         try:
-            made = sign(asyncio.run(built(source, Path(workspace))), key_file.read_bytes())
+            made = sign(asyncio.run(build_release(source, Path(workspace))), key_file.read_bytes())
             out.mkdir(parents=True, exist_ok=True)
             bundle = Path(shutil.move(made.bundle, out / made.bundle.name))
             write_note(replace(made, bundle=bundle))
@@ -79,14 +99,19 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
 
 
 async def release_of(given: dict[str, Any], workspace: Path) -> Release:
-    """The release that the options name."""
+    """Read or build the release that the options describe."""
+    from ringraft.fleet.signing import NotSigned, check, read_release
+
     file, key_file = given["release"], given["release_key"]
     if file is None:
         if key_file is not None:
-            raise click.UsageError("--release-key is for a release that was signed: name that with --release")
-        return await built(given, workspace)
+            raise click.UsageError("--release-key requires --release")
+        return await build_release(given, workspace)
     if any(given[name] for name in ("commit", "wheel", "locks", "ship_wheels", "wheels")):
-        raise click.UsageError("--release is built already; leave out what it is to be built from")
+        raise click.UsageError("--release cannot be used with options for building a release")
+    require_path(file, option="--release", code=ExitCode.ERROR)
+    if key_file is not None:
+        require_path(key_file, option="--release-key")
     try:
         release = await asyncio.to_thread(read_release, file)
         if key_file is not None:
@@ -99,8 +124,13 @@ async def release_of(given: dict[str, Any], workspace: Path) -> Release:
     return release
 
 
-async def built(given: dict[str, Any], workspace: Path) -> Release:
-    """A release of a checkout or a wheel."""
+async def build_release(given: dict[str, Any], workspace: Path) -> Release:
+    """Build a release from a checkout or a wheel."""
+    from ringraft.fleet.release import CannotBuild, Source, make_release
+
+    for name, kind in (("source", "directory"), ("wheel", "file"), ("locks", "directory"), ("wheels", "directory")):
+        if given[name] is not None:
+            require_path(given[name], option=f"--{name}", kind=kind, code=ExitCode.ERROR)
     source = Source(
         checkout=given["source"].resolve(), commit=given["commit"], wheel=given["wheel"], locks=given["locks"],
         wheels=given["wheels"], ships_wheels=given["ship_wheels"],

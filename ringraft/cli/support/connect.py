@@ -134,7 +134,6 @@ def _credential(token_file: Path | None, token: str | None) -> str | None:
 
 def credentials_in(option: str, path: Path) -> list[str]:
     """Read the credentials in the file that ``option`` names. Raises CommandFailed."""
-    require_path(path, option=option)
     try:
         return read_credentials(path)
     except CredentialError as error:

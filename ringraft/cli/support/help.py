@@ -1,4 +1,4 @@
-"""Command groups whose help has sections, and hidden aliases for renamed commands."""
+"""Help texts: command groups with sections, examples, and hidden aliases for renamed commands."""
 
 from __future__ import annotations
 
@@ -29,6 +29,11 @@ class SectionedGroup(click.Group):
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in (*names, *unlisted)])
             unlisted = []
+
+
+def with_examples(text: str, *examples: str) -> str:
+    """Build a help text for a command that has no docstring. ``examples`` are command lines without ``ringraft``."""
+    return f"{text}\n\n\b\nExamples:\n" + "\n".join(f"  ringraft {example}" for example in examples)
 
 
 def add_alias(group: click.Group, command: click.Command, name: str) -> None:

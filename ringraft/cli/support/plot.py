@@ -1,4 +1,4 @@
-"""Line charts as SVG, and a page that holds them without asking any network."""
+"""Line charts as SVG, in a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WIDTH: Final = 720
 HEIGHT: Final = 260
 LEFT, RIGHT, TOP, BOTTOM = 64, 16, 34, 40
 TICKS: Final = 6
-"""At most so many steps on an axis, and at least a third of them."""
+"""The maximum number of steps on an axis. An axis has at least a third as many."""
 
 Range = tuple[float, float]
 """The lowest and the highest value of an axis."""
@@ -20,7 +20,7 @@ Range = tuple[float, float]
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """A value with the bounds of its error bar; without one they are the value."""
+    """A value with the bounds of its error bar. Without an error bar, both bounds equal ``y``."""
 
     x: float
     y: float
@@ -29,25 +29,25 @@ class Point:
 
 
 class Axes:
-    """The frame of a chart: where values lie in it, and what is written around them."""
+    """The frame of a chart: its scales, grid and labels."""
 
     def __init__(
         self, title: str, x_name: str, y_name: str, x_range: Range, y_range: Range, *, x_step_min: float = 0.0
     ) -> None:
-        """``x_step_min``: 1 where nothing lies between whole numbers."""
+        """Pass ``x_step_min=1`` for an axis of whole numbers."""
         self._title, self._x_name, self._y_name = title, x_name, y_name
         self._x, self._y = x_range, y_range
         self._x_step_min = x_step_min
 
     def place(self, x: float, y: float) -> tuple[float, float]:
-        """Where a value lies in the picture."""
+        """Convert a value to SVG coordinates."""
         (x_low, x_high), (y_low, y_high) = self._x, self._y
         across = LEFT + (x - x_low) / (x_high - x_low) * (WIDTH - LEFT - RIGHT)
         up = HEIGHT - BOTTOM - (y - y_low) / (y_high - y_low) * (HEIGHT - TOP - BOTTOM)
         return round(across, 1), round(up, 1)
 
     def figure(self, marks: Iterable[str], note: str = "") -> str:
-        """The chart with what was drawn in it; ``note`` is HTML below the picture."""
+        """Render the chart with the SVG elements in ``marks``. ``note`` is HTML that goes below it."""
         (x_low, x_high), (y_low, y_high), title = self._x, self._y, escape(self._title)
         parts = [f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{title}">']
         parts.append(f'<text class="title" x="{LEFT}" y="20">{title}</text>')
@@ -84,8 +84,8 @@ def chart(title: str, x_name: str, y_name: str, points: Sequence[Point]) -> str:
     marks.append(f'<polyline class="line" points="{line}"/>')
     for point in points:
         across, up = axes.place(point.x, point.y)
-        answer = f"{_shown(point.x)}: {_shown(point.y)}"
-        marks.append(f'<circle cx="{across}" cy="{up}" r="3"><title>{answer}</title></circle>')
+        label = f"{_shown(point.x)}: {_shown(point.y)}"
+        marks.append(f'<circle cx="{across}" cy="{up}" r="3"><title>{label}</title></circle>')
     return axes.figure(marks)
 
 

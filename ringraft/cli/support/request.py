@@ -13,6 +13,7 @@ import click
 from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import ExitCode
+from ringraft.cli.support.help import with_examples
 from ringraft.cli.support.output import (
     OutputFormat,
     echo,
@@ -52,7 +53,9 @@ class Rows:
         return Table(tuple(self.columns), cells)
 
 
-def get_command(name: str, path: str, doc: str, *rows: Rows, options: tuple[Option, ...] = ()) -> click.Command:
+def get_command(
+    name: str, path: str, doc: str, *rows: Rows, example: str, options: tuple[Option, ...] = ()
+) -> click.Command:
     """A command that prints the answer to ``GET path``: its simple fields as lines, then the tables in ``rows``.
 
     Each ``{name}`` in the path becomes an argument of the command. The values of ``options`` go into the query.
@@ -65,11 +68,11 @@ def get_command(name: str, path: str, doc: str, *rows: Rows, options: tuple[Opti
         show(answer, *rows, as_json=target.as_json)
         return ExitCode.OK
 
-    return _command(name, path, doc, cluster_command(watchable(ask)), options)
+    return _command(name, path, with_examples(doc, example), cluster_command(watchable(ask)), options)
 
 
 def post_command(
-    name: str, path: str, doc: str, message: str, *, options: tuple[Option, ...] = (), question: str = ""
+    name: str, path: str, doc: str, message: str, *, example: str, options: tuple[Option, ...] = (), question: str = ""
 ) -> click.Command:
     """A command that sends its arguments and options as the body of ``POST path``.
 
@@ -90,7 +93,7 @@ def post_command(
         return ExitCode.OK
 
     agreed = (click.option("--yes", is_flag=True, help="Do not ask for confirmation."),) if question else ()
-    return _command(name, path, doc, cluster_command(ask), (*options, *agreed))
+    return _command(name, path, with_examples(doc, example), cluster_command(ask), (*options, *agreed))
 
 
 def ask_confirmation(question: str) -> None:

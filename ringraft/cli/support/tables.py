@@ -44,10 +44,10 @@ EMPTY = "-"
 TEXT_WIDTH_MIN = 20
 """Free text is shortened to this width before a column is hidden."""
 STATE_COLOURS = {
-    **dict.fromkeys(("COMPLETED", "alive", "ok"), "green"),
+    **dict.fromkeys(("COMPLETED", "alive", "ok", "leader"), "green"),
     **dict.fromkeys(("RUNNING", "ASSIGNED", "ACTIVE"), "cyan"),
     **dict.fromkeys(("BLOCKED", "PAUSED", "HELD", "suspect"), "yellow"),
-    **dict.fromkeys(("FAILED", "failed", "dead"), "red"),
+    **dict.fromkeys(("FAILED", "failed", "dead", "killed"), "red"),
 }
 
 

@@ -1,1 +1,1 @@
-"""Commands for games, models, ratings and plans."""
+"""Commands for games, models, ratings and training plans."""

@@ -1,31 +1,40 @@
-"""``ringraft elo``: how strong the agents are, by which games, and telling of games played elsewhere."""
+"""``ringraft elo``: ratings, the results behind them, and results of games played elsewhere."""
 
 from __future__ import annotations
 
+import string
 from typing import Any
 
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import ago, echo_err, print_json
+from ringraft.cli.support.output import OutputFormat, ago, echo_err, output_format, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.support.watch import watchable
 
-AGENT_CHARS = 24
-"""Of a model's name in a table; --json has all of it."""
-LIMIT = click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="How many.")
-CONFIG = click.option("--config", default=None, metavar="BOARD_Np", help="Only this configuration, such as hex8_2p.")
+HASH_CHARS = 12
+"""Tables abbreviate model hashes to this length, unless ``-o wide`` is given."""
+LIMIT = click.option(
+    "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum number of rows."
+)
+CONFIG = click.option("--config", default=None, metavar="BOARD_Np", help="Only this game config, such as hex8_2p.")
 
 
 @click.group()
 def elo() -> None:
-    """Ratings, recomputed from the log of results."""
+    """Show ratings and record game results.
+
+    \b
+    Examples:
+      ringraft elo leaderboard --config hex8_2p
+    """
 
 
-def _short(agent: str) -> str:
+def short_agent(agent: str) -> str:
     model, at, simulations = agent.partition("@")
-    return agent if len(agent) <= AGENT_CHARS else f"{model[:12]}{at}{simulations}"
+    is_hash = len(model) == 64 and set(model) <= set(string.hexdigits)
+    return f"{model[:HASH_CHARS]}{at}{simulations}" if is_hash and output_format() is not OutputFormat.WIDE else agent
 
 
 def _query(config: str | None, limit: int) -> dict[str, Any]:
@@ -38,20 +47,27 @@ def _query(config: str | None, limit: int) -> dict[str, Any]:
 @cluster_command
 @watchable
 async def leaderboard(target: Target, config: str | None, limit: int) -> int:
-    """Show the agents, the strongest of each configuration first."""
+    """Rank the agents of each game config by Elo.
+
+    The column ± is the error of the rating. A pinned agent has a fixed rating that anchors the scale.
+
+    \b
+    Examples:
+      ringraft elo leaderboard --config hex8_2p
+    """
     async with target.client() as client:
         found = await client.get("/elo/leaderboard", params=_query(config, limit))
     if target.as_json:
         print_json(found)
         return ExitCode.OK
     rows = [
-        (row["config"], row["rank"], _short(row["agent"]), f"{row['elo']:.0f}",
+        (row["config"], row["rank"], short_agent(row["agent"]), f"{row['elo']:.0f}",
          "pinned" if row["is_pinned"] else f"{row['error']:.0f}", row["games"], row["wins"], row["draws"],
          row["losses"])
         for row in found["items"]
     ]  # fmt: skip
-    columns = ("config", "rank#", "agent", "elo#", "±#", "games#", "wins#", "draws#", "losses#")
-    print_table(columns, rows)
+    columns = ("CONFIG", "RANK#", "!AGENT", "!ELO#", "±#", "GAMES#", "WINS#", "DRAWS#", "LOSSES#")
+    print_table(columns, rows, empty="no rated games yet")
     return ExitCode.OK
 
 
@@ -61,18 +77,25 @@ async def leaderboard(target: Target, config: str | None, limit: int) -> int:
 @cluster_command
 @watchable
 async def history(target: Target, config: str | None, limit: int) -> int:
-    """Show the results, the newest first."""
+    """List game results, newest first.
+
+    A two-player result reads +wins =draws -losses, for the first agent.
+
+    \b
+    Examples:
+      ringraft elo history --config hex8_2p --limit 20
+    """
     async with target.client() as client:
         found = await client.get("/elo/history", params=_query(config, limit))
     if target.as_json:
         print_json(found)
         return ExitCode.OK
     rows = [
-        (row["config"], ago(row["at"]), " : ".join(_short(agent) for agent in row["agents"]), _score(row),
+        (row["config"], ago(row["at"]), " : ".join(short_agent(agent) for agent in row["agents"]), _score(row),
          "yes" if row["is_rated"] else "no", row["work_id"])
         for row in found["items"]
     ]  # fmt: skip
-    print_table(("config", "ended", "agents", "result", "rated", "work_id"), rows)
+    print_table(("CONFIG", "ENDED", "AGENTS", "!RESULT", "?RATED", "WORK ID"), rows, empty="no results yet")
     return ExitCode.OK
 
 
@@ -85,12 +108,14 @@ def _score(row: dict[str, Any]) -> str:
 @elo.command()
 @click.argument("board_type")
 @click.argument("agents", nargs=-1, required=True, metavar="AGENT AGENT [AGENT…]")
-@click.option("--wins", type=click.IntRange(0), default=None, help="Of the first of two.")
-@click.option("--draws", type=click.IntRange(0), default=None)
-@click.option("--losses", type=click.IntRange(0), default=None, help="Of the first of two.")
-@click.option("--points", default=None, metavar="P,P,…", help="One game instead: what each seat got.")
-@click.option("--simulations", type=click.IntRange(1), default=None, help="Of models that name none with @.")
-@click.option("--id", "result_id", default=None, help="Names these games: the same again has no second effect.")
+@click.option("--wins", type=click.IntRange(0), default=None, help="Wins of the first of two agents.")
+@click.option("--draws", type=click.IntRange(0), default=None, help="Draws between two agents.")
+@click.option("--losses", type=click.IntRange(0), default=None, help="Losses of the first of two agents.")
+@click.option("--points", default=None, metavar="P,P,…", help="Record one game instead, with the points of each seat.")
+@click.option(
+    "--simulations", type=click.IntRange(1), default=None, help="Search simulations of models given without @."
+)
+@click.option("--id", "result_id", default=None, help="An id that makes repeating the command harmless.")
 @cluster_command
 async def result(
     target: Target,
@@ -101,12 +126,17 @@ async def result(
     result_id: str | None,
     **counts: int | None,
 ) -> int:
-    """Enter games that were played elsewhere, and print the id of their item.
+    """Record games that were played elsewhere.
 
-    AGENT is a model by its SHA-256 (with @SIMULATIONS), random, mcts-64, or a name.
+    AGENT is a model's SHA-256 (optionally with @SIMULATIONS), random, mcts-64, or any name. Prints the id of the item
+    that holds the result.
+
+    \b
+    Examples:
+      ringraft elo result hex8 my-engine mcts-64 --wins 12 --losses 8
     """
     body: dict[str, Any] = {"board_type": board_type, "num_players": len(agents)}
-    said = {name: count for name, count in counts.items() if count is not None}
+    given = {name: count for name, count in counts.items() if count is not None}
     if points is not None:
         body |= {"seats": list(agents), "points": _points(points)}
     elif len(agents) == 2:
@@ -114,7 +144,7 @@ async def result(
     else:
         raise CommandFailed(ExitCode.USAGE, f"{len(agents)} agents need --points, one number for each")
     optional = {"simulations": simulations, "result_id": result_id}
-    body |= said | {name: value for name, value in optional.items() if value is not None}
+    body |= given | {name: value for name, value in optional.items() if value is not None}
     async with target.client() as client:
         done = await client.post("/elo/result", body, key=client.new_key())
     if target.as_json:
@@ -122,7 +152,7 @@ async def result(
     else:
         print(done["work_id"])
         if done["status"] == "exists":
-            echo_err("these games were in the log already")
+            echo_err("these games were already recorded")
     return ExitCode.OK
 
 
@@ -130,13 +160,20 @@ def _points(text: str) -> list[float]:
     try:
         return [float(part) for part in text.split(",")]
     except ValueError:
-        raise CommandFailed(ExitCode.USAGE, f"--points {text!r} is no list of numbers such as 3,1,0") from None
+        raise CommandFailed(ExitCode.USAGE, f"--points {text!r} is not a list of numbers such as 3,1,0") from None
 
 
 @elo.command()
 @cluster_command
 async def sync(target: Target) -> int:
-    """Have the node that is asked read what other voters' logs of results have more. Exit 1 if one did not answer."""
+    """Make a node fetch missing results from other voters.
+
+    Exit 1 if a voter did not answer.
+
+    \b
+    Examples:
+      ringraft elo sync
+    """
     async with target.client() as client:
         found = await client.post("/elo/sync/trigger", None)
     if target.as_json:
@@ -144,5 +181,5 @@ async def sync(target: Target) -> int:
     else:
         rows = [(row["node_id"], row["results"], row["pulled"], row["error"] or "") for row in found["voters"]]
         echo_err(f"{found['node_id']} has {found['results']} results")
-        print_table(("voter", "results#", "pulled#", "error"), rows)
+        print_table(("VOTER", "RESULTS#", "PULLED#", "ERROR~"), rows)
     return ExitCode.ERROR if any(row["error"] for row in found["voters"]) else ExitCode.OK

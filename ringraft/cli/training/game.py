@@ -1,4 +1,4 @@
-"""``ringraft game``: write a game to start from and try it here. ``game_registry`` has the other commands."""
+"""``ringraft game init | check``, which need no cluster. ``game_registry`` has the group's other commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import (
     echo,
     echo_err,
@@ -22,16 +22,25 @@ from ringraft.cli.support.output import (
 )
 from ringraft.cli.support.tables import print_table
 from ringraft.cli.training import game_registry
-from ringraft.games import check as checking
-from ringraft.games import manifest
-from ringraft.games.results import GAMES_MAX
 
-TEMPLATE_FILES = (manifest.FILE_NAME, "nim.py")
+TEMPLATE_FILES = ("game.yaml", "nim.py")
+CHECK_GAMES = 4
+CHECK_GAMES_MAX = 1_000_000_000
+"""These repeat constants of ``ringraft.games``, which is too slow to import for ``--help``."""
 
 
 @click.group(commands=game_registry.COMMANDS)
 def game() -> None:
-    """Your own games: a directory with your programs and a game.yaml that says how to call them."""
+    """Create, check and register your own games.
+
+    A game is a directory with your programs and a game.yaml that says how to call them.
+
+    \b
+    Examples:
+      ringraft game init nim
+      ringraft game check nim
+      ringraft game add nim
+    """
 
 
 @game.command()
@@ -39,7 +48,16 @@ def game() -> None:
 @click.option("--name", default="nim", show_default=True, help="The game's name, which is its board_type.")
 @with_output_options
 def init(directory: Path, name: str, as_json: bool) -> int:
-    """Write a small working game into DIR: Nim, in plain Python, with every stage."""
+    """Create a small working game to start from.
+
+    The game is Nim, in plain Python, with every stage.
+
+    \b
+    Examples:
+      ringraft game init my_game --name my_game
+    """
+    from ringraft.games import manifest
+
     if not manifest.NAME.fullmatch(name) or len(name) > manifest.NAME_CHARS_MAX:
         rule = f"up to {manifest.NAME_CHARS_MAX} letters, digits, _ and -"
         raise CommandFailed(ExitCode.USAGE, f"--name is {name!r}; use {rule}, as in my_game")
@@ -65,15 +83,24 @@ def init(directory: Path, name: str, as_json: bool) -> int:
 
 @game.command()
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path), default=".")
-@click.option("--games", "num_games", type=click.IntRange(1, GAMES_MAX), metavar="N", default=checking.GAMES,
-              show_default=True, help="{num_games} of each run.")  # fmt: skip
-@click.option("--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override one of params; again for more.")
+@click.option("--games", "num_games", type=click.IntRange(1, CHECK_GAMES_MAX), metavar="N", default=CHECK_GAMES,
+              show_default=True, help="The {num_games} of each stage.")  # fmt: skip
+@click.option(
+    "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Override a parameter of game.yaml. Repeatable."
+)
 @with_output_options
 def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool) -> int:
-    """Run the setup and each stage of the game in DIR here, as a worker would, without a cluster.
+    """Run a game's setup and stages locally, as a worker would.
 
-    The programs' output goes to stderr. Exit 1 when something breaks the contract.
+    No cluster is needed. The programs' output goes to stderr. Exit 1 if a stage fails or its output is invalid.
+
+    \b
+    Examples:
+      ringraft game check ./nim --games 2
     """
+    from ringraft.games import check as checking
+
+    require_path(directory, kind="directory", code=ExitCode.ERROR)
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def show(data: bytes) -> None:
@@ -87,7 +114,7 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool
         rows = [
             (s.name, s.state, f"{s.seconds:.1f}", "see below" if s.state != "ok" else s.detail) for s in report.steps
         ]
-        print_table(("STEP", "STATE", "SECONDS#", "DETAIL"), dict.fromkeys(rows))
+        print_table(("STEP", "STATE", "SECONDS#", "DETAIL~"), dict.fromkeys(rows))
         for step in report.steps:
             if step.state != "ok":
                 echo_err(f"{step.state}: {step.name}: {step.detail}")
@@ -101,6 +128,8 @@ def check(directory: Path, num_games: int, pairs: tuple[str, ...], as_json: bool
 
 def _params(directory: Path, pairs: tuple[str, ...]) -> dict[str, str]:
     """The values of ``--param``. Raises CommandFailed for a name that game.yaml does not have."""
+    from ringraft.games import manifest
+
     try:
         known = manifest.load(directory).params
     except manifest.ManifestError:

@@ -1,25 +1,23 @@
-"""``ringraft game add | list | show | remove``: the games of a cluster."""
+"""``ringraft game add | list | show | remove``: the games registered in a cluster."""
 
 from __future__ import annotations
 
 import asyncio
 import tempfile
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringraft.base import approval
-from ringraft.base.bundle import Bundle, BundleError, pack, read_member
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import ago, echo, echo_err, plural, print_json, transfer_bar
 from ringraft.cli.support.request import Rows, get_command, post_command, show
 from ringraft.cli.support.watch import watchable
-from ringraft.client import Queue
-from ringraft.client.dev_cluster import approval_directory
-from ringraft.client.runs import check_may_ship_code
-from ringraft.games import manifest
+
+if TYPE_CHECKING:
+    from ringraft.base.bundle import Bundle
+    from ringraft.games import manifest
 
 REGISTER_S: Final = 120.0
 """How long the leader may take to fetch and copy a large bundle."""
@@ -30,7 +28,7 @@ GAMES: Final = Rows(
         "NAME": "name",
         "SOURCE": "source",
         "PLAYERS": lambda row: ",".join(map(str, row["players"])),
-        "STAGES": lambda row: ",".join(row["stages"]),
+        "STAGES~": lambda row: ",".join(row["stages"]),
         "VERSION#": "version",
         "ADDED": lambda row: ago(row["added_at"]),
         "+AGENTS": lambda row: ",".join(row["agents"]),
@@ -43,7 +41,20 @@ GAMES: Final = Rows(
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
 @cluster_command
 async def add(target: Target, directory: Path) -> int:
-    """Upload the game in DIR and register it. Run it again for a new version. Needs the role developer."""
+    """Upload the game in DIR and register it.
+
+    Run it again to register a new version. Requires the developer role.
+
+    \b
+    Examples:
+      ringraft game add ./nim
+    """
+    from ringraft.base import approval
+    from ringraft.client import Queue
+    from ringraft.client.dev_cluster import approval_directory
+    from ringraft.client.runs import check_may_ship_code
+
+    require_path(directory, kind="directory")
     with tempfile.TemporaryDirectory(prefix="ringraft-bundle-") as scratch:
         archive = Path(scratch) / "bundle.tar"
         game, bundle = await asyncio.to_thread(_pack, directory, archive)
@@ -69,7 +80,10 @@ async def add(target: Target, directory: Path) -> int:
 
 
 def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
-    """Raises CommandFailed with everything that is wrong with the directory."""
+    """Validate and pack the game. Raises CommandFailed with every problem found."""
+    from ringraft.base.bundle import BundleError, pack, read_member
+    from ringraft.games import manifest
+
     try:
         game = manifest.load(directory)
         bundle = pack(directory, archive)
@@ -85,7 +99,12 @@ def _pack(directory: Path, archive: Path) -> tuple[manifest.Manifest, Bundle]:
 @cluster_command
 @watchable
 async def list_games(target: Target) -> int:
-    """Show the registered games, then the built-in ones."""
+    """List the registered games, then the built-in ones.
+
+    \b
+    Examples:
+      ringraft game list
+    """
     async with target.client() as client:
         found: list[dict[str, Any]] = (await client.get("/games", params={"limit": PAGE}))["items"]
     show({"items": sorted(found, key=lambda row: row["bundle"] is None)}, GAMES, as_json=target.as_json)
@@ -95,11 +114,14 @@ async def list_games(target: Target) -> int:
 COMMANDS: Final = (
     add,
     list_games,
-    get_command("show", "/games/{name}", "Show a game's players, stages, agents, parameters and version."),
+    get_command(
+        "show", "/games/{name}", "Show a game's players, stages, agents and parameters.", example="game show nim"
+    ),
     post_command(
         "remove",
         "/games/{name}/remove",
-        "Remove a registered game. Its items finish; its models stay.",
+        "Remove a registered game.\n\nIts queued items still run, and its models are kept.",
         "{name} removed",
+        example="game remove nim",
     ),
 )

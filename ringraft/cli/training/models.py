@@ -1,4 +1,4 @@
-"""``ringraft model``: the best model of each config, and saying which one plays."""
+"""``ringraft model`` and ``ringraft priorities``: the best model and the self-play weight of each game config."""
 
 from __future__ import annotations
 
@@ -16,24 +16,36 @@ NONE = "none"
 
 @click.group()
 def model() -> None:
-    """The best model of each config: campaigns play with it, trainings by rule go on from it."""
+    """Show or change the best model of each game config.
+
+    A game config is a game with a number of players, such as hex8_2p. Self-play campaigns play with its best model, and
+    training campaigns continue from it.
+
+    \b
+    Examples:
+      ringraft model list
+    """
 
 
 BEST = Rows(
     "items",
     {
         "CONFIG": "config",
-        "MODEL": lambda row: row["model"] or NONE,
+        "!MODEL": lambda row: row["model"] or NONE,
         "PROMOTED": lambda row: ago(row["promoted_at"]),
-        "BY": "promoted_by",
+        "?BY": "promoted_by",
         "PROMOTIONS#": "promotions",
         "NODES#": lambda row: len(row.get("nodes", ())),
-        "NEWEST GAMES": lambda row: ago(row["games_at"]),
+        "LAST GAMES": lambda row: ago(row["games_at"]),
     },
 )
 
-model.add_command(get_command("list", "/models", "Show the best model of each config.", BEST))
-model.add_command(get_command("show", "/models/{config}", "Show that of one config, such as hex8_2p."))
+model.add_command(
+    get_command("list", "/models", "List the best model of each game config.", BEST, example="model list")
+)
+model.add_command(
+    get_command("show", "/models/{config}", "Show the best model of one game config.", example="model show hex8_2p")
+)
 
 
 @model.command()
@@ -41,49 +53,60 @@ model.add_command(get_command("show", "/models/{config}", "Show that of one conf
 @click.argument("sha256", metavar="SHA256|none")
 @cluster_command
 async def promote(target: Target, config: str, sha256: str) -> int:
-    """Say which model plays from now on, whatever was judged: to go back to an earlier one, for instance."""
+    """Make a model the best one, without evaluating it.
+
+    Use this to go back to an earlier model. With "none", the config has no best model.
+
+    \b
+    Examples:
+      ringraft model promote hex8_2p "$(ringraft data put model.pt)"
+    """
     body = {"config": config, "model": None if sha256 == NONE else sha256}
     async with target.client() as client:
         done = await client.post("/models", body, key=client.new_key())
     if target.as_json:
         print_json(done)
     else:
-        echo_err(f"{done['config']}: {'no model' if sha256 == NONE else sha256} plays from now on")
+        echo_err(f"{done['config']}: the best model is now {sha256}")
     return ExitCode.OK
 
 
 @click.command()
-@click.argument("places", nargs=-1, metavar="[CONFIG=0..1|none]…")
+@click.argument("values", nargs=-1, metavar="[CONFIG=0..1|none]…")
 @cluster_command
-async def priorities(target: Target, places: tuple[str, ...]) -> int:
-    """Show each config's weight with the points of its factors, the heaviest first.
+async def priorities(target: Target, values: tuple[str, ...]) -> int:
+    """Show how self-play is divided between game configs.
 
-    With places it first says where configs stand in the curriculum: ``ringraft priorities hex8_2p=0.9``.
+    Each config's weight is the result of the points of several factors. Arguments first set a config's curriculum
+    value, from 0 to 1.
+
+    \b
+    Examples:
+      ringraft priorities
+      ringraft priorities hex8_2p=0.9
     """
     async with target.client() as client:
-        if places:
-            await client.post("/priorities", {"curriculum": dict(_place(each) for each in places)})
-        found = await client.get("/priorities", params={"consistency": "leader"} if places else None)
+        if values:
+            await client.post("/priorities", {"curriculum": dict(_curriculum_value(each) for each in values)})
+        found = await client.get("/priorities", params={"consistency": "leader"} if values else None)
     if target.as_json:
         print_json(found)
         return ExitCode.OK
     names = list(found["most"])
     rows = [
-        (row["config"], f"{row['weight']}{' (given)' if row['is_overridden'] else ''}",
+        (row["config"], f"{row['weight']}{' (manual)' if row['is_overridden'] else ''}",
          *(f"{row['points'].get(name, 0)} of {found['most'][name]}" for name in names), row["total"])
         for row in found["items"]
     ]  # fmt: skip
-    print_table(("config", "weight#", *(f"{name}#" for name in names), "points#"), rows)
+    print_table(("CONFIG", "!WEIGHT#", *(f"{name.upper()}#" for name in names), "!POINTS#"), rows)
     if not rows:
-        echo_err(
-            f"nothing that has a config waits, runs or is wanted by a campaign: each config has {found['default']}"
-        )
+        echo_err(f"no game config has queued work or a campaign; the default weight is {found['default']}")
     return ExitCode.OK
 
 
-def _place(text: str) -> tuple[str, float | None]:
+def _curriculum_value(text: str) -> tuple[str, float | None]:
     name, equals, value = text.partition("=")
     try:
         return name, None if equals and value == "none" else float(value)
     except ValueError:
-        raise CommandFailed(ExitCode.USAGE, f"{text} is not CONFIG=0..1, such as hex8_2p=0.9") from None
+        raise CommandFailed(ExitCode.USAGE, f"{text}: expected CONFIG=0..1, such as hex8_2p=0.9") from None

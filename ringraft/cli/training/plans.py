@@ -1,138 +1,268 @@
-"""``ringraft gauntlet | tournament | cmaes | loop``: plans of many items, each started and followed in the same way."""
+"""``ringraft gauntlet | tournament | cmaes | loop``. Each runs a plan: a chain of steps that add work items."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Any
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 import click
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from ringraft.cli.support import completion
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import ExitCode
-from ringraft.cli.support.items import parse_pairs
-from ringraft.cli.support.output import echo_err, escape_controls, print_json, stderr_console
-from ringraft.cli.support.request import Rows, get_command, show
+from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.help import with_examples
+from ringraft.cli.support.items import FINAL, paginate, parse_pairs
+from ringraft.cli.support.output import age, echo_err, escape_controls, plural, print_json, stderr_console
+from ringraft.cli.support.request import Cell, Rows, get_command, show
+from ringraft.cli.support.tables import print_table
+from ringraft.cli.support.watch import watchable
+from ringraft.cli.training.elo import HASH_CHARS, short_agent
 from ringraft.cli.work.warnings import GroupWarnings, warn_of_missing_models
-from ringraft.client import ApiError, Client, ClientError
+from ringraft.client import ApiError, ClientError
+
+if TYPE_CHECKING:
+    from ringraft.client import Client
 
 POLL_S = 1.0
-AWAY_S = 120.0
-"""How long a wait goes on while no node answers: the plan itself outlives elections and restarts."""
+OUTAGE_S = 120.0
+"""How long ``--wait`` continues while no node answers. The plan itself survives elections and restarts."""
+CANCEL_ROUNDS_MAX = 5
+"""A step may complete while it is being cancelled. The next round then cancels its successor."""
 ENDED = ("done", "failed", "cancelled")
-HASH_SHOWN = 12
 
 Report = Mapping[str, Any]
 Advance = Callable[[Report], tuple[int, int | None, str]]
-"""From a report to (done, total, what goes on now)."""
+"""Maps a report to the progress made, the total, and the current activity."""
 
 
-def _interval(name: str) -> Any:
-    return lambda row: row[name] and f"{row[name]['value']:.0f} ({row[name]['low']:.0f} to {row[name]['high']:.0f})"
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """One kind of plan, and how its commands present it."""
+
+    name: str
+    noun: str
+    summary: str
+    options: str
+    """Describes the main KEY=VALUE arguments of ``start``."""
+    example: str
+    advance: Advance
+    columns: Mapping[str, Cell]
+    """The columns that ``list`` has for this kind only."""
+    rows: tuple[Rows, ...] = ()
+    """The tables of ``status``."""
 
 
-def plan(name: str, doc: str, example: str, advance: Advance, *rows: Rows) -> click.Group:
-    """The commands of one kind of plan."""
+def _group(kind: Kind) -> click.Group:
+    name, noun, example_id = kind.name, kind.noun, f"{kind.name}-3f9c2a71b0d4"
+    ids = completion.from_cluster(f"/{name}/list", lambda answer: [row["id"] for row in answer["items"]])
+    id_argument = click.argument("id", metavar="ID", shell_complete=ids)
+    start_example = f"{name} start {kind.example}"
+    group = click.Group(name, help=with_examples(kind.summary, start_example, f"{name} list"))
 
+    @group.command(help=with_examples(f"Start a {noun} and print its id.\n\n{kind.options}", start_example))
+    @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
+    @click.option("--wait", is_flag=True, help="Show progress until it ends. Exit 3 if it fails or is cancelled.")
+    @cluster_command
     async def start(target: Target, config: tuple[str, ...], wait: bool) -> int:
-        async with target.client() as client:
-            body = dict(parse_pairs(config))
-            started = await client.post(f"/{name}/start", body, key=client.new_key())
-            await warn_of_missing_models(client, body)
-            for warning in started.get("warnings", ()):
-                echo_err(f"warning: {warning}")
-            if not wait:
-                print_json(started) if target.as_json else print(started["id"])
-                return ExitCode.OK
-            echo_err(f"started {started['id']}, waiting")
-            report = await _follow(client, name, started["id"], advance)
-        show(report, *rows, as_json=target.as_json)
-        if report["state"] == "done":
+        return await _start(target, kind, dict(parse_pairs(config)), wait=wait)
+
+    @group.command("list", help=with_examples(f"List {noun}s, unfinished and recent ones first.", f"{name} list"))
+    @click.option("--limit", type=click.IntRange(1, 10_000), default=20, show_default=True, help="Maximum rows.")
+    @cluster_command
+    @watchable
+    async def list_plans(target: Target, limit: int) -> int:
+        return await _list(target, kind, limit)
+
+    @group.command(help=with_examples(f"Cancel a {noun} and its unfinished items.", f"{name} cancel {example_id}"))
+    @id_argument
+    @cluster_command
+    async def cancel(target: Target, id: str) -> int:
+        return await _cancel(target, kind, id)
+
+    doc, example = f"Show the progress and results of a {noun}.", f"{name} status {example_id}"
+    group.add_command(
+        get_command("status", f"/{name}/status", doc, *kind.rows, example=example, options=(id_argument,))
+    )
+    return group
+
+
+async def _start(target: Target, kind: Kind, body: dict[str, Any], *, wait: bool) -> int:
+    async with target.client() as client:
+        started = await client.post(f"/{kind.name}/start", body, key=client.new_key())
+        await warn_of_missing_models(client, body)
+        for warning in started.get("warnings", ()):
+            echo_err(f"warning: {warning}")
+        if not wait:
+            print_json(started) if target.as_json else print(started["id"])
             return ExitCode.OK
-        why = report.get("why") or report["error"]
-        echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
-        return ExitCode.WORK_FAILED
-
-    run = click.option("--wait", is_flag=True, help="Until it ends; exit 3 when it failed.")(cluster_command(start))
-    run = click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")(run)
-    begins = click.command("start", help=f"Start one and print its id: ringraft {name} start {example}")(run)
-    given = click.argument("id", metavar="ID")
-    tells = get_command("status", f"/{name}/status", "Show how far one is.", *rows, options=(given,))
-    return click.Group(name, help=doc, commands=[begins, tells])
+        echo_err(f"started {started['id']}, waiting")
+        report = await _follow(client, kind, started["id"])
+    show(report, *kind.rows, as_json=target.as_json)
+    if report["state"] == "done":
+        return ExitCode.OK
+    why = report.get("why") or report["error"]
+    echo_err(f"{started['id']} {report['state']}" + (f": {why}" if why else ""))
+    return ExitCode.WORK_FAILED
 
 
-async def _follow(client: Client, name: str, plan_id: str, advance: Advance) -> Report:
-    """The last report. A terminal gets a progress bar; a log gets a line whenever the plan moves on.
+async def _list(target: Target, kind: Kind, limit: int) -> int:
+    async with target.client() as client:
+        found = [row async for row in paginate(client, {}, limit, f"/{kind.name}/list")][:limit]
+    if target.as_json:
+        print_json({"items": found})
+        return ExitCode.OK
+    rows = (
+        (
+            *(row["id"], row["state"], row.get("board_type")),
+            *(row.get(cell) if isinstance(cell, str) else cell(row) for cell in kind.columns.values()),
+            *(age(row["created_at"]), row.get("why") or row["error"]),
+        )
+        for row in found
+    )
+    print_table(("ID", "STATE", "GAME", *kind.columns, "?AGE#", "ERROR~"), rows, empty=f"no {kind.noun}s")
+    return ExitCode.OK
 
-    Both get a warning when an item fails or cannot run, because the plan may go on retrying or waiting for long.
+
+async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
+    count = 0
+    async with target.client() as client:
+
+        async def status() -> Any:
+            return await client.get(f"/{kind.name}/status", params={"id": plan_id, "consistency": "linearizable"})
+
+        report = await status()
+        for _ in range(CANCEL_ROUNDS_MAX):
+            if report["state"] in ENDED:
+                break
+            # The items of a step are in the step's group. The first step may be in the group of what started the plan.
+            if "next" in report:
+                step = await client.get(f"/work/item/{report['next']}", params={"consistency": "linearizable"})
+                count += await _cancel_items(client, {"group": step["group"]})
+            else:
+                count += await _cancel_items(client, {"work_id": plan_id})
+            report = await status()
+    if report["state"] != "cancelled":
+        problem = f"is already {report['state']}" if report["state"] in ENDED else "is still running; try again"
+        raise CommandFailed(ExitCode.ERROR, f"{plan_id} {problem}")
+    if target.as_json:
+        print_json({"id": plan_id, "status": "cancelled", "count": count})
+    else:
+        echo_err(f"{plan_id} is cancelled, with {plural(count, 'unfinished item')}")
+    return ExitCode.OK
+
+
+async def _cancel_items(client: Client, selection: dict[str, str]) -> int:
+    try:
+        return int((await client.post("/work/cancel", selection, key=client.new_key()))["count"])
+    except ApiError as error:
+        if error.code != "already_final":
+            raise
+        return 0
+
+
+async def _follow(client: Client, kind: Kind, plan_id: str) -> Report:
+    """Wait for the plan to end, and return its last report.
+
+    A terminal gets a progress bar, and a log gets a line for each new activity. Both get a warning when an item fails
+    or cannot run, because the plan may keep retrying or waiting for a long time.
     """
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+
     console = stderr_console()
     columns = (BarColumn(), MofNCompleteColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False))
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
-        task, said, troubles = bar.add_task("", total=None), "", GroupWarnings(client, plan_id)
-        while (report := await _status(client, name, plan_id))["state"] not in ENDED:
+        task, logged, warnings = bar.add_task("", total=None), "", GroupWarnings(client, plan_id)
+        while (report := await _status(client, kind.name, plan_id))["state"] not in ENDED:
             if report["state"] == "running" and "items" in report:
-                done, total, doing = advance(report)
+                done, total, activity = kind.advance(report)
                 items = report["items"]
-                ended = sum(items.get(state, 0) for state in ("COMPLETED", "FAILED", "CANCELLED"))
-                detail = f"{doing}, {ended} of {sum(items.values())} items ended"
+                finished = sum(items.get(state, 0) for state in FINAL)
+                detail = f"{activity}, {finished} of {sum(items.values())} items finished"
                 bar.update(task, completed=done, total=total, description=escape_controls(detail))
-                if doing != said and not console.is_terminal:
-                    echo_err(said := doing)
-            for warning in await troubles.new():
+                if activity != logged and not console.is_terminal:
+                    echo_err(logged := activity)
+            for warning in await warnings.new():
                 console.print(f"warning: {escape_controls(warning)}")
             await asyncio.sleep(POLL_S)
     return report
 
 
 async def _status(client: Client, name: str, plan_id: str) -> Report:
-    ends_s = asyncio.get_running_loop().time() + AWAY_S
+    deadline_s = asyncio.get_running_loop().time() + OUTAGE_S
     while True:
         try:
             report: Report = await client.get(f"/{name}/status", params={"id": plan_id})
         except ClientError as error:
             # A node that has just restarted may not have applied the plan's start yet.
-            is_passing = not isinstance(error, ApiError) or error.retryable or error.status == 404
-            if not is_passing or asyncio.get_running_loop().time() > ends_s:
+            is_transient = not isinstance(error, ApiError) or error.retryable or error.status == 404
+            if not is_transient or asyncio.get_running_loop().time() > deadline_s:
                 raise
             await asyncio.sleep(POLL_S)
         else:
             return report
 
 
-LOOP_STEPS = {"train": "self-play", "judge": "training", "promote": "judging"}
-"""A loop's report names the step that comes next; this is what runs until then."""
+LOOP_STEPS = {"train": "self-play", "judge": "training", "promote": "evaluation"}
+"""A loop's report names its next step. This maps that step to the activity that precedes it."""
 
 
 def _loop_advance(report: Report) -> tuple[int, int | None, str]:
     done, total = report.get("generation", 0), report.get("generations")
-    doing = LOOP_STEPS.get(report.get("step", ""))
-    if doing == "training" and done + 1 < (total or 0):
-        doing = "training and more self-play"
-    return done, total, f"generation {done + 1}: {doing}" if doing else "final match"
+    activity = LOOP_STEPS.get(report.get("step", ""))
+    if activity == "training" and done + 1 < (total or 0):
+        activity = "training and more self-play"
+    return done, total, f"generation {done + 1}: {activity}" if activity else "final match"
 
 
-gauntlet = plan(
-    "gauntlet", "Judge a candidate in games against others.", "board_type=hex8 candidate=mcts-64",
+def _interval(name: str) -> Cell:
+    return lambda row: row[name] and f"{row[name]['value']:.0f} ({row[name]['low']:.0f} to {row[name]['high']:.0f})"
+
+
+def _fraction(done: str, total: str) -> Cell:
+    return lambda row: f"{row.get(done, 0)}/{row[total]}" if total in row else None
+
+
+def _agent(name: str) -> Cell:
+    return lambda row: short_agent(str(row[name])) if row.get(name) else None
+
+
+gauntlet = _group(Kind(
+    "gauntlet", "gauntlet", "Test a candidate model against opponents.",
+    "It plays until a sequential test decides whether the candidate is stronger. The main keys are board_type, "
+    "candidate and opponents. An agent is a model's SHA-256, random or mcts-N.",
+    "board_type=hex8 candidate=mcts-64 --wait",
     lambda report: (report.get("games", 0), None, f"round {report.get('rounds')}"),
-    Rows("opponents", {"AGAINST": "opponent", "DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
-                       "DRAWS#": "draws", "LOSSES#": "losses", "ELO#": _interval("elo"), "+LLR#": "llr"}),
-)  # fmt: skip
-tournament = plan(
-    "tournament", "Let agents play each other.", "'agents=[\"random\", \"mcts-16\"]'",
+    {"CANDIDATE": _agent("candidate"), "!DECISION": "decision", "GAMES#": "games"},
+    (Rows("opponents", {"OPPONENT": _agent("opponent"), "!DECISION": "decision", "GAMES#": "games", "WINS#": "wins",
+                        "DRAWS#": "draws", "LOSSES#": "losses", "!ELO#": _interval("elo"), "+LLR#": "llr"}),),
+))  # fmt: skip
+tournament = _group(Kind(
+    "tournament", "tournament", "Play several agents against each other.",
+    "The main keys are agents, board_type and format. An agent is a model's SHA-256, random or mcts-N.",
+    "'agents=[\"random\", \"mcts-16\"]' --wait",
     lambda report: (report.get("played", 0), report.get("matches"), "playing matches"),
-    Rows("standings", {"RANK#": "rank", "AGENT": "agent", "POINTS#": "points", "PLAYED#": "played", "WON#": "won",
-                       "+BUCHHOLZ#": "buchholz"}),
-)  # fmt: skip
-cmaes = plan(
-    "cmaes", "Tune a vector of weights with CMA-ES.", "generations=20",
+    {"FORMAT": "format", "MATCHES#": _fraction("played", "matches")},
+    (Rows("standings", {"RANK#": "rank", "!AGENT": _agent("agent"), "POINTS#": "points", "PLAYED#": "played",
+                        "WON#": "won", "+BUCHHOLZ#": "buchholz"}),),
+))  # fmt: skip
+cmaes = _group(Kind(
+    "cmaes", "CMA-ES run", "Tune heuristic weights with CMA-ES.",
+    "The main keys are board_type, generations and population.",
+    "generations=20 population=8",
     lambda report: (done := report.get("generation", 0), report.get("generations"), f"generation {done + 1}"),
-)  # fmt: skip
-loop = plan(
-    "loop", "Play, train, judge and promote, generation after generation.", "board_type=hex5 generations=4",
+    {"GENERATIONS#": _fraction("generation", "generations"), "POPULATION#": "population"},
+    (Rows("history", {"BEST SCORE#": "best", "MEAN SCORE#": "mean", "SIGMA#": "sigma"}),),
+))  # fmt: skip
+loop = _group(Kind(
+    "loop", "training loop", "Run self-play, training and evaluation in a loop.",
+    "Each generation plays games, trains a model on them, and promotes the model if it beats the best one so far. The "
+    "main keys are board_type and generations.",
+    "board_type=hex5 generations=4 --wait",
     _loop_advance,
-    Rows("history", {"GENERATION#": lambda row: row["generation"] + 1, "GAMES#": "games",
-                     "MODEL": lambda row: row["model"][:HASH_SHOWN], "SCORE#": "score", "ELO GAIN#": _interval("elo"),
-                     "PROMOTED": lambda row: "yes" if row["promoted"] else "no", "+SHA-256": "model"}),
-)  # fmt: skip
+    {"GENERATIONS#": _fraction("generation", "generations"), "BEST MODEL": _agent("best")},
+    (Rows("history", {"GENERATION#": lambda row: row["generation"] + 1, "GAMES#": "games",
+                      "MODEL": lambda row: row["model"][:HASH_CHARS], "SCORE#": "score", "ELO GAIN#": _interval("elo"),
+                      "PROMOTED": lambda row: bool(row["promoted"]), "+SHA-256": "model"}),),
+))  # fmt: skip

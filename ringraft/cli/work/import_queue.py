@@ -1,7 +1,7 @@
-"""``ringraft import``: the work that waits in the SQLite queue of an earlier installation.
+"""``ringraft import``: copies the unfinished work of a legacy SQLite queue into the cluster.
 
-Its table ``work_items`` is read as it stands, never written. Ids are kept, so that a repeat adds nothing twice.
-What has ended stays there: only work to do is brought over.
+The table ``work_items`` is only read. Ids are kept, so repeating the import adds nothing twice. Finished rows are not
+imported.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringraft.cli.support.connect import Target, cluster_command
-from ringraft.cli.support.exits import CommandFailed, ExitCode
+from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, plural, print_json
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
@@ -33,37 +33,41 @@ UNDER_WAY = frozenset({"claimed", "assigned", "running", "started", "in_progress
 DONE = frozenset({"completed", "complete", "done", "succeeded", "success", "finished"})
 ENDED = DONE | {"failed", "error", "timeout", "timed_out", "timedout", "cancelled", "canceled"}
 NAMED_MAX = 100
-"""Ended rows of one status that the text names; ``--json`` has all."""
+"""How many finished rows of one status the text output names. ``--json`` has all of them."""
 PRIORITY, PRIORITY_MAX = 50, 100
 BATCH_ITEMS = 500
 BATCH_BYTES = 4 * 1024 * 1024
-"""Half of what an ``add_batch`` may have, for the escapes of its encoding."""
+"""Half the size limit of ``add_batch``, which leaves room for JSON escapes."""
 ROWS_MAX = 2_000_000
 
 
 @dataclass(slots=True)
 class Found:
-    """What a queue holds: items to add in an order in which each comes after what it depends on, and the rest."""
+    """The contents of a queue. In ``items``, each item comes after its dependencies."""
 
     by_status: dict[str, int] = field(default_factory=dict)
     items: list[dict[str, Any]] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
-    """Why, by id."""
+    """The reason for each row that cannot be imported, by id."""
     ended: dict[str, str] = field(default_factory=dict)
     """The status of each row that needs no more work, by id."""
     changed: list[str] = field(default_factory=list)
-    """Sentences about items that are not brought over to the letter."""
+    """Messages about items that were adjusted on import."""
 
 
 @click.command("import")
 @click.argument("database", type=click.Path(path_type=Path))
-@click.option("--dry-run", is_flag=True, help="Only say what would be added.")
+@click.option("--dry-run", is_flag=True, help="Show what would be added, and add nothing.")
 @cluster_command
 async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
-    """Add the work that waits in DATABASE, the SQLite queue of an earlier installation (work_queue.db).
+    """Import a legacy SQLite work queue.
 
-    Stop what serves that queue first: work that is claimed there begins again here. May be repeated. Exit 1 when
-    some of it was not brought over.
+    Stop the legacy orchestrator first: items that are running there start again here. Finished items are not imported.
+    The command can be repeated safely. Exit 1 if an item could not be imported.
+
+    \b
+    Examples:
+      ringraft import work_queue.db --dry-run
     """
     found = read_queue(database)
     count: Counter[str] = Counter()
@@ -84,32 +88,33 @@ async def import_queue(target: Target, database: Path, dry_run: bool) -> int:
 
 
 def _print(found: Found, added: int, existing: int, *, dry_run: bool) -> None:
-    print_table(("THERE", "ITEMS#"), sorted(found.by_status.items()))
+    print_table(("STATUS", "ITEMS#"), sorted(found.by_status.items()))
     for sentence in found.changed:
         echo_err(sentence)
     for status in sorted(set(found.ended.values())):
         names = [work_id for work_id, its in found.ended.items() if its == status]
         more = f" and {len(names) - NAMED_MAX} more (--json names all)" if len(names) > NAMED_MAX else ""
-        echo_err(f"not brought over, {status} already: {', '.join(names[:NAMED_MAX])}{more}")
+        echo_err(f"not imported, already {status}: {', '.join(names[:NAMED_MAX])}{more}")
     for work_id, reason in found.skipped.items():
-        echo_err(f"{work_id} is not brought over: {reason}")
-    ended = f", {len(found.ended)} had ended" if found.ended else ""
-    verb = "would be added" if dry_run else f"to add: {added} added, {existing} were here already"
-    echo_err(f"{plural(len(found.items), 'item')} {verb}; {len(found.skipped)} left out{ended}")
+        echo_err(f"{work_id} is not imported: {reason}")
+    ended = f", {len(found.ended)} already finished" if found.ended else ""
+    verb = "would be added" if dry_run else f"to add: {added} added, {existing} already present"
+    echo_err(f"{plural(len(found.items), 'item')} {verb}; {len(found.skipped)} skipped{ended}")
 
 
 def read_queue(path: Path) -> Found:
-    """What is in a queue's file. CommandFailed when it is none."""
+    """Read a queue's file. Raises CommandFailed if it is missing or not a legacy queue."""
+    require_path(path, code=ExitCode.ERROR)
     try:
         with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True)) as database:
             (count,) = database.execute("SELECT count(*) FROM work_items").fetchone()
             if count > ROWS_MAX:
-                raise CommandFailed(ExitCode.ERROR, f"{path}: {count} rows, at most {ROWS_MAX}")
+                raise CommandFailed(ExitCode.ERROR, f"{path}: {count} rows, and the limit is {ROWS_MAX}")
             cursor = database.execute("SELECT * FROM work_items ORDER BY created_at, work_id")
             columns = [column[0].lower() for column in cursor.description]
             rows = [dict(zip(columns, map(_decoded, row), strict=True)) for row in cursor]
     except sqlite3.Error as error:
-        raise CommandFailed(ExitCode.ERROR, f"{path} is no queue of an earlier installation: {error}") from None
+        raise CommandFailed(ExitCode.ERROR, f"{path} is not a legacy work queue: {error}") from None
     lacking = [name for name in ("work_id", "work_type", "status") if rows and name not in rows[0]]
     if lacking:
         raise CommandFailed(ExitCode.ERROR, f"{path}: its table work_items has no {', '.join(lacking)}")
@@ -126,7 +131,7 @@ def _status(row: Mapping[str, Any]) -> str:
 
 
 def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
-    """Rows of ``work_items``, oldest first, as items to add. Each row ends up in items, skipped or ended."""
+    """Convert rows of ``work_items``, oldest first. Each row ends up in ``items``, ``skipped`` or ``ended``."""
     found = Found(dict(Counter(map(_status, rows))))
     status = {str(row["work_id"]): _status(row) for row in rows}
     waiting: dict[str, dict[str, Any]] = {}
@@ -153,7 +158,7 @@ def sort_out(rows: Sequence[Mapping[str, Any]]) -> Found:
 
 
 def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found: Found) -> None:
-    """Move what can run some day from ``waiting`` to the items, oldest first, after what it depends on."""
+    """Move items from ``waiting`` to ``found.items`` in dependency order. Items that could never run are skipped."""
     placed: set[str] = set()
     dependents: dict[str, list[str]] = {}
     open_count: dict[str, int] = {}
@@ -163,7 +168,7 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
         for other in item["depends_on"]:
             dependents.setdefault(other, []).append(work_id)
     ready = [work_id for work_id in waiting if not open_count[work_id]]
-    for work_id in ready:  # grows while it is walked
+    for work_id in ready:  # The list grows during the loop.
         placed.add(work_id)
         item = waiting[work_id]
         if not item["depends_on"]:
@@ -175,12 +180,12 @@ def _order(waiting: dict[str, dict[str, Any]], status: Mapping[str, str], found:
                 ready.append(dependent)
     for work_id in waiting.keys() - placed:
         others = [other for other in waiting[work_id]["depends_on"] if other not in placed]
-        answer = ", ".join(f"{other} ({status.get(other, 'not there')})" for other in sorted(others))
-        found.skipped[work_id] = f"it depends on {answer}"
+        names = ", ".join(f"{other} ({status.get(other, 'missing')})" for other in sorted(others))
+        found.skipped[work_id] = f"it depends on {names}"
 
 
 def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
-    """One row as the body of an add. ValueError says what cannot be read."""
+    """Convert a row to the body of an add. Raises ValueError with the reason if that is impossible."""
     work_id = str(row["work_id"])
     if _status(row) not in WAITING | UNDER_WAY:
         raise ValueError(f"its status {row['status']!r} is unknown; set it to pending, or to cancelled")
@@ -205,7 +210,7 @@ def _item(row: Mapping[str, Any], found: Found) -> dict[str, Any]:
         item["requirements"] = {"gpu": {"count": 1}}
     if timeout_s := _number(row, "timeout_seconds", 0):
         item["timeout_s"] = timeout_s
-    # A claim spent an attempt there, also one whose run is given up by coming here.
+    # The legacy queue counts an attempt at the claim. The attempt that this import interrupts is given back.
     spent = int(_number(row, "attempts", 0)) - (_status(row) in UNDER_WAY)
     item["max_attempts"] = max(1, int(_number(row, "max_attempts", 0) or 3) - max(0, spent))
     return item
@@ -230,16 +235,16 @@ def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
     try:
         value = json.loads(raw, parse_constant=_refuse_constant) if isinstance(raw, str | bytes) else raw
     except ValueError:
-        raise ValueError(f"its {name} is no JSON") from None
+        raise ValueError(f"its {name} is not valid JSON") from None
     if value is None:
         return default
     if not isinstance(value, kind):
-        raise ValueError(f"its {name} is no {kind.__name__}")
+        raise ValueError(f"its {name} is not a {kind.__name__}")
     return value
 
 
 def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """In order, each as large as one ``add_batch`` may be."""
+    """Split the items, in order, into batches that fit one ``add_batch``."""
     batch: list[dict[str, Any]] = []
     size = 0
     for item in items:
@@ -254,9 +259,9 @@ def batches(items: Sequence[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
 
 
 async def _add(client: Client, batch: Sequence[dict[str, Any]], found: Found) -> Counter[str]:
-    """How many were ``added`` and how many ``exists``; what is refused is noted as skipped.
+    """Add a batch, and count the statuses ``added`` and ``exists``. Refused items are recorded as skipped.
 
-    A batch that is refused is taken apart: one item spoils all of it, and only one by one they can be told apart.
+    One invalid item makes the cluster refuse the whole batch, so a refused batch is sent again item by item.
     """
     able = []
     for item in batch:
@@ -276,7 +281,7 @@ async def _add(client: Client, batch: Sequence[dict[str, Any]], found: Found) ->
             found.skipped[able[0]["work_id"]] = str(error)
             return Counter()
     else:
-        return Counter(answer["status"] for answer in answer["items"])
+        return Counter(one["status"] for one in answer["items"])
     count: Counter[str] = Counter()
     for item in able:
         count += await _add(client, [item], found)

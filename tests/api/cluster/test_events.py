@@ -18,7 +18,7 @@ from ringraft.api.server.openapi import SLICE_MS, DocumentText, document, proble
 from ringraft.auth.problems import KINDS
 from ringraft.base.clock import ManualClock
 from ringraft.base.timeslice import yield_to_others
-from ringraft.cli.cluster.status import look
+from ringraft.cli.cluster.status import collect
 from ringraft.client import Client
 from tests.api.fake_node import SECRET, Asker, FakeNode, one_node
 
@@ -69,7 +69,7 @@ async def test_status_shows_the_newest_events_when_there_is_more_than_a_page(nod
     _, page, _ = await asker.get("/events?newest=true&limit=2")
     assert [event["data"]["work_id"] for event in page["items"]] == ["item-149", "item-0"]
     async with Client([node.url], token=SECRET) as client:
-        assert (await look(client))["events"][-1] == page["items"][-1]
+        assert (await collect(client))["events"][-1] == page["items"][-1]
 
 
 async def test_server_sent_events_resume(node: FakeNode, asker: Asker) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from ringraft.archive.row import seal
 from ringraft.training.planning import PLANNERS
 from ringraft.training.steps import FinishedItem
 from tests.api.fake_node import Asker, FakeCluster
@@ -123,3 +124,38 @@ async def test_odd_results_are_data_to_who_reads_how_far_it_is(cluster: FakeClus
         assert (status, report["state"]) == (200, "running")
         assert (report["games"], report["errors"]) == (0, 20)
         assert "without wins, draws and losses" in report["first_error"]
+
+
+async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: FakeCluster) -> None:
+    node = cluster.nodes["n2"]
+    machine, node.archive = node.replica.machine, node.shelf
+    async with Asker(node) as ask:
+
+        async def rows(path: str = "/gauntlet/list") -> list[tuple[str, str]]:
+            await ask.get("/work/status?consistency=linearizable")
+            final = [item for item in machine.tables.items.after(-1) if item.is_final]
+            await node.archive.add([seal(item, machine.pack(item)) for item in final])
+            status, page, _ = await ask.get(path)
+            assert status == 200, page
+            return [(row["id"], row["state"]) for row in page["items"]]
+
+        first = (await ask.post("/gauntlet/start", GAUNTLET))[1]["id"]
+        assert await rows() == [(first, "pending")]
+        await work(ask, won, items_max=3)
+        assert await rows() == [(first, "running")]
+        await work(ask, won)
+        # A campaign's gauntlet has an id of any form, and is in the group of the training that it evaluates.
+        config = {**GAUNTLET, "planner": "gauntlet"}
+        await ask.post("/work/add", {"work_id": "t1.1", "work_type": "plan", "group": "t1", "config": config})
+        await work(ask, won, items_max=1)
+        tournament = (await ask.post("/tournament/start", TOURNAMENT))[1]["id"]
+        cancelled = (await ask.post("/gauntlet/start", GAUNTLET))[1]["id"]
+        await ask.post("/work/cancel", {"work_id": cancelled})
+        assert await rows() == [("t1.1", "running"), (cancelled, "cancelled"), (first, "done")]
+        assert await rows("/tournament/list") == [(tournament, "pending")]
+        assert await rows("/loop/list") == []
+
+        page = (await ask.get("/gauntlet/list?limit=2"))[1]
+        (last,) = (await ask.get(f"/gauntlet/list?limit=2&cursor={page['next_cursor']}"))[1]["items"]
+        assert (last["id"], last["decision"], last["board_type"], last["candidate"]) == (first, "better", "hex5", MODEL)
+        assert (await ask.get("/gauntlet/list?cursor=nonsense"))[0] == 422

@@ -18,7 +18,7 @@ from tests.node.processes import ROOT
         (["queue.retention_s=7200", "queue.items_max=5"], 0, "queue.retention_s is 7200"),
         (["queue.retention_s"], 2, "KEY=VALUE"),
         (["queue.retention_s=soon"], 2, "must be a number"),
-        (["raft.heartbeat_ms=50"], 2, "no cluster-wide limit"),
+        (["raft.heartbeat_ms=50"], 2, "not a cluster-wide limit"),
     ],
 )
 def test_limits_are_set_all_or_none(

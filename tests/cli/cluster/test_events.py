@@ -77,7 +77,7 @@ def test_what_cannot_be_used_is_said_at_once(live: Command, tmp_path: Path) -> N
     assert (code, "whsec_" in err) == (2, True)
     good = tmp_path / "good"
     code, _, err = live("events", "post", "http://127.0.0.1:1", "--secret-file", str(good), "--position", str(bad))
-    assert (code, "remove it" in err) == (2, True)
+    assert (code, "delete it" in err) == (2, True)
 
 
 class Cluster:
@@ -96,7 +96,7 @@ class Cluster:
 
 
 async def test_a_first_start_begins_now_and_an_outage_leaves_nothing_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "AWAY_S", 0.0)
+    monkeypatch.setattr(events, "RETRY_S", 0.0)
     one = {"seq": 95, "type": "WORK_ADDED", "data": {}}
     cluster: Any = Cluster(
         {"items": [], "next": 70, "lost": True},

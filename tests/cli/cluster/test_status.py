@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from ringraft.cli.cluster.status_view import WIDTH, health, verdict, view
-from ringraft.cli.support import output
+from ringraft.cli.cluster.status_view import exit_code_of, health, view
 from ringraft.cli.support.exits import ExitCode
 from tests.cli.fake_node import queue, seen, voter
 
@@ -19,7 +18,7 @@ LONG = "a-name-of-forty-eight-characters-is-the-longest-1"[:48]
 
 
 def screen(what: dict[str, Any], *, terminal: bool) -> str:
-    console = Console(file=io.StringIO(), width=500, force_terminal=terminal, highlight=False)
+    console = Console(file=io.StringIO(), width=80, soft_wrap=True, force_terminal=terminal, highlight=False)
     console.print(view(what))
     return console.file.getvalue()  # type: ignore[attr-defined, no-any-return]
 
@@ -45,13 +44,12 @@ CROWDED = seen(
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("terminal", [False, True], ids=["pipe", "terminal"])
-def test_the_most_crowded_cluster_fits_one_screen(terminal: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(output, "is_terminal", lambda: terminal)
-    lines = ANSI.sub("", screen(CROWDED, terminal=terminal)).splitlines()
-    widest = max(lines, key=len)
-    assert len(widest.rstrip()) <= WIDTH, widest
-    assert len(lines) <= 50
+def test_the_most_crowded_cluster_has_a_bounded_screen_and_whole_ids() -> None:
+    lines = ANSI.sub("", screen(CROWDED, terminal=True)).splitlines()
+    assert sum(len(line) // 81 + 1 for line in lines) <= 55
+    voters = [line for line in lines if line.startswith(LONG) and ("leader" in line or "down" in line)]
+    assert [(line.split()[0], len(line) <= 80) for line in voters] == [(LONG, True), (LONG + "2", True)]
+    assert any(line.startswith(f"{LONG}1 (paused)") for line in lines)
 
 
 def test_it_tells_of_gpus_that_are_busy_hot_or_broken() -> None:
@@ -63,7 +61,7 @@ def test_it_tells_of_gpus_that_are_busy_hot_or_broken() -> None:
                     peer("w3", percent=None, celsius=None, errors=None), peer("w4", "dead", celsius=99, errors=9)]),
         terminal=False,
     )  # fmt: skip
-    assert "GPUs: 70 % busy, hottest 84 °C on w2, memory errors on w2: reset" in told
+    assert "GPUs: 70 % busy, hottest 84 °C on w2, memory errors on w2 (reset the GPU)" in told
     assert "GPUs:" not in screen(seen(peers=[peer("w1")]), terminal=False)
 
 
@@ -77,18 +75,19 @@ def test_colour_is_for_terminals_only() -> None:
     [
         ({}, "ok", "3 voters", ExitCode.OK),
         ({"status": {"voters": [voter("n1"), voter("n2"), voter("n3", alive=False)]}}, "degraded",
-         "n3 does not answer; writes work, the next loss stops writes", ExitCode.OK),
+         "no answer from n3; writes work, the next failure stops writes", ExitCode.OK),
         ({"status": {"voters": [voter(f"n{i}", alive=i < 4) for i in range(5)], "quorum_size": 3}}, "degraded",
-         "1 more loss can be borne", ExitCode.OK),
+         "1 more failure can be tolerated", ExitCode.OK),
         ({"status": {"has_quorum": False, "voters_alive": 1}}, "no quorum", "1 of 3 voters answer, 2 are needed",
          ExitCode.UNHEALTHY),
         ({"status": {"leader_id": None}}, "no leader", "an election", ExitCode.UNHEALTHY),
         ({"work": {"backpressure": {"active": True, "items_max": 10}, "total_items": 10}}, "degraded",
          "the queue is full: 10 of 10", ExitCode.OK),
-        ({"status": {"background_loops": {"load": {"fault": "broke"}}}}, "degraded", "load fails on n1", ExitCode.OK),
+        ({"status": {"background_loops": {"load": {"fault": "broke"}}}}, "degraded",
+         "load is failing on n1", ExitCode.OK),
     ],
 )  # fmt: skip
 def test_health_is_a_word_and_why(more: dict[str, Any], word: str, says: str, code: ExitCode) -> None:
     what = seen(**more)
     found, why = health(what)
-    assert (found, says in why, verdict(what)) == (word, True, code), why
+    assert (found, says in why, exit_code_of(what)) == (word, True, code), why

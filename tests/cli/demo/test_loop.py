@@ -11,7 +11,7 @@ import pytest
 
 from ringraft.cli.demo.loop import LoopPlan, play_loop
 from ringraft.cli.demo.selfplay import first_leader
-from ringraft.cli.demo.verify import Kept, kept
+from ringraft.cli.demo.verify import FileAudit, audit_files
 from ringraft.cli.support.plot import Point, chart, page
 
 pytest.importorskip("pyspiel")
@@ -24,8 +24,10 @@ def test_a_loop_loses_nothing_when_the_leader_and_a_worker_die(tmp_path: Path) -
     assert report.status["state"] == "done"
     assert len(report.killed) == 2, report.killed
     assert (report.games.asked, report.games.played, report.games.lost, report.games.twice) == (180, 180, 0, 0)
-    assert (report.files, report.models) == (Kept(9, 0, 0), Kept(3, 0, 0)) and len(report.status["history"]) == 3
-    assert report.is_whole and report.rated == report.judged >= 40
+    assert (report.files, report.models) == (FileAudit(9, 0, 0), FileAudit(3, 0, 0)) and len(
+        report.status["history"]
+    ) == 3
+    assert report.is_intact and report.rated == report.judged >= 40
     text = Path(report.page).read_text("utf-8")
     assert text.count("<svg") == 2 and "models lost" in text
     assert not re.search(r"(src|href)=", text), "the page asks nobody for anything"
@@ -35,7 +37,7 @@ def test_a_loop_loses_nothing_when_the_leader_and_a_worker_die(tmp_path: Path) -
     for path in copies:
         path.unlink()
     trained = {"state": "COMPLETED", "result": {"model": model}, "history": [{"outcome": "completed"}]}
-    assert kept(tmp_path, [trained, trained], "model") == Kept(1, 1, 1), "it is counted from the disks"
+    assert audit_files(tmp_path, [trained, trained], "model") == FileAudit(1, 1, 1), "it is counted from the disks"
 
 
 def test_charts_are_well_formed_and_what_is_written_in_them_is_escaped() -> None:

@@ -80,5 +80,5 @@ def test_dev_cluster_of_an_ended_process_is_none(tmp_path: Path) -> None:
     path.write_text(json.dumps({"pid": os.getpid(), "started_s": 1.0, "directory": "/x", "nodes": {}}))
     assert read_running(path) is None
     path.write_text("{")
-    with pytest.raises(CommandFailed, match=r"damaged .* remove it"):
+    with pytest.raises(CommandFailed, match=r"damaged .* delete it"):
         read_running(path)

@@ -35,7 +35,7 @@ def test_dev_lives_through_the_leaders_death(tmp_path: Path) -> None:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("http://127.0.0.1:")
         second = run(tmp_path, "dev")
-        assert (second.returncode, "runs already" in second.stderr) == (2, True)
+        assert (second.returncode, "is already running" in second.stderr) == (2, True)
         killed = run(tmp_path, "dev", "kill", "leader")
         assert killed.returncode == 0, killed.stderr
         assert [line.split()[0] for line in killed.stdout.splitlines()] == ["killed", "leader"]

@@ -67,14 +67,14 @@ def played(tmp_path: Path) -> Played:
 def test_every_game_there_once_is_right(played: Played) -> None:
     found = played.audit()
     assert (found.asked, found.played, found.lost, found.twice, found.files) == (40, 40, 0, 0, 4)
-    assert found.is_right
+    assert found.is_correct
 
 
 def test_removed_file_is_lost_games(played: Played) -> None:
     played.path("w1", "i0").unlink()
     found = played.audit()
     assert (found.played, found.lost, found.twice) == (30, 10, 0)
-    assert not found.is_right
+    assert not found.is_correct
 
 
 @pytest.mark.parametrize("copy", ["w1/output/selfplay/hex8_2p/copy.npz", "w2/output/selfplay/hex8_2p/i0.npz", "i0.npz"])
@@ -82,7 +82,7 @@ def test_copied_file_is_games_counted_twice(played: Played, copy: str) -> None:
     shutil.copy(played.path("w1", "i0"), played.root / copy)
     found = played.audit()
     assert (found.played, found.lost, found.twice) == (40, 0, 10)
-    assert not found.is_right
+    assert not found.is_correct
 
 
 def test_file_with_other_bytes_is_lost_games(played: Played) -> None:
@@ -105,7 +105,7 @@ def test_two_items_with_the_same_games_count_twice(played: Played) -> None:
     played.items[1]["result"] = played.items[0]["result"]
     found = played.audit()
     assert found.twice == 10
-    assert not found.is_right
+    assert not found.is_correct
 
 
 def test_item_that_is_not_completed_is_lost_games(played: Played) -> None:
@@ -120,11 +120,11 @@ def test_games_of_an_attempt_that_was_not_heard_are_no_second_count(played: Play
     played.items[0]["history"].insert(0, ended("w2", "expired"))
     found = played.audit()
     assert (found.played, found.twice, found.repeated) == (40, 0, 10)
-    assert found.is_right
+    assert found.is_correct
 
 
 def test_games_of_no_item_are_said(played: Played) -> None:
     write_games(played.root / "w1" / "x.npz", [7777])
     found = played.audit()
     assert found.strangers == 1
-    assert not found.is_right
+    assert not found.is_correct

@@ -9,8 +9,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ringraft.cli.doctor.bundle import _without_secrets, hide, nodes
+from ringraft.cli.doctor.bundle import _without_secrets, nodes, redact
 from ringraft.cli.doctor.cluster_checks import _groups, _secrets, cluster_findings, secrets_finding
+from ringraft.cli.doctor.finding import ok
 from ringraft.cli.doctor.node_checks import port_finding
 from ringraft.client import Client
 from ringraft.config import load_settings
@@ -65,13 +66,13 @@ async def test_the_doctor_shows_workers_no_credential_and_bears_whatever_they_an
 
 def test_the_doctor_says_why_items_have_no_control_groups() -> None:
     found = [
-        [(one.level, one.saw) for one in _groups({"node_id": "w1", "worker": worker})]
+        [(one.level, one.observed) for one in _groups({"node_id": "w1", "worker": worker})]
         for worker in (None, {"no_groups": None}, {"no_groups": "no controller for pids"})
     ]
     assert found == [
         [],
-        [("ok", "each item has one of its own")],
-        [("warn", "items share the worker's: no controller for pids")],
+        [("ok", "each item runs in its own cgroup")],
+        [("warn", "items share the worker's cgroup: no controller for pids")],
     ]
 
 
@@ -88,12 +89,12 @@ async def test_a_stranger_who_may_read_from_elsewhere_is_a_failure() -> None:
     with FakeNode() as node:
         node.answers["GET", "/status"] = (200, {})
         async with Client([node.address]) as client:
-            assert (await _secrets(client)).saw == "open, and on this machine only"
+            assert (await _secrets(client)).observed == "no authentication, but reachable from this machine only"
             node.answers["GET", "/status"] = (401, "unauthenticated")
-            assert "a stranger is refused (401" in (await _secrets(client)).saw
+            assert "a request without a credential is refused (401" in (await _secrets(client)).observed
     for url in ("http://n1.example:8770", "http://10.0.0.1:8770", "http://[fd00::1]:8770"):
         found = secrets_finding(None, ["http://127.0.0.1:1", url])
-        assert (found.level, url in found.saw, found.mend) == ("fail", True, "set auth.secret_file on every node")
+        assert (found.level, url in found.observed, found.fix) == ("fail", True, "set auth.secret_file on every node")
 
 
 @pytest.mark.parametrize(
@@ -109,7 +110,7 @@ async def test_a_stranger_who_may_read_from_elsewhere_is_a_failure() -> None:
     ],
 )
 def test_what_looks_like_a_secret_is_hidden(text: str, left: str | None) -> None:
-    assert hide(text, [None, "s3cr3t\\n"]) == (text if left is None else left)
+    assert redact(text, [None, "s3cr3t\\n"]) == (text if left is None else left)
 
 
 def test_members_with_secret_names_are_hidden_and_fencing_tokens_are_not() -> None:
@@ -139,4 +140,19 @@ async def test_the_port_of_a_node_is_its_own_whatever_the_proxy_variables_say(mo
     monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
     async with TestServer(application) as server:
         found = await asyncio.to_thread(port_finding, load_settings({"node.port": str(server.port)}, env={}))
-    assert "node n1 listens" in repr(found)
+    assert "node n1 is listening" in repr(found)
+
+
+@pytest.mark.parametrize(("words", "probed"), [((), []), (("--set", "node.port=9123"), ["127.0.0.1:9123"])])
+def test_with_an_address_only_a_configured_port_is_probed(on, monkeypatch, tmp_path, words, probed):
+    seen = []
+
+    def record(settings):
+        seen.append(settings.node.bind)
+        return ok("ports", settings.node.bind, "free")
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("ringraft.cli.doctor.node_checks.port_finding", record)
+    with FakeNode() as node:
+        _, out, _ = on(None, "doctor", "--addr", node.address, *words)
+    assert (seen, "8770" in out, "limits open files" in out) == (probed, False, True)

@@ -58,12 +58,14 @@ def test_files_are_listed_found_pinned_and_planned_for(
         assert run("pin", NAME, "--note", "the best of May") == (0, f"{NAME} is pinned\n")
         assert node.asked[-1][2] == {"sha256": NAME, "note": "the best of May"}
         code, told = run("plan")
-        assert code == 0 and "n1 → n2" in told and "expired" in told and "3 files lack copies, 2 have to wait" in told
+        assert (
+            code == 0 and "n1 → n2" in told and "expired" in told and "3 files have too few copies, 2 must wait" in told
+        )
         assert [asked[0] for asked in node.asked[-1:]] == ["GET"]
         run("plan", "--now")
         assert [asked[0] for asked in node.asked[-1:]] == ["POST"]
         _, told = run("status")
-        assert "short of room" in told and "away" in told and "1 lack copies" in told
+        assert "low on space" in told and "down" in told and "1 with fewer than" in told
 
 
 @pytest.mark.parametrize(

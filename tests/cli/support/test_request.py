@@ -8,6 +8,7 @@ import re
 import pytest
 
 from tests.cli.kit import Command
+from tests.integration.cluster import eventually
 
 
 @pytest.mark.parametrize(
@@ -36,7 +37,7 @@ def test_each_shows_what_it_asks_for(live: Command, words: tuple[str, ...], show
 
 def test_a_write_says_how_it_went_and_refuses_to_guess(live: Command) -> None:
     assert re.fullmatch(r"n1 has a snapshot of index \d+: \d+ bytes in [\d.]+ ms\n", live("raft", "snapshot")[2])
-    assert live("election", "transfer", "n1")[2] == "n1 leads\n"
+    assert live("election", "transfer", "n1")[2] == "n1 is the leader\n"
     assert live("election", "transfer", "n9")[0] == 1
     code, _, err = live("node", "shutdown")
     assert (code, "--yes" in err) == (2, True)
@@ -44,11 +45,11 @@ def test_a_write_says_how_it_went_and_refuses_to_guess(live: Command) -> None:
 
 def test_a_model_is_promoted_and_taken_back(live: Command) -> None:
     name = "0f" * 32
-    assert live("model", "promote", "cli_2p", name) == (0, "", f"cli_2p: {name} plays from now on\n")
+    assert live("model", "promote", "cli_2p", name) == (0, "", f"cli_2p: the best model is now {name}\n")
     code, out, _ = live("model", "list", "-o", "wide")
     assert code == 0 and name in out
     assert name in live("model", "show", "cli_2p")[1]
-    assert live("model", "promote", "cli_2p", "none") == (0, "", "cli_2p: no model plays from now on\n")
+    assert live("model", "promote", "cli_2p", "none") == (0, "", "cli_2p: the best model is now none\n")
     assert json.loads(live("model", "show", "cli_2p", "-o", "json")[1])["model"] is None
     assert live("model", "promote", "cli_2p", "newest")[0] == 1, "a model has no other name"
 
@@ -67,3 +68,28 @@ def test_fields_of_any_request_are_its_body(live: Command) -> None:
     work_id = json.loads(out)["work_id"]
     assert (code, json.loads(live("api", f"/work/item/{work_id}")[1])["config"]) == (0, {"n": 1})
     assert live("work", "cancel", work_id)[0] == 0
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        ("gauntlet", "candidate=mcts-4096", "board_type=hex11"),
+        ("tournament", 'agents=["mcts-4096", "mcts-2048"]', "board_type=hex11"),
+        ("loop", "board_type=hex11"),
+        ("cmaes", "generations=100"),
+    ],
+    ids=lambda start: start[0],
+)
+def test_a_plan_is_listed_and_cancelled_with_its_items(live: Command, start: tuple[str, ...]) -> None:
+    kind, *config = start
+    # Its items need a label that no worker has, so only the plan's own steps run.
+    plan_id = live(kind, "start", *config, 'requirements={"labels": {"rack": "none"}}')[1].strip()
+    eventually(lambda: [plan_id, "running"] in (line.split()[:2] for line in live(kind, "list")[1].splitlines()))
+    eventually(lambda: "BLOCKED" in live("work", "list", "--group", plan_id)[1])
+    code, out, _ = live(kind, "cancel", plan_id, "--json")
+    assert (code, json.loads(out)["count"] > 1) == (0, True)
+    states = {one["state"] for one in json.loads(live("work", "list", "--group", plan_id, "--json")[1])["items"]}
+    assert states == {"COMPLETED", "CANCELLED"}
+    assert [plan_id, "cancelled"] in [line.split()[:2] for line in live(kind, "list")[1].splitlines()]
+    assert live(kind, "cancel", plan_id)[0] == 0
+    assert live(kind, "cancel", "nope")[0] == 4

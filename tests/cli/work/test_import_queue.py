@@ -115,7 +115,7 @@ def test_dependencies_come_first_and_what_can_never_run_stays() -> None:
         "after-lost": "it depends on lost (pending)",
         "x": "it depends on y (pending)",
         "y": "it depends on x (pending)",
-        "orphan": "it depends on never-was (not there)",
+        "orphan": "it depends on never-was (missing)",
     }
 
 
@@ -136,15 +136,15 @@ def test_each_row_left_out_is_named(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert import_queue.main([str(path), "--dry-run"], standalone_mode=False) == ExitCode.ERROR
     said = " ".join(capsys.readouterr().err.split())
     for words in (
-        "row 1 is not brought over: it has no work_id",
-        "a (row 3) is not brought over: A has the same id",
-        "odd is not brought over: its status 'paused' is unknown",
-        "none is not brought over: its status None is unknown",
-        "text is not brought over: its priority 'high' is not a number",
-        "untyped is not brought over: it has no work_type",
-        "nan is not brought over: its config is no JSON",
-        "failed already: over",
-        "1 item would be added; 7 left out, 1 had ended",
+        "row 1 is not imported: it has no work_id",
+        "a (row 3) is not imported: A has the same id",
+        "odd is not imported: its status 'paused' is unknown",
+        "none is not imported: its status None is unknown",
+        "text is not imported: its priority 'high' is not a number",
+        "untyped is not imported: it has no work_type",
+        "nan is not imported: its config is not valid JSON",
+        "already failed: over",
+        "1 item would be added; 7 skipped, 1 already finished",
     ):
         assert words in said
 
@@ -163,15 +163,17 @@ def test_hints_in_the_config_become_fields() -> None:
 def test_what_cannot_be_read_is_named(config: str) -> None:
     found = sort_out([{**row("a"), "config": config}, row("b")])
     assert [item["work_id"] for item in found.items] == ["b"]
-    assert found.skipped["a"].startswith("its config is no ")
+    assert found.skipped["a"].startswith("its config is not ")
 
 
 def test_a_file_that_is_no_queue_is_refused(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("no database at all, but long enough to be looked at as one")
     with closing(sqlite3.connect(tmp_path / "other.db")) as database:
         database.execute("CREATE TABLE something (x)")
-    for name in ("missing", "text", "other.db"):
-        with pytest.raises(CommandFailed, match="is no queue of an earlier installation"):
+    with pytest.raises(CommandFailed, match="missing is missing: no such file"):
+        read_queue(tmp_path / "missing")
+    for name in ("text", "other.db"):
+        with pytest.raises(CommandFailed, match="is not a legacy work queue"):
             read_queue(tmp_path / name)
     assert not (tmp_path / "missing").exists()
 

@@ -25,7 +25,7 @@ def test_locks_are_taken_shown_and_let_go(lone_node: tuple[object, str], tmp_pat
     assert (shown["holder"], str(shown["token"])) == ("a", token)
     assert run(tmp_path, "lock", "renew", "train", token, "--ttl", "90", *addr).stdout.strip() == token
     listed = run(tmp_path, "lock", "list", *addr).stdout.splitlines()
-    assert listed[0].split() == ["name", "holder", "token", "left"]
+    assert listed[0].split() == ["NAME", "HOLDER", "TOKEN", "EXPIRES", "IN"]
     assert listed[1].split()[:3] == ["train", "a", token]
     assert run(tmp_path, "lock", "release", "train", token, *addr).returncode == 0
     assert run(tmp_path, "lock", "show", "train", *addr).returncode == ExitCode.NOT_FOUND

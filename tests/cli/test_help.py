@@ -1,0 +1,109 @@
+"""Every ``--help``: whole summaries, an example that parses, and no slow imports."""
+
+import json
+import shlex
+import subprocess
+import sys
+
+import click
+import pytest
+
+from ringraft.cli.cluster.node import voter, worker
+from ringraft.cli.main import COMMANDS, ringraft
+from tests.cli.kit import ROOT, all_commands
+
+PROGRAMS = {"ringraft": ringraft, "ringraft-voter": voter, "ringraft-worker": worker}
+EVERY = {" ".join(words): one for name, root in PROGRAMS.items() for words, one in all_commands(root, name)}
+VISIBLE = {name: command for name, command in EVERY.items() if not command.hidden}
+
+
+def help_of(name):
+    return EVERY[name].get_help(click.Context(EVERY[name], info_name=name, terminal_width=78))
+
+
+@pytest.mark.parametrize("name", VISIBLE)
+def test_each_command_has_an_example_that_parses(name):
+    examples = help_of(name).partition("\n  Examples:\n")[2].partition("\n\n")[0].splitlines()
+    assert examples, "end the docstring with a blank line, \\b, 'Examples:' and indented command lines"
+    for example in examples:
+        words = shlex.split(example.partition(" > ")[0])
+        depth = max(count for count in range(1, len(words) + 1) if " ".join(words[:count]) in EVERY)
+        path = " ".join(words[:depth])
+        assert f"{path} ".startswith(f"{name} ") and path in VISIBLE, example
+        if isinstance(EVERY[path], click.Group):
+            assert EVERY[path].invoke_without_command and all(word[0] == "-" for word in words[depth:][:1]), example
+        EVERY[path].make_context(path, words[depth:])
+
+
+@pytest.mark.parametrize("name", VISIBLE)
+def test_help_is_plain_text_and_explains_every_option(name):
+    assert "`" not in help_of(name)
+    options = [one for one in VISIBLE[name].params if isinstance(one, click.Option) and not one.hidden]
+    assert [one.opts for one in options if not one.help] == []
+
+
+@pytest.mark.parametrize("name", [name for name, command in VISIBLE.items() if isinstance(command, click.Group)])
+def test_a_group_gives_each_command_one_whole_line(name):
+    lines = [line.split(maxsplit=1) for line in help_of(name).splitlines()]
+    for path, command in VISIBLE.items():
+        parent, _, own = path.rpartition(" ")
+        if parent == name:
+            assert [own, command.help.splitlines()[0]] in lines
+
+
+def test_everyday_commands_come_first():
+    listed = help_of("ringraft").partition("Everyday:\n")[2]
+    assert listed.index("  work ") < listed.index("Training:") < listed.index("  raft ")
+    assert all(f"\n  {name} " in f"\n{listed}" for name in COMMANDS)
+
+
+@pytest.mark.parametrize(("group", "old", "new"), [("work", "lift", "unquarantine"), ("fleet", "cover", "repair")])
+def test_a_former_name_works_and_is_not_listed(group, old, new):
+    assert EVERY[f"ringraft {group} {old}"].callback is EVERY[f"ringraft {group} {new}"].callback
+    assert f"  {old} " not in help_of(f"ringraft {group}")
+
+
+SHOW_HELP = """
+import json, sys
+from ringraft.cli.main import _run, ringraft
+loaded = {}
+for name in json.loads(sys.argv[1]):
+    before = set(sys.modules) if loaded else set()
+    sys.argv = [*name.split(), "--help"]
+    assert _run(ringraft, "ringraft") == 0
+    loaded[name] = sorted(set(sys.modules) - before)
+json.dump(loaded, sys.stderr)
+"""
+SLOW = (
+    "aiohttp", "rich", "yaml", "psutil", "cryptography", "asyncssh", "numpy", "msgpack", "msgspec", "prometheus_client",
+    "ringraft.config", "ringraft.state", "ringraft.consensus", "ringraft.worker", "ringraft.api",
+)  # fmt: skip
+
+
+def test_help_imports_only_its_own_command_and_no_slow_library():
+    first = ["ringraft", "ringraft work"]
+    names = [*first, *(name for name in EVERY if name.startswith("ringraft ") and name not in first)]
+    run = subprocess.run([sys.executable, "-c", SHOW_HELP, json.dumps(names)], cwd=ROOT, capture_output=True, text=True)
+    assert run.returncode == 0, run.stderr
+    loaded = json.loads(run.stderr)
+    slow = {name: found for name, modules in loaded.items() if (found := [one for one in modules if one in SLOW])}
+    assert slow == {}, "import these inside the function that needs them"
+    assert not {"asyncio", "ringraft.cli.work"} & set(loaded["ringraft"])
+    assert not {"ringraft.cli.fleet", "ringraft.cli.demo", "ringraft.cli.admin"} & set(loaded["ringraft work"])
+
+
+def test_defaults_that_help_repeats_match_their_source():
+    from ringraft.cli.admin import backup, tls
+    from ringraft.cli.fleet import commands
+    from ringraft.cli.training import game
+    from ringraft.cli.work import lock
+    from ringraft.client.lock import TTL_S
+    from ringraft.fleet.remote import CONNECT_S
+    from ringraft.games import check, manifest, results
+    from ringraft.rescue.generation import INDEX_GAP
+    from ringraft.tls import authority
+
+    assert (backup.INDEX_GAP, lock.TTL_S, commands.CONNECT_TIMEOUT_S) == (INDEX_GAP, TTL_S, CONNECT_S)
+    assert (tls.AUTHORITY_DAYS, tls.NODE_DAYS) == (authority.AUTHORITY_DAYS, authority.NODE_DAYS)
+    assert (game.CHECK_GAMES, game.CHECK_GAMES_MAX) == (check.GAMES, results.GAMES_MAX)
+    assert manifest.FILE_NAME in game.TEMPLATE_FILES
