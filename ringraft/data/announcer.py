@@ -16,8 +16,8 @@ from typing import Any, Final, Protocol
 from ringraft.client import ClientError
 from ringraft.data.download import Peer
 from ringraft.data.files import Files
-from ringraft.data.inventory import Inventory, differences
-from ringraft.data.store import StoreError
+from ringraft.data.inventory import FileInfo, Inventory, differences
+from ringraft.data.store import IDLE_S, StoreError
 from ringraft.data.transfer import COPY, TransferFailed, Transfers
 
 log = logging.getLogger(__name__)
@@ -90,7 +90,7 @@ class Announcer:
     async def announce(self) -> bool:
         """Send the changes since the last announcement and apply the answer. Returns whether more changes wait."""
         try:
-            present = await self._files.on_disk(self._inventory.look)
+            present = await self._files.on_disk(self._announceable)
             room_bytes = await self._files.on_disk(self._files.store.room_bytes)
         except OSError as fault:
             log.error("cannot list the content store action=files_unlisted fault=%s", fault)
@@ -127,6 +127,15 @@ class Announcer:
         del self._faults[: len(faults)]
         await self._carry_out(answer)
         return len(some) < len(new)
+
+    def _announceable(self) -> dict[str, FileInfo]:
+        """A worker leaves out its new checkpoints. The leader would order copies that compete with their upload."""
+        present = self._inventory.look()
+        if not self.transfers.is_durable:
+            for sha256 in self._files.store.checkpoint_files():
+                if sha256 in present and time.time() - present[sha256].used_wall_s < IDLE_S:
+                    del present[sha256]
+        return present
 
     async def _carry_out(self, answer: Mapping[str, Any]) -> None:
         self.trainers = tuple(answer["trainers"])

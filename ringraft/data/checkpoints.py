@@ -73,7 +73,7 @@ class _Watch:
 
 
 class CheckpointSweeper:
-    """Deletes this node's garbage checkpoint files. Those of items that nobody knows expire like any other file."""
+    """Deletes this node's garbage checkpoint files and abandoned uploads. Files of unknown items expire as usual."""
 
     def __init__(self, files: Files, cluster: Cluster) -> None:
         self._files = files
@@ -83,7 +83,11 @@ class CheckpointSweeper:
 
     async def run(self) -> None:
         """One round. It makes no request on a node without checkpoint files."""
-        self._origins = await self._files.on_disk(self._list)
+        try:
+            self._origins = await self._files.on_disk(self._list)
+        except OSError as error:
+            log.warning("cannot list checkpoint files action=checkpoints_unlisted error=%s", error)
+            return
         by_item: dict[str, set[str]] = {}
         for sha256, origin in self._origins.items():
             by_item.setdefault(origin.work_id, set()).add(sha256)
@@ -114,6 +118,7 @@ class CheckpointSweeper:
                 log.debug("deleted an old checkpoint file action=checkpoint_removed sha256=%s", sha256)
 
     def _list(self) -> dict[str, Origin]:
+        self._files.store.sweep(time.time())
         origins = {}
         for sha256 in self._files.store.checkpoint_files():
             try:

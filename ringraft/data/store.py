@@ -34,6 +34,8 @@ PARTIALS_MAX: Final = 1024
 """The most incomplete files at a time, so that abandoned uploads cannot fill the disk."""
 PARTIAL_KEPT_S: Final = 86_400.0
 """An incomplete file that was not written to for this long is deleted."""
+CHECKPOINT_PARTIAL_KEPT_S: Final = 900.0
+"""The same for a checkpoint's file: they are large, and a worker that vanished never resumes its upload."""
 IDLE_S: Final = 3600.0
 """A file that was used this recently is not deleted: the item that needs it may not have opened it yet."""
 OWN: Final = re.compile(r"own-(\d{1,9})-[0-9a-f]+\Z")
@@ -239,7 +241,7 @@ class Store:
         for path in (self.root / PARTIAL).iterdir():
             with contextlib.suppress(FileNotFoundError):  # completed meanwhile, or deleted by another sweep
                 own = OWN.match(path.name)
-                is_left = not _is_running(int(own[1])) if own else now_s - path.lstat().st_mtime > PARTIAL_KEPT_S
+                is_left = not _is_running(int(own[1])) if own else _is_abandoned(path, now_s)
                 if is_left:
                     path.unlink()
 
@@ -262,10 +264,9 @@ class Store:
         path = self.path(sha256)
         folder_is_new = not path.parent.exists()
         path.parent.mkdir(exist_ok=True, mode=0o700)
-        with temporary.open("rb") as file:
-            if file.read(len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC:
-                (self.root / CHECKPOINTS).mkdir(exist_ok=True, mode=0o700)
-                (self.root / CHECKPOINTS / sha256).touch()
+        if _is_checkpoint(temporary):
+            (self.root / CHECKPOINTS).mkdir(exist_ok=True, mode=0o700)
+            (self.root / CHECKPOINTS / sha256).touch()
         os.chmod(temporary, FILE_MODE)
         temporary.replace(path)
         _sync_directory(path.parent)
@@ -335,6 +336,17 @@ class Partial:
         """Close the file and delete the received part."""
         self._file.close()
         self._path.unlink(missing_ok=True)
+
+
+def _is_checkpoint(path: Path) -> bool:
+    with contextlib.suppress(NoSuchFile), open_plain(path) as file:
+        return file.read(len(CHECKPOINT_MAGIC)) == CHECKPOINT_MAGIC
+    return False
+
+
+def _is_abandoned(partial: Path, now_s: float) -> bool:
+    idle_s = now_s - partial.lstat().st_mtime
+    return idle_s > PARTIAL_KEPT_S or (idle_s > CHECKPOINT_PARTIAL_KEPT_S and _is_checkpoint(partial))
 
 
 def _write_paced(file: BinaryIO, chunk: bytes) -> None:

@@ -106,7 +106,7 @@ class Transfers:
         self._trainers = trainers
         self._credential = credential
         self._copies = copies - is_durable
-        self._is_durable = is_durable
+        self.is_durable = is_durable
         self._clock = clock or SystemClock()
         self._bad: dict[str, float] = {}
         """By URL: until when a peer that sent corrupt data is tried last."""
@@ -251,7 +251,7 @@ class Transfers:
                     have.append(peer.url)
                     break
         durable = await self._upload_to_voters(sha256, wanted, errors)
-        if not durable and not self._is_durable:
+        if not durable and not self.is_durable:
             details = "; ".join(f"{url}: {why}" for url, why in errors.items())
             raise TransferFailed(f"file {sha256} cannot be uploaded to any node: {details or 'no node is known'}")
         if len(durable) < wanted:

@@ -23,7 +23,7 @@ from ringraft.worker.environment import find_program, for_installers
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.process import COLLECTED_DIRECTORY, TEMPORARY_DIRECTORY, RunContext, environment
-from ringraft.worker.task import ArgumentError, Task, artifact
+from ringraft.worker.task import CHECKPOINT_DIRECTORY, ArgumentError, Task, artifact
 
 GAMES: Final = 4
 """Games of each run: enough for both seats twice."""
@@ -235,7 +235,13 @@ class _Trial:
         """New directories for the next step."""
         run = self._root / str(len(self._report.steps))
         context = RunContext(run, run / COLLECTED_DIRECTORY, self._root)
-        for directory in (context.scratch, context.output, context.home, run / TEMPORARY_DIRECTORY):
+        for directory in (
+            context.scratch,
+            context.output,
+            context.home,
+            run / TEMPORARY_DIRECTORY,
+            run / CHECKPOINT_DIRECTORY,
+        ):
             directory.mkdir(parents=True, exist_ok=True)
         return context
 

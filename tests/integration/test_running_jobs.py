@@ -275,3 +275,62 @@ def test_a_large_checkpoint_is_sent_once_in_constant_memory_and_old_ones_are_del
     assert jobs.log(work_id) == f"{megabytes << 20} 2\n"
     assert jobs.get("n1", "/status").ok()["term"] == term
     eventually(lambda: not any(jobs.checkpoint_files(name, work_id) for name in jobs.nodes), 120)
+
+
+STAGE = """
+[ -e "$RINGRAFT_CHECKPOINT_DIR/step" ] && { cp "$RINGRAFT_CHECKPOINT_DIR/step" "$RINGRAFT_OUTPUT_DIR"; exit; }
+(trap 'sleep 2.5; echo 7 >"$RINGRAFT_CHECKPOINT_DIR/step"; echo saved; exit' TERM
+ echo waiting; while :; do sleep 0.1; done)
+exit 1
+"""
+
+
+def test_a_stage_of_a_game_has_its_own_grace_period(jobs, queue, tmp_path):
+    (tmp_path / "stage.sh").write_text(STAGE)
+    game = {"name": "saver", "players": 2, "selfplay": {"command": ["sh", "stage.sh"], "grace_s": 40}}
+    (tmp_path / "game.yaml").write_text(yaml.safe_dump(game))
+    worker = jobs.hire({}, allow_code=True, work_types=["selfplay"])
+    assert jobs.cli("game", "add", str(tmp_path)).returncode == 0
+    work_id = jobs.add(work_type="selfplay", board_type="saver", num_games=1)
+    jobs.printed(work_id, "waiting")
+    queue.cancel(work_id)
+    assert "saved\n" in "".join(queue.follow_logs(work_id))
+    queue.retry(work_id)
+    item = jobs.final(work_id)
+    assert (item["grace_s"], [artifact["name"] for artifact in item["artifacts"]]) == (40, ["step"])
+    worker.kill()
+
+
+LEAKING = """
+for part in $(echo "$TOKEN" | fold -w 5); do printf %s $part; sleep 0.1; done; echo
+echo "{\\"note\\": \\"$TOKEN\\"}" | tee "$RINGRAFT_METRICS_FILE" "$RINGRAFT_PROGRESS_FILE"
+[ -e "$RINGRAFT_CHECKPOINT_DIR/tried" ] || { touch "$RINGRAFT_CHECKPOINT_DIR/tried"; exit 1; }
+"""
+
+
+def test_a_secret_of_a_command_is_in_nothing_that_is_stored_or_served(jobs, queue, tmp_path):
+    secret = "hf_0123456789abcdef"
+    secrets = {"TOKEN": str(jobs.private(tmp_path / "token", secret))}
+    worker = jobs.hire({}, allow_code=True, work_types=["ringraft.run"], secrets=secrets)
+    added = jobs.cli("run", "--json", "--secret", "TOKEN", "--", "sh", "-c", LEAKING)
+    item = jobs.final(json.loads(added.stdout)["items"][0]["work_id"])
+    assert item["result"] == item["progress"] == queue.metrics(item["work_id"], 1)[0] == {"note": "***"}
+    assert "***" in item["history"][0]["reason"]
+    assert queue.logs(item["work_id"]) == '***\n{"note": "***"}\n'
+    worker.terminate()
+    for node in (*(jobs.nodes[name] for name in VOTERS), worker):
+        assert not [
+            path for path in node.data_dir.rglob("*") if path.is_file() and secret.encode() in path.read_bytes()
+        ]
+
+
+def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(jobs, queue):
+    script = "echo $RANK $(ls $RINGRAFT_CHECKPOINT_DIR); cd $RINGRAFT_CHECKPOINT_DIR; [ -e 0 ] && exec sleep 1"
+    executors = {(kind := fresh()): {"command": ["sh", "-c", script + "; touch $RANK; sleep 1; exit $((1 - RANK))"]}}
+    workers = [jobs.hire(executors) for _ in range(2)]
+    work_id = jobs.add(work_type=kind, gang={"size": 2})
+    assert jobs.final(work_id)["state"] == "COMPLETED"
+    eventually(lambda: [queue.logs(work_id, 2, rank=rank) for rank in (0, 1)] == ["0 0\n", "1 0\n"])
+    assert queue.logs(work_id, 1) == "0\n"
+    for worker in workers:
+        worker.kill()

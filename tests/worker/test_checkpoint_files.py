@@ -4,6 +4,7 @@ import io
 import os
 import tarfile
 import threading
+import time
 
 import pytest
 
@@ -83,6 +84,15 @@ def test_an_archive_cannot_write_outside_the_directory(store, tmp_path, names):
     with pytest.raises(BadCheckpoint):
         unpack(store, archive, tmp_path / "to", None)
     assert not (tmp_path / "out").exists()
+
+
+def test_the_rest_of_a_cut_off_upload_is_deleted_sooner_than_that_of_another_file(store):
+    for name, start in (("a" * 64, Origin("a", 1, 1).header()), ("b" * 64, b"a model")):
+        partial = store.begin(name, 1000)
+        partial.write(start)
+        partial.close()
+    store.sweep(time.time() + 3600)
+    assert os.listdir(store.root / "partial") == ["b" * 64]
 
 
 def test_only_files_that_no_later_checkpoint_can_need_are_garbage():

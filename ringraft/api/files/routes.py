@@ -125,7 +125,8 @@ async def replicate(call: Call) -> Reply:
 
 async def write(call: Call) -> Reply:
     """Store the file, or its next chunk."""
-    sha256, body = call.params["sha256"], call.body
+    # A call and its request refer to each other, so a body left there would stay in memory until a garbage collection.
+    sha256, body, call.body = call.params["sha256"], call.body, None
     first, size = 0, len(body)
     reported = call.request.headers.get("Content-Range")
     if reported is not None:

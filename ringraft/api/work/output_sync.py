@@ -82,9 +82,9 @@ class OutputSync:
         service = self._service
         return [one.node_id for one in service.status().voters if one.node_id != service.node_id and one.connected]
 
-    async def forward(self, call: Call) -> None:
+    async def forward(self, call: Call, upload: Forwarded) -> None:
         """Send an upload to the other voters. Those that are not needed for a majority finish in the background."""
-        tasks = {asyncio.create_task(_forward(call, node_id)) for node_id in self._peers()}
+        tasks = {asyncio.create_task(_forward(call, node_id, upload)) for node_id in self._peers()}
         self._forwards |= tasks
         for task in tasks:
             task.add_done_callback(self._forwards.discard)
@@ -141,11 +141,11 @@ class OutputSync:
 OUTPUT_SYNC: web.AppKey[OutputSync] = web.AppKey("output_sync", OutputSync)
 
 
-async def _forward(call: Call, node_id: str) -> bool:
+async def _forward(call: Call, node_id: str, upload: Forwarded) -> bool:
     url = call.service.leader_url(node_id)
     with contextlib.suppress(NotSent, NoAnswer):
         if url is not None:
-            reply = await forward_to_node(call, node_id, url, Forwarded("POST", UPLOAD_PATH, {}, call.body))
+            reply = await forward_to_node(call, node_id, url, upload)
             return reply.status == 200
     return False
 
@@ -153,6 +153,7 @@ async def _forward(call: Call, node_id: str) -> bool:
 async def upload(call: Call) -> Reply:
     """Store the updates of a worker. Updates for attempts that were never granted to it are answered with null."""
     sync, bodies = call.request.app[OUTPUT_SYNC], call.body["updates"]
+    call.body = None  # The call is freed only by a garbage collection, and an upload can be large.
     for body in bodies:
         call.principal.check_node(body["node_id"])
     granted_at = max(body["token"] for body in bodies) // TOKENS_PER_ENTRY
@@ -178,7 +179,7 @@ async def upload(call: Call) -> Reply:
     except ValueError as error:
         raise Problem("invalid_field", f"an update is malformed: {error}") from None
     if positions and not call.is_forwarded:
-        await sync.forward(call)
+        await sync.forward(call, Forwarded("POST", UPLOAD_PATH, {}, {"updates": bodies}))
     return Reply({"items": [positions[n]._asdict() if n in positions else None for n in range(len(bodies))]})
 
 

@@ -203,7 +203,9 @@ def _fields(item: items.Item) -> Iterator[tuple[str, Any]]:
     if not item.get("depends_on"):
         omitted.add("on_dependency_failure")
     for name, value in item.items():
-        if name not in omitted:
+        if name == "checkpoint":
+            yield name, f"{value['bytes']:,} bytes, stored {ago(value['saved_at'])}"
+        elif name not in omitted:
             yield name, items.artifact_names(item) if name == "artifacts" else value
 
 
