@@ -1,5 +1,5 @@
-# What wakes somebody (severity: page) and what waits until morning (severity: ticket). docs/failures.md says for each what
-# it means and what to type.
+# Alerts with severity "page" are urgent, and those with severity "ticket" can wait until morning.
+# docs/failures.md has the runbook of each.
 groups:
   - name: ringraft
     rules:
@@ -8,7 +8,7 @@ groups:
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: No voter hears a leader; writes are refused, workers run on and keep their results.
+          summary: The cluster has no leader. Writes are refused; workers keep running and keep their results.
           runbook: docs/failures.md#no-leader
       - alert: RingraftNodeDown
         expr: up{job="ringraft"} == 0
@@ -29,20 +29,20 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: One sync in a hundred on {{ $labels.instance }} takes {{ $value | humanizeDuration }}; every write waits for it.
+          summary: The 99th percentile of fsync time on {{ $labels.instance }} is {{ $value | humanizeDuration }}.
           runbook: docs/failures.md#writes-are-slow
       - alert: RingraftElections
         expr: max by (job) (increase(ringraft_raft_leader_changes_total[15m])) > 3
         labels: {severity: ticket}
         annotations:
           summary: The leader changed {{ $value | humanize }} times in a quarter of an hour.
-          runbook: docs/failures.md#the-leader-changes-again-and-again
+          runbook: docs/failures.md#the-leader-keeps-changing
       - alert: RingraftClockSkew
         expr: abs(ringraft_time_seconds - timestamp(ringraft_time_seconds)) > 1
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off; no lease ends by it, times shown do.
+          summary: The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off. Leases are not affected.
           runbook: docs/failures.md#a-clock-is-wrong
       - alert: RingraftQueueOld
         expr: max by (job) (ringraft_queue_oldest_age_seconds) > 3600
@@ -56,14 +56,14 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} items wait for a worker that nobody has started."
+          summary: "{{ $value }} items are waiting, and no worker can run them."
           runbook: docs/failures.md#work-waits
       - alert: RingraftWorkersGone
         expr: max by (job) (ringraft_workers{state="dead"}) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} workers are silent; their work has gone to others."
+          summary: "{{ $value }} workers are down."
           runbook: docs/failures.md#a-node-does-not-answer
       - alert: RingraftWorkFails
         expr: >-
@@ -79,13 +79,13 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: Trainings of a campaign have ended for {{ $value | humanizeDuration }} and none of their models was promoted.
+          summary: A campaign has trained for {{ $value | humanizeDuration }} without a promotion.
           runbook: docs/failures.md#no-model-is-promoted
       - alert: RingraftFenced
         expr: max by (job) (increase(ringraft_leases_fenced_total[15m])) > 10
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanize }} late results of lost leases were refused; workers lose touch for longer than a lease."
+          summary: "{{ $value | humanize }} late results of lost leases were refused; workers are out of contact for longer than a lease."
           runbook: docs/failures.md#leases-are-lost
       - alert: RingraftLoopStopped
         expr: ringraft_background_loops_failed > 0

@@ -259,7 +259,7 @@ def fake_gossip(node: FakeNode) -> Gossiper:
         clock=node.cluster.clock,
         members=lambda: node.membership.members(),
         voters=dict,
-        publish=dict,
+        own_state=dict,
         cluster_id=lambda: "c-test",
         keep=keep,
     )

@@ -165,7 +165,7 @@ def test_no_more_streams_than_may_be() -> None:
     strange.asks.open(ASKED)
     second = strange.asks.open(ASKED)
     strange.carry()
-    with pytest.raises(Reset, match="1 requests are in flight"):
+    with pytest.raises(Reset, match="1 requests are already in flight"):
         strange.asks.head(second)
 
 

@@ -68,7 +68,7 @@ def test_what_others_would_refuse_is_refused_at_the_start_with_the_next_step(vau
     with pytest.raises(TlsFault, match=r"Hostname mismatch.*n1.*; make one with: ringraft tls cert n1 --host 127"):
         Contexts(files(vault, "n2"))
     vault.issue("n1", is_voter=False)
-    with pytest.raises(TlsFault, match="is a worker's, and n1 is to vote"):
+    with pytest.raises(TlsFault, match="is a worker certificate, but n1 is a voter"):
         Contexts(files(vault))
     vault.issue("n1", days=-0.01)
     with pytest.raises(TlsFault, match="certificate has expired; make one with"):

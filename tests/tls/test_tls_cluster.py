@@ -177,7 +177,7 @@ async def greet(secured: Secured, channel: TlsChannel, says: str) -> object:
         connecting = session.ws_connect(url, **channel.towards("n1"))
         async with asyncio.timeout(10), connecting as connection:
             status = secured.cluster.get("n1", "/status").ok()
-            hello = {**SUPPORTED_VERSIONS.greeting(), "cluster": status["cluster_id"], "from": says, "to": "n1"}
+            hello = {**SUPPORTED_VERSIONS.handshake_fields(), "cluster": status["cluster_id"], "from": says, "to": "n1"}
             await connection.send_bytes(msgpack.packb({**hello, "address": "127.0.0.1:1", "nonce": b"n" * 16}))
             answer = msgpack.unpackb(await connection.receive_bytes())
             if "refused" in answer:
@@ -189,7 +189,7 @@ async def test_a_voter_is_taken_for_whom_its_certificate_names_only(secured: Sec
     secured.vault.issue("n9")
     channel = secured.channel("n9")
     assert "nonce" in await greet(secured, channel, "n9")  # type: ignore[operator]
-    assert await greet(secured, channel, "n2") == {"refused": "says that it is 'n2' and shows the certificate of 'n9'"}
+    assert await greet(secured, channel, "n2") == {"refused": "claims to be 'n2' but presents the certificate of 'n9'"}
 
 
 async def test_a_workers_certificate_or_none_is_closed_on_the_connection_for_voters(secured: Secured) -> None:
