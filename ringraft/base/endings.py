@@ -26,6 +26,10 @@ class WrongResult(ArgumentError):
     """A program ended well but left the wrong files or result: the item fails and is not tried again."""
 
 
+class ProgramFailed(Exception):
+    """A command could not start, was stopped, or exited with an error. Another attempt may succeed."""
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """What an entry point returns. A plain dict stands for a result without artifacts."""
@@ -79,6 +83,8 @@ def raised(error: BaseException) -> Broken:
     message = str(traceback.TracebackException(type(error), error, None, lookup_lines=False))
     if isinstance(error, NotStorable | WrongResult):
         return _broken(message, False)
+    if isinstance(error, ProgramFailed):
+        return _broken(message, True)
     if isinstance(error, ArgumentError):
         return _broken(f"bad arguments: {message}", False)
     return _broken(f"{type(error).__name__}: {message}" if message else type(error).__name__, True)

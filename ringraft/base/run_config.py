@@ -30,6 +30,7 @@ CONFIG: Final = Object(
         "bundle": Field(SHA256, "The bundle that fills the working directory."),
         "setup": Field(TEXT, "A shell command that runs once per worker in the bundle's directory."),
         "inputs": Field(Map(SHA256, MEMBERS_MAX, FILE_NAME), "Files in the working directory, by name."),
+        "executable": Field(Array(FILE_NAME, MEMBERS_MAX), "The inputs that may be executed."),
         "env": Field(Map(TEXT, MEMBERS_MAX, VARIABLE), "Environment variables."),
         "secrets": Field(Array(VARIABLE, SECRETS_MAX), "Variables to set from the worker's `worker.secrets`."),
         "index": Field(Integer(), "The item's index in its array."),

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import secrets
+import stat
 import tempfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -62,6 +64,8 @@ class Submission:
             raise ValueError("--array and --each cannot be used together; each row already has an {index}")
         common = _common_config(command, setup, env, secret_names)
         found = cls([common], None if workdir is None else Path(workdir), _inputs_by_name(inputs))
+        if executable := [name for name, path in found.inputs.items() if path.stat().st_mode & stat.S_IXUSR]:
+            common["executable"] = executable
         if found.workdir is not None and not found.workdir.is_dir():
             raise ValueError(f"--workdir {workdir} is not a directory")
         used = {
@@ -210,6 +214,9 @@ def with_resources(
         gpu = needs.get("gpu") or {}
         needs["gpu"] = ({"names": [gpu]} if isinstance(gpu, str) else dict(gpu)) | {"count": gpus}
     needs |= {name: amount for name, amount in (("cpus", cpus), ("memory_gb", memory_gb)) if amount is not None}
+    for name, value in (fields | needs | {"gpus": gpus}).items():
+        if isinstance(value, float) and not math.isfinite(value):
+            raise ValueError(f"{name} is {value}; give a finite number")
     gang = {} if nodes == 1 else {"gang": {**(fields.get("gang") or {}), "size": nodes}}
     return fields | ({"requirements": needs} if needs else {}) | gang
 
@@ -267,6 +274,9 @@ async def submit(client: Client, submission: Submission, fields: dict[str, Any],
             error.add_note(f"{added} of the {len(items)} items were added, in the group {group}")
         raise
     warnings = [*submission.warnings, *(warning for answer in answers for warning in answer.get("warnings") or ())]
+    if existing := [answer["work_id"] for answer in answers if answer["status"] == "exists"]:
+        others = f" and {len(existing) - 1} more" if len(existing) > 1 else ""
+        warnings.append(f"not added again, because the id or unique key is in use: {existing[0]}{others}")
     work_ids = tuple(answer["work_id"] for answer in answers)
     return Job(group, work_ids, is_array=bool(suffixes[0]), warnings=tuple(dict.fromkeys(warnings)))
 

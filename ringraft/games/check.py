@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from ringraft.base import bundle
+from ringraft.base.endings import ProgramFailed
 from ringraft.data.store import StoreError
 from ringraft.games import child, manifest, stage
-from ringraft.games.child import Host, ProgramFailed
+from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError
 from ringraft.games.work_types import STAGE_NAMES
 from ringraft.worker import workdir

@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from ringraft.base.endings import ProgramFailed
 from ringraft.config import environment_with
 from ringraft.worker.launch import SIGNAL_FILE, bind_to_worker
 
@@ -30,10 +31,6 @@ POLL_S: Final = 0.1
 OUTPUT_END_S: Final = 1.0
 """How long output is still read after the command has exited: a process that it started may hold the pipes."""
 _LINE_END: Final = re.compile(rb"[\r\n]")
-
-
-class ProgramFailed(Exception):
-    """A command could not start, was stopped, or exited with an error. Another attempt may succeed."""
 
 
 def _write(stream: str, data: bytes) -> None:

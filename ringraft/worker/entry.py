@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import ringraft
 from ringraft.base.atomic_file import write_durably
-from ringraft.base.endings import ArgumentError, completion, exit_code, raised
+from ringraft.base.endings import ArgumentError, ProgramFailed, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, check_size
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, RESULT_FILE, enter
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
@@ -123,7 +123,7 @@ def report_error(error: BaseException, directory: Path) -> int:
         return exit_code(error)
     broken = raised(error)
     write_durably(directory / ERROR_FILE, json.dumps({"error": broken.error, "retryable": broken.retryable}).encode())
-    if isinstance(error, ArgumentError | NotStorable):
+    if isinstance(error, ArgumentError | NotStorable | ProgramFailed):
         print(broken.error, file=sys.stderr)
     else:
         traceback.print_exception(error)

@@ -38,6 +38,7 @@ def test_an_array_has_the_indexes_of_its_ranges(array, indexes):
         ({"workdir": "/no/such"}, "not a directory"),
         ({"inputs": ["/"]}, "is a directory"),
         ({"inputs": ["/no/such"]}, "not a file"),
+        ({"cpus": float("nan")}, "cpus is nan"),
         ({"work_id": "x" * 63, "array": "10"}, "--id"),
     ],
 )

@@ -14,8 +14,9 @@ import psutil
 import pytest
 
 from ringraft.base import endings
+from ringraft.base.endings import ProgramFailed
 from ringraft.games import stage
-from ringraft.games.child import LINE_BYTES_MAX, Lines, ProgramFailed
+from ringraft.games.child import LINE_BYTES_MAX, Lines
 from ringraft.games.results import winners_share
 from ringraft.training.pairing import points_of
 from ringraft.worker.task import ArgumentError, FileMissing, Task

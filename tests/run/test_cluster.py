@@ -12,6 +12,7 @@ import yaml
 
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.client import ApiError, Client, SyncQueue
+from ringraft.client.runs import LARGE_INPUT_BYTES
 from tests import forking
 from tests.integration.cluster import Cluster, eventually, fresh
 from tests.node.processes import ROOT
@@ -130,6 +131,27 @@ def test_another_setup_of_the_same_bundle_runs_anew_and_a_failed_one_shows_its_o
     assert item.state == "FAILED" and "no compiler" in item.error
 
 
+def test_an_input_keeps_its_run_bit_and_a_large_one_in_the_workdir_is_not_bundled_too(queue, tmp_path):
+    (tmp_path / "engine").write_text('#!/bin/sh\necho "{\\"size\\": $(wc -c < data.bin)}"\n')
+    (tmp_path / "engine").chmod(0o755)
+    (tmp_path / "data.bin").write_bytes(bytes(LARGE_INPUT_BYTES + 1))
+    totals = {}
+    job = queue.run(
+        ["./engine"],
+        workdir=tmp_path,
+        inputs=tmp_path.iterdir(),
+        progress=lambda step, _, total: totals.update({step: total}),
+    )
+    assert queue.wait_all(job, wait_s=END_S)[0].result == {"size": LARGE_INPUT_BYTES + 1}
+    assert totals["bundle"] < LARGE_INPUT_BYTES < totals["input data.bin"]
+
+
+def test_an_id_that_is_in_use_adds_nothing_and_says_so(queue):
+    first, second = (queue.run(["true"], work_id="once", array="1-2") for _ in range(2))
+    assert first.work_ids == second.work_ids == ("once-1", "once-2")
+    assert "not added again" in second.warnings[0] and not first.warnings
+
+
 def test_follow_prints_the_output_and_exits_with_the_outcome(cluster):
     assert cluster.cli("run", "--follow", "--", "echo", "one  two").stdout == "one  two\n"
     script = "echo row $1; test $1 != 4"
@@ -137,6 +159,7 @@ def test_follow_prints_the_output_and_exits_with_the_outcome(cluster):
         "run", "-f", "--array", "2-4:2", "--id", "f", "--max-attempts", 1, "sh", "-c", script, "sh", "{index}", code=3
     )
     assert {"[f-2] row 2", "[f-4] row 4"} <= set(done.stdout.splitlines())
+    assert "Traceback" not in done.stdout, "the output holds nothing of the worker's own code"
     assert "f-4 FAILED: " in done.stderr and "exit code 1" in done.stderr and "work retry --group f" in done.stderr
 
 
@@ -199,7 +222,7 @@ def test_why_names_the_missing_secret_and_the_workers_that_allow_no_code(cluster
     assert "has the secret LOST in worker.secrets" in job.warnings[0]
     why = cluster.cli("work", "why", job.work_ids[0], code=1).stdout
     assert "has the secret LOST in worker.secrets" in why and "allow_code" in why
-    assert "worker.secrets.LOST: /no/such cannot be read" in cluster.nodes["keyed"].errors()
+    assert "worker.secrets.LOST: /no/such cannot be read" in (cluster.directory / "keyed.err").read_text()
     for types in (None, [RUN_TYPE]):
         assert cluster.post("n1", "/work/claim", {"node_id": "any", "work_types": types}).ok()["items"] == []
 

@@ -118,8 +118,8 @@ def _is_process(pid: int, started_s: float) -> bool:
 def dev(context: click.Context, /, **options: Any) -> int:
     """Run a local cluster for development.
 
-    The cluster runs until Ctrl-C. It listens on loopback only and has no authentication, but only you can add games to
-    it. Run the subcommands in another terminal.
+    The cluster runs until Ctrl-C. It listens on loopback only and has no authentication, but only you can add games or
+    run commands on it. Run the subcommands in another terminal.
 
     \b
     Examples:
