@@ -8,9 +8,9 @@ Layers, each importing only those below it:
 - ``machine`` applies entries; ``invariants`` checks the result in tests.
 - ``decide`` has one function per command; ``snapshot`` and ``digest`` serialize and hash the state.
 - ``scheduling`` decides which item goes to which node; ``view`` renders items for the API.
-- ``tables``, ``indexes`` and ``items`` hold the state.
+- ``tables``, ``indexes``, ``groups`` and ``items`` hold the state.
 - ``encoding`` defines the stored form.
-- ``commands``, ``records``, ``model``, ``matching`` and ``containers`` define values and data structures.
+- ``commands``, ``records``, ``model``, ``matching``, ``training`` and ``containers`` define values and structures.
 
 Terms used throughout:
 

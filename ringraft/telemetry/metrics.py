@@ -7,15 +7,19 @@ from small, bounded sets.
 from __future__ import annotations
 
 import collections
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import accumulate
+from math import inf
 from operator import attrgetter
 from typing import Any, Protocol
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, disable_created_metrics
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
 
 from ringraft.consensus.base import Role, Status
 from ringraft.state.model import Applied, Done, Event, Rejected
@@ -221,11 +225,32 @@ class Metrics:
         if item is not None and item.grant is not None and item.grant.started_wall_ms is not None:
             self._run.observe(max(0, event.at_wall_ms - item.grant.started_wall_ms) / 1000)
 
-    def _job_times(self, name: str, text: str) -> Histogram:
-        return Histogram(f"ringraft_job_{name}_seconds", text, buckets=JOB_BUCKETS_S, registry=self._registry)
+    def _job_times(self, name: str, text: str) -> _JobTimes:
+        times = _JobTimes(f"ringraft_job_{name}_seconds", text)
+        self._registry.register(times)
+        return times
 
     def _counter(self, name: str, text: str, *labels: str) -> Counter:
         return Counter(name, text, labels, registry=self._registry)
+
+
+class _JobTimes(Collector):
+    """A histogram that every voter updates for every item. The library's own takes two locks per observation."""
+
+    def __init__(self, name: str, text: str) -> None:
+        self._name = name
+        self._text = text
+        self._counts = [0] * (len(JOB_BUCKETS_S) + 1)
+        self._sum_s = 0.0
+
+    def observe(self, seconds: float) -> None:
+        self._counts[bisect_left(JOB_BUCKETS_S, seconds)] += 1
+        self._sum_s += seconds
+
+    def collect(self) -> Iterator[Metric]:
+        bounds = map(floatToGoString, (*JOB_BUCKETS_S, inf))
+        buckets = list(zip(bounds, accumulate(self._counts), strict=True))
+        yield HistogramMetricFamily(self._name, self._text, buckets=buckets, sum_value=self._sum_s)
 
 
 class _Gauges(Collector):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import astuple, fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -19,12 +19,13 @@ from ringraft.state.encoding.codec import (
     decode_entry,
     encode_command,
     encode_entry,
+    pack_record,
 )
 from ringraft.state.encoding.fields import CodecError
 from ringraft.state.encoding.versions import OPS
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Done, Entry, Epoch, Key, Limits, NewItem, WorkState
-from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterRecord
+from ringraft.state.records import CampaignOrder, KeyRecord, ScheduleOrder, VoterRecord
 from ringraft.state.snapshot import unpack_one
 from tests.breadth import examples
 from tests.state.drive import WALL_START_MS, commands, entries_of, steps
@@ -438,3 +439,13 @@ def test_a_damaged_or_cut_snapshot_is_refused_or_says_the_same(log: list[Entry],
         return
     # A number can be written in more than one way: then nothing at all is different.
     assert b"".join(restored.snapshot()) == whole
+
+
+@pytest.mark.parametrize("width", [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536])
+def test_the_encoder_writes_the_bytes_of_the_msgpack_library(width: int) -> None:
+    """Earlier releases encode with msgpack, and digests are compared across releases."""
+    numbers = [
+        sign * (1 << bits) + step for bits in (0, 5, 7, 8, 15, 16, 31, 32, 55) for sign in (1, -1) for step in (-1, 0)
+    ]
+    record = KeyRecord("x" * width, "é" * width, b"x" * width, b"", None, (*numbers, *[0] * width), (("a", 1),) * width)
+    assert pack_record(record) == msgpack.packb(["key", *astuple(record)])
