@@ -68,7 +68,7 @@ QUEUE = (
         "one effect per idempotency key",
         (
             Edit(
-                "ringraft.state.machine:Restoring.end",
+                "ringraft.state.machine:SnapshotRestore.end",
                 "return self._machine",
                 "self._machine._tables.keys.clear()\n    return self._machine",
             ),

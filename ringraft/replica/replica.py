@@ -19,7 +19,7 @@ from ringraft.consensus.base import Consensus, Indeterminate, NotLeader, Proposa
 from ringraft.replica.events import EventRing
 from ringraft.replica.long_poll import RECLAIM_PAUSE_S, WaitingClaims
 from ringraft.state.commands import Claim
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Outcome, Rejected, WorkState
 from ringraft.state.records import VoterTable
@@ -223,7 +223,9 @@ class Replica:
             return await future
         except ProposalError as fault:
             # The leader checks the version as it proposes; any other node checks it here.
-            if not isinstance(fault, Indeterminate) and isinstance(one := fitted(command, self.voter_table), Rejected):
+            if not isinstance(fault, Indeterminate) and isinstance(
+                one := fit_to_version(command, self.voter_table), Rejected
+            ):
                 return one
             self.failures[REASONS[type(fault)]] += 1
             raise

@@ -366,15 +366,15 @@ class StateMachine:
     @classmethod
     def restore(cls, chunks: Iterable[bytes], *, strict: bool = False) -> StateMachine:
         """Build a machine from the output of ``snapshot``. Raises CodecError if the snapshot is damaged."""
-        restoring = Restoring(strict=strict)
+        restoring = SnapshotRestore(strict=strict)
         for chunk in chunks:
             for _ in restoring.take(chunk):
                 pass
         return restoring.end()
 
-    def restoring(self) -> Restoring:
+    def restoring(self) -> SnapshotRestore:
         """Start an incremental restore with this machine's settings."""
-        return Restoring(strict=self._strict)
+        return SnapshotRestore(strict=self._strict)
 
     def dismantle(self) -> Iterator[None]:
         """Free the records in steps of about a millisecond. Freeing a million at once would take half a second.
@@ -501,7 +501,7 @@ class StateMachine:
         return None if found is None else explain.why(self._tables, found, per_s, unhealthy)
 
 
-class Restoring:
+class SnapshotRestore:
     """Builds a new machine from a snapshot incrementally, while the current machine keeps serving."""
 
     def __init__(self, *, strict: bool = False) -> None:

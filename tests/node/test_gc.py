@@ -12,7 +12,7 @@ import pytest
 from ringraft.node import gc as memory
 from ringraft.node.gc import FULL_PERIOD_S, OLD_MAX, PORTIONS, YOUNG, GcPolicy
 from ringraft.state import commands as ops
-from ringraft.state.machine import Restoring, StateMachine
+from ringraft.state.machine import SnapshotRestore, StateMachine
 from ringraft.state.model import Applied, Command, Done, Entry, Epoch, Limits, NewItem
 from tests.node.fakes import ManualClock
 
@@ -144,7 +144,7 @@ def test_a_state_that_lives_and_goes_leaves_no_cycles() -> None:
     gc.collect()  # what a first run makes once: caches, classes
     machine = live(20)
     assert garbage() == []
-    restoring = Restoring(strict=True)
+    restoring = SnapshotRestore(strict=True)
     for chunk in machine.snapshot():
         for _ in restoring.take(chunk):
             pass

@@ -51,7 +51,7 @@ def test_a_restore_encodes_them_and_writes_the_same_snapshot() -> None:
     machine = filled().machine
     snapshot = b"".join(machine.snapshot())
     restored = StateMachine.restore([snapshot], strict=True)
-    assert encoded(restored) == 2
+    assert encoded(restored) == 1, "a is decoded again when its dependent is indexed"
     assert b"".join(restored.snapshot()) == snapshot
 
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state.encoding.codec import decode_entry, encode_entry
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry
 from ringraft.state.records import VoterTable
@@ -58,7 +58,9 @@ def lives_of(version: int) -> list[Life]:
         machine, life = StateMachine(strict=True, version=version), []
         for index, entry in enumerate(log, 1):
             told = held_tokens(entry, machine)
-            known = tuple([one for command in told.commands if isinstance(one := fitted(command, table), Command)])
+            known = tuple(
+                [one for command in told.commands if isinstance(one := fit_to_version(command, table), Command)]
+            )
             told = Entry(told.log_ms, told.wall_ms, told.epoch, known)
             machine.apply(index, told)
             life.append((encode_entry(told), machine.digest()[:DIGEST_CHARS]))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from ringraft.state import commands as ops
 from ringraft.state import digest, invariants, snapshot
 from ringraft.state.encoding.codec import decode_entry, encode_entry
-from ringraft.state.machine import Restoring, StateMachine
+from ringraft.state.machine import SnapshotRestore, StateMachine
 from ringraft.state.model import Command, Entry, Epoch, Key, NewItem
 from ringraft.state.snapshot import SLICE_BYTES
 from tests.breadth import examples
@@ -163,7 +163,7 @@ def test_reading_an_image_goes_in_small_steps() -> None:
     machine.apply(
         1, Entry(0, 0, Epoch(1, 1), tuple(Command(ops.Add(NewItem("selfplay", b"\x80"))) for _ in range(900)))
     )
-    restoring = Restoring(strict=True)
+    restoring = SnapshotRestore(strict=True)
     assert sum(1 for chunk in machine.snapshot() for _ in restoring.take(chunk)) >= 900 * 2 // snapshot.STEP_VALUES
     assert restoring.end().digest() == machine.digest()
 
@@ -174,7 +174,7 @@ def test_keys_of_large_batches_are_read_a_few_at_a_step() -> None:
     for number in range(4):
         command = Command(batch, Key("p", f"k{number}", b"body"))
         machine.apply(number + 1, Entry(0, 0, Epoch(1, 1), (command,)))
-    restoring = Restoring(strict=True)
+    restoring = SnapshotRestore(strict=True)
     steps = sum(1 for chunk in machine.snapshot() for _ in restoring.take(chunk))
     assert steps >= 4 * 2000 // snapshot.STEP_VALUES + 2
     assert restoring.end().digest() == machine.digest()

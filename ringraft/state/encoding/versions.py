@@ -118,7 +118,7 @@ def agreed_version(voters: Iterable[VoterRecord], before: int) -> int:
     return max(before, min(given, default=before))
 
 
-def fitted(command: Command, table: VoterTable) -> Command | Rejected:
+def fit_to_version(command: Command, table: VoterTable) -> Command | Rejected:
     """Adapt a command to the agreed version: drop newer hints, or reject it if it needs anything else that is newer."""
     if table.version >= COMMAND_VERSION:
         return command

@@ -8,7 +8,7 @@ import pytest
 
 from ringraft.state import commands as ops
 from ringraft.state.encoding import versions
-from ringraft.state.encoding.versions import SINCE, fitted
+from ringraft.state.encoding.versions import SINCE, fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import BASELINE, COMMAND_VERSION, Command, Entry, Epoch, Key, Rejected, Since, record
 from ringraft.state.records import VoterTable
@@ -38,27 +38,27 @@ def table(version: int) -> VoterTable:
 
 def test_a_field_that_a_voter_does_not_know_makes_its_command_wait_however_deep_it_is() -> None:
     command = Command(Lay((Lane("a"), Lane("b", 2))), KEY)
-    refused = fitted(command, table(OLD))
+    refused = fit_to_version(command, table(OLD))
     assert isinstance(refused, Rejected) and refused.code == "upgrading"
     assert refused.detail.startswith(f"Lane.width came with version {COMMAND_VERSION}")
     assert refused.detail.endswith("upgrade n2, then send it again")
-    assert fitted(command, table(COMMAND_VERSION)) is command
+    assert fit_to_version(command, table(COMMAND_VERSION)) is command
 
 
 def test_a_field_with_its_default_is_known_to_everybody() -> None:
     command = Command(Lay((Lane("a", 1, ""),)))
-    assert fitted(command, table(OLD)) is command
+    assert fit_to_version(command, table(OLD)) is command
 
 
 def test_a_hint_is_left_out_until_everybody_knows_it() -> None:
     command = Command(Lay((Lane("a", note="wide"), Lane("b"))), KEY)
-    assert fitted(command, table(OLD)) == Command(Lay((Lane("a"), Lane("b"))), KEY)
-    assert fitted(command, table(COMMAND_VERSION)) is command
+    assert fit_to_version(command, table(OLD)) == Command(Lay((Lane("a"), Lane("b"))), KEY)
+    assert fit_to_version(command, table(COMMAND_VERSION)) is command
 
 
 def test_a_kind_that_a_voter_does_not_know_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(SINCE, ops.PauseType, COMMAND_VERSION)
-    refused = fitted(Command(ops.PauseType("selfplay")), table(OLD))
+    refused = fit_to_version(Command(ops.PauseType("selfplay")), table(OLD))
     assert isinstance(refused, Rejected) and "PauseType came with" in refused.detail
 
 

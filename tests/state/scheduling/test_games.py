@@ -9,7 +9,7 @@ import pytest
 
 from ringraft.duties.file_references import referenced
 from ringraft.state import commands as ops
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.matching import gpu_count
 from ringraft.state.model import Command, NewItem
@@ -180,9 +180,9 @@ def test_judging_can_be_turned_off():
 
 def test_games_wait_for_the_last_voter_and_workers_do_not():
     table = VoterTable({"n1": VoterRecord("n1", "a:1", "d1", 1, True, 5)}, "f", 1, 5)
-    assert fitted(Command(nim()), table).code == "upgrading"
+    assert fit_to_version(Command(nim()), table).code == "upgrading"
     registration = ops.RegisterNode("w", 1, ("worker",), STAGES, b"", (), "", STOCK)
-    assert fitted(Command(registration), table).op == replace(registration, games=b"")
+    assert fit_to_version(Command(registration), table).op == replace(registration, games=b"")
 
 
 def fail_everywhere(queue, work_id, *, starts):

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from ringraft.state import commands as ops
 from ringraft.state import invariants, view
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.machine import StateMachine
 from ringraft.state.matching import fits_gpu
 from ringraft.state.model import Command, Rejected
@@ -113,10 +113,10 @@ def test_each_member_of_a_gang_shares_a_card_of_its_own_node():
 )
 def test_a_fraction_is_refused_until_every_voter_knows_it(op):
     table = VoterTable({"n2": row("n2", 5)}, "", 0, 5)
-    refused = fitted(Command(op), table)
+    refused = fit_to_version(Command(op), table)
     assert isinstance(refused, Rejected) and refused.code == "upgrading"
     assert "requirements.gpu.count" in refused.detail and "upgrade n2" in refused.detail
-    assert isinstance(fitted(Command(ops.Add(needing(2))), table), Command)
+    assert isinstance(fit_to_version(Command(ops.Add(needing(2))), table), Command)
 
 
 wanted_gpus = st.fixed_dictionaries(

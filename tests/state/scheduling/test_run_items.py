@@ -5,7 +5,7 @@ import pytest
 
 from ringraft.base import run_config
 from ringraft.state import commands as ops
-from ringraft.state.encoding.versions import fitted
+from ringraft.state.encoding.versions import fit_to_version
 from ringraft.state.model import RUN_TYPE, Command, NewItem
 from ringraft.state.records import CampaignOrder, ScheduleOrder, VoterTable
 from ringraft.state.scheduling.run_items import run_requirements
@@ -66,5 +66,5 @@ def test_an_item_that_an_older_voter_accepted_without_authorisation_is_never_run
     ],
 )
 def test_a_command_is_refused_until_every_voter_knows_it(op):
-    refused = fitted(Command(op), VoterTable({"n2": row("n2", 5)}, "", 0, 5))
+    refused = fit_to_version(Command(op), VoterTable({"n2": row("n2", 5)}, "", 0, 5))
     assert refused.code == "upgrading" and "ringraft run" in refused.detail and "upgrade n2" in refused.detail
