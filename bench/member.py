@@ -24,8 +24,8 @@ from ringraft.base.clock import SystemClock
 from ringraft.base.datadir import Identity
 from ringraft.config import load_settings
 from ringraft.consensus.base import Consensus
+from ringraft.membership.base import Report
 from ringraft.membership.heartbeat import Leader
-from ringraft.membership.table import Report
 from ringraft.membership.wire import BadHeartbeat
 from ringraft.node.membership import MembershipContext, build_detection, build_membership
 from ringraft.node.process import leave

@@ -1,4 +1,4 @@
-"""What the code as a whole must keep to, read from its syntax trees."""
+"""Rules for the whole package, checked on its syntax trees. The import rules are in pyproject.toml."""
 
 from __future__ import annotations
 
@@ -97,28 +97,6 @@ def test_every_request_to_another_node_says_who_may_get_it() -> None:
         for call in calls(tree)
         if dotted(call.func).endswith(verbs)
         and not any(isinstance(k.value, ast.Call) and dotted(k.value.func).endswith(".towards") for k in call.keywords)
-    ]
-    assert wrong == []
-
-
-def test_pysyncobj_stays_in_its_room() -> None:
-    wrong = [
-        f"{path}:{line}"
-        for path, tree in TREES.items()
-        if not path.startswith("ringraft/consensus/core/")
-        for module, line in imports(tree)
-        if module.split(".")[0] == "pysyncobj"
-    ]
-    assert wrong == []
-
-
-def test_api_never_sees_a_concrete_backend() -> None:
-    wrong = [
-        f"{path}:{line} imports {module}"
-        for path, tree in TREES.items()
-        if part_of(path) == "api"
-        for module, line in imports(tree)
-        if module.startswith("ringraft.consensus") and module != "ringraft.consensus.base"
     ]
     assert wrong == []
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Protocol
 
@@ -62,6 +62,34 @@ class Member:
             "version": self.version,
             "reachable_via": self.reachable_via,
         }
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """A node's report about itself."""
+
+    node_id: str
+    data_id: str
+    incarnation: int
+    roles: tuple[str, ...]
+    addresses: tuple[str, ...]
+    version: str
+    resources: Mapping[str, Any] = field(default_factory=dict)
+    gpus: tuple[Any, ...] = ()
+    left: bool = False
+    priority: int | None = None
+    """``node.priority``, so that every node orders the candidates alike."""
+    applied_index: int | None = None
+    """Its applied log index. None on a worker."""
+    swim: str = ""
+    """The ``host:port`` of its SWIM. Empty if SWIM does not run."""
+    relay: str = ""
+    """The voter that relays requests to it. Empty if it accepts connections."""
+
+    def with_load(self, load: Mapping[str, Any]) -> Report:
+        """Return a copy with the current load. ``load`` has the resource figures and ``gpus``."""
+        figures = {name: value for name, value in load.items() if name != "gpus"}
+        return replace(self, resources=figures, gpus=tuple(load.get("gpus", ())))
 
 
 def unwell(members: Mapping[str, Member]) -> dict[str, str]:

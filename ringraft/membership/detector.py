@@ -7,12 +7,9 @@ status, so they never disagree about one node.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from ringraft.membership.base import MemberState
-
-if TYPE_CHECKING:
-    from ringraft.membership.table import Report
+from ringraft.membership.base import MemberState, Report
 
 
 class HeartbeatHistory(NamedTuple):

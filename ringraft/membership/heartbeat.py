@@ -16,9 +16,9 @@ from dataclasses import asdict, replace
 from typing import Any, NamedTuple, Protocol
 
 from ringraft.base.clock import Clock
-from ringraft.membership.base import Member, MemberChange
+from ringraft.membership.base import Member, MemberChange, Report
 from ringraft.membership.detector import FailureDetector
-from ringraft.membership.table import MemberTable, Refusal, Report, Timers
+from ringraft.membership.table import MemberTable, Refusal, Timers
 from ringraft.membership.warnings import DedupedWarnings
 from ringraft.membership.watchers import Watchers
 from ringraft.membership.wire import (

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import MemberState, Report
 from ringraft.membership.detector import HeartbeatHistory
-from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Report
+from ringraft.membership.table import FORGET_S, MEMBERS_MAX
 
 SEPARATOR = "~"
 """Node ids cannot contain this character, so names are unambiguous."""

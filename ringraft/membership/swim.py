@@ -25,9 +25,8 @@ import kinship
 
 from ringraft.base.address import split_address
 from ringraft.base.clock import Clock
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import MemberState, Report
 from ringraft.membership.sightings import ForeignMember, Sightings, member_name, metadata, read_member
-from ringraft.membership.table import Report
 from ringraft.membership.warnings import DedupedWarnings
 
 log = logging.getLogger(__name__)

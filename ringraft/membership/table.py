@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
 
-from ringraft.membership.base import Member, MemberChange, MemberState
+from ringraft.membership.base import Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 
 MEMBERS_MAX = 4096
@@ -41,34 +40,6 @@ class Timers:
                 f"{5 * heartbeat_s:g} or more"
             )
         return cls(heartbeat_s, suspect_s, peer_timeout_s, max(startup_grace_s, peer_timeout_s))
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """A node's report about itself."""
-
-    node_id: str
-    data_id: str
-    incarnation: int
-    roles: tuple[str, ...]
-    addresses: tuple[str, ...]
-    version: str
-    resources: Mapping[str, Any] = field(default_factory=dict)
-    gpus: tuple[Any, ...] = ()
-    left: bool = False
-    priority: int | None = None
-    """``node.priority``, so that every node orders the candidates alike."""
-    applied_index: int | None = None
-    """Its applied log index. None on a worker."""
-    swim: str = ""
-    """The ``host:port`` of its SWIM. Empty if SWIM does not run."""
-    relay: str = ""
-    """The voter that relays requests to it. Empty if it accepts connections."""
-
-    def with_load(self, load: Mapping[str, Any]) -> Report:
-        """Return a copy with the current load. ``load`` has the resource figures and ``gpus``."""
-        figures = {name: value for name, value in load.items() if name != "gpus"}
-        return replace(self, resources=figures, gpus=tuple(load.get("gpus", ())))
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ringraft.membership.base import Member, MemberState
-from ringraft.membership.table import Holder, Report
+from ringraft.membership.base import Member, MemberState, Report
+from ringraft.membership.table import Holder
 
 TEXT_MAX = 256
 ADDRESSES_MAX = 16

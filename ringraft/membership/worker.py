@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Any
 
 from ringraft.base.clock import Clock
-from ringraft.membership.base import Member, MemberChange, MemberState
+from ringraft.membership.base import Member, MemberChange, MemberState, Report
 from ringraft.membership.detector import FailureDetector, HeartbeatDetector, HeartbeatHistory
 from ringraft.membership.heartbeat import Leader, Transport, Unreachable
-from ringraft.membership.table import Holder, Report, Timers
+from ringraft.membership.table import Holder, Timers
 from ringraft.membership.warnings import DedupedWarnings
 from ringraft.membership.watchers import Watchers
 from ringraft.membership.wire import Answer, BadHeartbeat, heartbeat_body, parse_answer

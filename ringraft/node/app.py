@@ -33,9 +33,9 @@ from ringraft.data.store import Store
 from ringraft.data.transfer import Transfers
 from ringraft.duties.file_replication import FileReplicator
 from ringraft.gossip.driver import Gossiper
+from ringraft.membership.base import Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.machines import Machine, machines
-from ringraft.membership.table import Report
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.certificate import follow_files, open_channel
 from ringraft.node.detection import Detection

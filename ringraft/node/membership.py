@@ -13,11 +13,11 @@ from ringraft.base.address import PORT_MAX, is_loopback, split_address
 from ringraft.base.clock import Clock
 from ringraft.base.datadir import Identity, StartRefused
 from ringraft.consensus.base import Consensus
-from ringraft.membership.base import Membership, MemberState
+from ringraft.membership.base import Membership, MemberState, Report
 from ringraft.membership.heartbeat import Leader, Registered, VoterMembership
 from ringraft.membership.http import HttpTransport
 from ringraft.membership.swim import Swim, SwimEndpoint, SwimRefused, SwimTimers, swim_key
-from ringraft.membership.table import Report, Timers
+from ringraft.membership.table import Timers
 from ringraft.membership.worker import WorkerMembership
 from ringraft.node.detection import Detection
 from ringraft.reach.address_book import AddressBook

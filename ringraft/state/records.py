@@ -762,3 +762,8 @@ class AgendaRecord:
     order: int
     work_id: str
     after_seq: int
+
+
+def member_on(item: Item, node_id: str) -> Member | None:
+    """The gang member on a node (lower-case id)."""
+    return next((member for member in item.members if member.node_id.lower() == node_id), None)

@@ -11,8 +11,7 @@ import msgpack
 
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
 from ringraft.state.model import FINAL, LEASED, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
-from ringraft.state.records import Item, needs_code
-from ringraft.state.scheduling.gang import member_on
+from ringraft.state.records import Item, member_on, needs_code
 from ringraft.state.tables import Tables
 
 PAGE_LOOKS_MAX = 10_000

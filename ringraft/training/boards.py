@@ -65,6 +65,11 @@ BOARDS: Final = {
     "maedn4": Board("maedn4", 4, "maedn(players=4)"),
 }
 
+FEATURES: Final = (
+    "own_threes", "own_twos", "own_ones", "their_threes", "their_twos", "their_ones", "own_centre", "their_centre",
+)  # fmt: skip
+"""Inputs of the built-in Connect Four evaluation: open lines by number of pieces, and pieces in the centre column."""
+
 PLAYERS_DEFAULT: Final = 2
 FILES_MAX: Final = 512
 """Maximum files in one training set, so that their hashes fit in a config."""

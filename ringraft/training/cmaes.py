@@ -16,17 +16,13 @@ from typing import Any, Final
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import ID, INTEGER_MAX, Array, Choice, Field, Integer, Number, Object
 from ringraft.games.work_types import DEFAULT_GAMES
-from ringraft.training.boards import PARAMS, PLAYERS
+from ringraft.training.boards import FEATURES, PARAMS, PLAYERS
 from ringraft.training.game import Game
 from ringraft.training.seeds import derived_seed
 from ringraft.training.statistics import Tally, wilson
 from ringraft.training.steps import CARRIED, FinishedItem, Step, plan_item
 from ringraft.worker.task import ArgumentError, Outcome, Task
 
-FEATURES: Final = (
-    "own_threes", "own_twos", "own_ones", "their_threes", "their_twos", "their_ones", "own_centre", "their_centre",
-)  # fmt: skip
-"""Counts of unblocked lines with three, two and one pieces for each side, and of pieces in the centre column."""
 DIMENSIONS: Final = len(FEATURES)
 BUILT_IN_GAME: Final = "connect_four"
 DIMENSIONS_MAX: Final = 512

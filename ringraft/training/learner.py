@@ -6,13 +6,7 @@ import importlib.util
 from collections.abc import Iterable
 from typing import Protocol
 
-import numpy as np
-import numpy.typing as npt
-
-from ringraft.training.network import Adam, Array, Network
-
-Batch = tuple[Array, Array, npt.NDArray[np.bool_], Array]
-"""Observations, policy targets, legal-action masks and value targets."""
+from ringraft.training.network import Adam, Batch, Network
 
 
 class Learner(Protocol):

@@ -22,6 +22,8 @@ from ringraft.training.boards import Board
 from ringraft.worker.task import ArgumentError
 
 Array = npt.NDArray[np.float32]
+Batch = tuple[Array, Array, npt.NDArray[np.bool_], Array]
+"""Observations, policy targets, legal-action masks and value targets."""
 
 HIDDEN: Final = (128, 64)
 LEARNING_RATE: Final = 1e-3

@@ -12,8 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from ringraft.training.learner import Batch
-from ringraft.training.network import EPSILON, MOMENTUM, SQUARES, WEIGHT_DECAY, Adam, Array, Network
+from ringraft.training.network import EPSILON, MOMENTUM, SQUARES, WEIGHT_DECAY, Adam, Array, Batch, Network
 
 Tensors = dict[str, Any]
 

@@ -21,12 +21,13 @@ from ringraft.base.atomic_file import write_durably
 from ringraft.state.training import judgement
 from ringraft.training.agents import load_game, return_scale
 from ringraft.training.boards import Board, board_of
-from ringraft.training.learner import Batch, learner_for
+from ringraft.training.learner import learner_for
 from ringraft.training.network import (
     HIDDEN,
     LEARNING_RATE,
     Adam,
     Array,
+    Batch,
     FileDamaged,
     Loss,
     Network,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import MemberState, Report
 from ringraft.membership.detector import HeartbeatHistory
 from ringraft.membership.sightings import (
     ForeignMember,
@@ -14,7 +14,7 @@ from ringraft.membership.sightings import (
     read_member,
 )
 from ringraft.membership.swim import SwimTimers, swim_key
-from ringraft.membership.table import FORGET_S, MemberTable, Report, Timers
+from ringraft.membership.table import FORGET_S, MemberTable, Timers
 
 ALIVE, SUSPECT, DEAD, LEFT = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD, MemberState.LEFT
 TIMERS = Timers.derive(heartbeat_s=1, peer_timeout_s=5, startup_grace_s=10)

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from ringraft.base.clock import ManualClock, SystemClock
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import MemberState, Report
 from ringraft.membership.heartbeat import Leader, Registered, Unreachable, VoterMembership
-from ringraft.membership.table import Report, Timers
+from ringraft.membership.table import Timers
 from ringraft.membership.wire import BadHeartbeat, heartbeat_body
 from ringraft.membership.worker import WorkerMembership
 from tests.node.fakes import eventually

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ringraft.membership.base import MemberState
-from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Holder, MemberTable, Refusal, Report, Timers
+from ringraft.membership.base import MemberState, Report
+from ringraft.membership.table import FORGET_S, MEMBERS_MAX, Holder, MemberTable, Refusal, Timers
 
 TIMERS = Timers.derive(heartbeat_s=1, peer_timeout_s=5, startup_grace_s=10)
 VOTERS = {"n1": "h:1", "n2": "h:2"}

@@ -19,13 +19,13 @@ from ringraft.state.records import (
     Offer,
     RestRecord,
     class_of_shape,
+    member_on,
 )
 from ringraft.state.scheduling.games import with_late_game
 from ringraft.state.scheduling.gang import (
     OFFER_MS,
     has_offered,
     is_free,
-    member_on,
     size_of,
     valid_offers,
 )

@@ -113,8 +113,3 @@ def has_offered(record: GatheringRecord, node_id: str) -> bool:
 def member_with(item: Item, token: int) -> Member | None:
     """The gang member with this token."""
     return next((member for member in item.members if member.token == token), None)
-
-
-def member_on(item: Item, node_id: str) -> Member | None:
-    """The gang member on a node (lower-case id)."""
-    return next((member for member in item.members if member.node_id.lower() == node_id), None)

@@ -8,9 +8,9 @@ import random
 import pytest
 
 from ringraft.config import load_settings
-from ringraft.membership.base import MemberState
+from ringraft.membership.base import MemberState, Report
 from ringraft.membership.heartbeat import Leader, Unreachable, VoterMembership
-from ringraft.membership.table import Report, Timers
+from ringraft.membership.table import Timers
 from tests.consensus.raft_kit import LoopClock, run
 
 VOTERS = {"n1": "h:1", "n2": "h:2", "n3": "h:3"}
