@@ -386,7 +386,11 @@ class RaftNode:
                 append_due_s = self.entries.make()
         self._reads.drive()
         self._scheduler.begin_if_due()
-        self._syncer.soon()
+        if log.is_leader():
+            # After the links have sent: the followers' syncs take longest, and the sync thread competes for the GIL.
+            self._syncer.after_pending()
+        else:
+            self._syncer.soon()
         if log.is_behind():
             self._timer.later()
         deadlines = (

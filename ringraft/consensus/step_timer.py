@@ -29,6 +29,8 @@ class StepTimer:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = math.inf
         """The time at which the timer will fire, or last fired."""
+        self._due_s = math.inf
+        """The deadline as of the last step. The timer may be set earlier."""
 
     def soon(self) -> None:
         """Schedule a step after the callbacks that are ready now."""
@@ -52,6 +54,7 @@ class StepTimer:
         """Schedule a step at monotonic time ``due_s``. An earlier timer is kept, which is cheaper than moving it."""
         if self._is_stopped:
             return
+        self._due_s = due_s
         if self._timer is not None:
             if self._timer_s <= due_s + TIMER_SLACK_S:
                 return
@@ -73,7 +76,12 @@ class StepTimer:
     def _on_timer(self) -> None:
         self._timer = None
         # A step that is already scheduled covers this timer.
-        if not self._is_step_due:
+        if self._is_step_due:
+            return
+        if self._clock.monotonic_s() < self._due_s < math.inf:
+            # The deadline that set this timer has been met since.
+            self.wake_at(self._due_s)
+        else:
             self._step()
 
     def _step(self) -> None:

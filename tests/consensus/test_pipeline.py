@@ -124,3 +124,17 @@ async def test_a_snapshot_to_a_distant_follower_has_many_chunks_in_flight() -> N
         await c.until(lambda: c.states[away].restored, 30)
         assert len(sent_s) > 80
         assert (sent_s[-1] - sent_s[0]) / 0.15 < len(sent_s) / 5
+
+
+@virtual
+async def test_consecutive_writes_cost_one_message_and_one_response_per_follower() -> None:
+    """Each entry carries the commit index of the one before, so only the regular heartbeats come on top."""
+    async with cluster(3) as c:
+        leader, *_ = await leader_and_others(c)
+        c.network.delay_ms, c.network.keep_sent = (0.5, 0.5), True
+        for _ in range(200):
+            await c.nodes[leader].propose(note("w"), deadline_s=5)
+            await asyncio.sleep(0.001)
+        assert len(c.network.sent) <= 200 * 4.2
+        await asyncio.sleep(0.01)
+        assert {len(state.notes) for state in c.states.values()} == {201}, "the last commit is sent by itself"

@@ -86,6 +86,13 @@ class Followers:
             values.append(own)
         return quorum_value(values, self._quorum)
 
+    def may_exceed(self, index: int) -> bool:
+        """A cheap precondition for a quorum beyond ``index``: a follower is beyond it, or none is needed."""
+        for progress in self.progress.values():
+            if progress.match_index > index:
+                return True
+        return self._quorum == 1
+
     def remove_follower(self, peer_id: str) -> None:
         """Stop replicating to a removed follower, after sending it the commit index that covers its removal."""
         progress = self.progress.pop(peer_id, None)
@@ -129,8 +136,8 @@ class Followers:
 
     def send(self, *, heartbeat: bool) -> None:
         """Send each follower the entries that it lacks. With ``heartbeat``, send a message even if there are none."""
-        if heartbeat:
-            self.notice_s = math.inf
+        # Every message carries the commit index, and a follower that lacks only that is sent it below.
+        self.notice_s = math.inf
         for peer_id in self.progress:
             self._send_to(peer_id, heartbeat=heartbeat)
         self._frames.clear()
@@ -164,8 +171,8 @@ class Followers:
         first = self._leader.first_index()
         count = 0
         if limit:
-            size, position = 0, next_index - first
-            while position + count < len(self._wal):
+            size, position, length = 0, next_index - first, len(self._wal)
+            while position + count < length:
                 size += len(self._wal[position + count][0]) + ENTRY_OVERHEAD_BYTES
                 if count and size > limit:
                     break

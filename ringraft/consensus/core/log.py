@@ -233,7 +233,7 @@ class RaftLog(BareSyncObj):
             self._onTick(0)
         elif self.is_behind():
             self._SyncObj__applyLogEntries()
-        if self.is_leader() and self._followers.notice_s <= now:
+        if self._followers.notice_s <= now and self.is_leader():
             # Send the commit index as a heartbeat, which also postpones the next one.
             self._SyncObj__sendAppendEntries()
 
@@ -416,13 +416,14 @@ class RaftLog(BareSyncObj):
     # AppendEntries and its responses
 
     def _handle_append(self, leader_id: str, message: Append) -> bool:
-        """Handle AppendEntries. Returns True if there are entries to apply or the leader is new."""
+        """Handle AppendEntries. Returns True if the leader is new or committed entries should be applied now."""
         was_led = message.term == self.term() and leader_id == self.leader_id() and self.has_live_leader()
         if not self.accept_leader(leader_id, message.term):
             self.send_when_durable(leader_id, Appended(self.term(), message.prev_index, False, 0, 0))
             return False
         self._appends.take(leader_id, message)
-        return self.is_behind() or not was_led
+        # New entries are synced and acknowledged first. The end of that sync schedules the step that applies.
+        return not was_led or (self.is_behind() and (not message.entries or self.durable_index() == self.last_index()))
 
     def _handle_response(self, node: Node, answer: Appended) -> bool:
         """Handle a response. Returns True if the quorum advanced, the follower is back, or a newer term exists."""
@@ -454,7 +455,9 @@ class RaftLog(BareSyncObj):
     def may_commit(self) -> bool:
         """Whether this node is the leader and a majority has entries beyond the commit index."""
         committed = self.commit_index()
-        return committed < self.last_index() and self.is_leader() and self._majority_index() > committed
+        if committed >= self.last_index() or not self.is_leader() or not self._followers.may_exceed(committed):
+            return False
+        return self._majority_index() > committed
 
     def _majority_index(self) -> int:
         return self._followers.reached(self.durable_index(), lambda progress: progress.match_index)

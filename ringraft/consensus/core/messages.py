@@ -237,6 +237,14 @@ def may_wait(frame: bytes) -> bool:
 
 def decode_all(data: bytes) -> list[Message]:
     """Decode every message in ``data``. Raises WireError if any is invalid."""
+    try:
+        return [_message(msgpack.unpackb(data, max_ext_len=0))]
+    except (ValueError, msgpack.UnpackException, RecursionError):
+        return _decode_many(data)
+
+
+def _decode_many(data: bytes) -> list[Message]:
+    """The slow path, for several messages or an invalid one. Creating an ``Unpacker`` costs more than decoding."""
     unpacker = msgpack.Unpacker(
         None, raw=False, use_list=True, strict_map_key=True, max_buffer_size=FRAME_BYTES_MAX, max_ext_len=0
     )
@@ -263,18 +271,19 @@ def _message(fields: Any) -> Message:
     kind, types = _KINDS[number], _FIELD_TYPES[number]
     if len(fields) != len(types) + 1:
         raise WireError(f"{kind.__name__} has {len(types)} fields, not {len(fields) - 1}")
-    for name, value, wanted in zip(kind._fields, fields[1:], types, strict=True):
+    values = fields[1:]
+    for name, value, wanted in zip(kind._fields, values, types, strict=True):
         if type(value) is not wanted:
             raise WireError(f"{kind.__name__}.{name} is {type(value).__name__}, not {wanted.__name__}")
-        if type(value) is int and not 0 <= value <= INTEGER_MAX:
+        if wanted is int and not 0 <= value <= INTEGER_MAX:
             raise WireError(f"{kind.__name__}.{name} is {value}, not in 0..{INTEGER_MAX}")
-        if type(value) is str and len(value) > TEXT_MAX:
+        if wanted is str and len(value) > TEXT_MAX:
             raise WireError(f"{kind.__name__}.{name} has {len(value)} characters, more than {TEXT_MAX}")
     if kind is Append:
-        fields[5] = tuple(_entry(pair) for pair in fields[5])
+        values[4] = tuple(map(_entry, values[4]))
     elif kind is LogEnd:
-        fields[6] = _node_ids(fields[6])
-    message: Message = kind(*fields[1:])
+        values[5] = _node_ids(values[5])
+    message: Message = kind._make(values)
     return message
 
 

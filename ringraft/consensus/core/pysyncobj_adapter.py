@@ -35,6 +35,10 @@ class LogStore(Protocol):
     """The write-ahead log: consecutive entries, plus the term and vote. The camelCase methods are PySyncObj's."""
 
     @property
+    def first_index(self) -> int: ...
+    @property
+    def last_index(self) -> int: ...
+    @property
     def log_bytes(self) -> int: ...
     @property
     def written(self) -> int: ...
@@ -135,6 +139,7 @@ class Peer(Node):  # type: ignore[misc]
 
     def __init__(self, id: str) -> None:
         super().__init__(id)
+        self.node_id = id
         self._place = crc32(id.encode())
 
     def __hash__(self) -> int:
@@ -202,8 +207,8 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return term
 
     def leader_id(self) -> str | None:
-        leader = self._SyncObj__raftLeader
-        return None if leader is None else str(leader.id)
+        leader: Peer | None = self._SyncObj__raftLeader
+        return None if leader is None else leader.node_id
 
     def commit_index(self) -> int:
         index: int = self._SyncObj__raftCommitIndex
@@ -219,8 +224,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
 
     def first_index(self) -> int:
         """The index of the oldest entry in memory. That entry is used for log matching and is never sent."""
-        index: int = self._wal[0][1]
-        return index
+        return self._wal.first_index
 
     def entries(self, first: int, count: int) -> list[LogEntry]:
         """Up to ``count`` entries as (command, index, term), starting at ``first`` or at the oldest entry after it."""
@@ -252,8 +256,7 @@ class BareSyncObj(library.SyncObj):  # type: ignore[misc]
         return self._wal.synced_index
 
     def last_index(self) -> int:
-        index: int = self._wal[-1][1]
-        return index
+        return self._wal.last_index
 
     def close(self) -> None:
         self._wal.close()

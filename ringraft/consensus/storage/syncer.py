@@ -107,6 +107,11 @@ class Syncer:
             self._running = self._loop.run_in_executor(self._thread, self._sync)
             self._running.add_done_callback(self._done)
 
+    def after_pending(self) -> None:
+        """Like ``soon``, but after the callbacks that are already scheduled on the event loop."""
+        if self._running is None and self._store.written > self._store.synced:
+            self._loop.call_soon(self.soon)
+
     def halt(self) -> None:
         """Start no more syncs and call no more callbacks."""
         self._is_stopped = True

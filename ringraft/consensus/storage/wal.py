@@ -411,8 +411,8 @@ class WriteAheadLog:
             self._durable_vote = vote
         for write in writes:
             match write:
-                case Record(kind, index, term, payload):
-                    self._writer.append(kind, index, term, payload)
+                case Record():
+                    self._writer.append(write.kind, write.index, write.term, write.payload)
                 case Reset(entries):
                     self._writer.begin(entries[0][1], entries, reset=True)
                 case Drop(index):

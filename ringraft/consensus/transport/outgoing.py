@@ -138,7 +138,7 @@ class Outgoing:
             while self._frames or self._chunks:
                 batch = [(self._frames or self._chunks).popleft()]
                 size = len(batch[0])
-                while not may_wait(batch[0]) and self._frames and size + len(self._frames[0]) <= BATCH_BYTES:
+                while self._frames and not may_wait(batch[0]) and size + len(self._frames[0]) <= BATCH_BYTES:
                     batch.append(self._frames.popleft())
                     size += len(batch[-1])
                 self._bytes -= size
