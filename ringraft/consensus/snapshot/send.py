@@ -2,7 +2,7 @@
 
 Chunks are read in a thread, so a slow follower or disk holds little memory and delays nothing else. Other messages
 overtake chunks in the send queue (``transport/outgoing.py``) but cannot do so in the network. The window therefore
-keeps the queueing delay below one heartbeat interval, whatever the distance. It starts at one chunk, grows by one after
+adapts to keep the queueing delay short, whatever the distance. It starts at one chunk, grows by one after
 a timely acknowledgement, and halves after a late one.
 """
 
@@ -25,6 +25,8 @@ logger = logging.getLogger(__name__)
 
 CHUNKS_IN_FLIGHT_MAX = 16
 """With chunks of 64 KiB this is 1 MiB, or 10 MB/s at a round trip of 100 ms."""
+TIMELY_ROUND_TRIPS = 1.25
+"""An acknowledgement is timely within one heartbeat interval, or within this many round trips if that is longer."""
 STALL_TIMEOUT_S = 5.0
 """A transfer that makes no progress for this long is restarted. A follower that already has the snapshot says so."""
 
@@ -52,13 +54,13 @@ class SnapshotTransfer:
     task: asyncio.Task[None] | None = None
 
     def answered(self, number: int, now_s: float, prompt_s: float) -> None:
-        """Handle an acknowledgement up to chunk ``number``. The window grows if it queued less than ``prompt_s``."""
+        """Handle an acknowledgement up to chunk ``number``. One within ``prompt_s`` is always timely."""
         self.moved_s = now_s
         # Count only chunks that were sent. The acknowledgement may belong to an earlier attempt that got further.
         while self.sent_s and self.sent_s[0][0] <= number:
             self.taken, sent_s = self.sent_s.popleft()
             self.round_trip_s = min(self.round_trip_s, now_s - sent_s)
-            if now_s - sent_s <= self.round_trip_s + prompt_s:
+            if now_s - sent_s <= max(prompt_s, self.round_trip_s * TIMELY_ROUND_TRIPS):
                 self.window = min(self.window + 1, CHUNKS_IN_FLIGHT_MAX)
             else:
                 self.window = max(self.window // 2, 1)
