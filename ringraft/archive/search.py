@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
 from ringraft.archive.row import item_of
-from ringraft.state.model import FINAL
+from ringraft.state.encoding.codec import unpack_header, unpack_untouched
+from ringraft.state.model import FINAL, PENDING
 from ringraft.state.records import Item
 from ringraft.state.tables import Tables
 
@@ -46,21 +47,33 @@ class Group:
 
     name: str
     example: Item | str
-    """One of them, or its key in the archive."""
+    """One of them. Until the group is on a page, this can be a key in the archive."""
     by_state: Counter[str] = field(default_factory=Counter)
     work_types: set[str] = field(default_factory=set)
     updated_wall_ms: int = 0
     is_live: bool = False
 
+    def add(self, state: str, work_type: str, count: int, at_wall_ms: int) -> None:
+        self.by_state[state] += count
+        self.work_types.add(work_type)
+        self.updated_wall_ms = max(self.updated_wall_ms, at_wall_ms)
+
 
 @dataclass(slots=True)
 class Page:
-    rows: list[Item | Group]
+    entries: list[Item | Group | str]
+    """A string is the id of a live item."""
     total: int
     by_state: Counter[str]
     """Items that match all filters but the state."""
     cut_wall_ms: int | None
     """Items that finished before this time were not searched."""
+
+    def rows(self, tables: Tables) -> list[Item | Group]:
+        """Call this on the event loop. An item that finished during the search is listed once."""
+        found = (tables.items.get(entry.lower()) if isinstance(entry, str) else entry for entry in self.entries)
+        unique = {id(row) if isinstance(row, Group) else row.spec.id: row for row in found if row is not None}
+        return list(unique.values())
 
 
 class Search:
@@ -71,48 +84,45 @@ class Search:
         self._text = (query.text or "").lower()
         self._by_state: Counter[str] = Counter()
         self._groups: dict[str, Group] = {}
-        self._leased: list[Item] = []
-        self._waiting: list[Item] = []
+        # Only ids are kept: the state stores waiting items encoded, and a million decoded ones would be large.
+        self._leased: list[str] = []
+        self._waiting: list[str] = []
 
     def scan_live(self, tables: Callable[[], Tables]) -> Iterator[None]:
         """The state may change, or be replaced by a snapshot, between two steps."""
         if self._query.signature is not None:
             return
         seq, last_seq = -1, tables().items.newest_seq
-        while seq < last_seq and (step := list(islice(tables().items.after(seq), STEP_ITEMS))):
-            seq = step[-1].spec.seq
-            for item in step:
-                if item.end is None and self._matches(item):
-                    self._add_live(item)
+        while seq < last_seq and (step := list(islice(tables().items.stored_after(seq), STEP_ITEMS))):
+            seq = step[-1][0]
+            for _, stored in step:
+                if isinstance(stored, bytes) or stored.end is None:
+                    self._add_if_matching(stored)
             yield
 
-    def _matches(self, item: Item) -> bool:
-        query, new = self._query, item.spec.new
-        if query.work_type not in (None, new.work_type) or query.group not in (None, new.group):
-            return False
-        if query.node_id is not None and query.node_id.lower() not in item.holders():
-            return False
-        if not self._text:
-            return True
-        fields = (item.spec.id, new.work_type, new.group or "", item.error or "", *item.holders())
-        return self._text in "\n".join(fields).lower()
-
-    def _add_live(self, item: Item) -> None:
-        new = item.spec.new
-        self._by_state[item.state] += 1
-        if self._query.folds_groups and new.group is not None:
-            self._add_to_group(new.group, item, item.state, new.work_type, 1, item.spec.created_wall_ms).is_live = True
-        elif self._query.state in (None, item.state):
-            (self._leased if item.is_leased else self._waiting).append(item)
-
-    def _add_to_group(
-        self, name: str, example: Item | str, state: str, work_type: str, count: int, at_ms: int
-    ) -> Group:
-        group = self._groups.get(name) or self._groups.setdefault(name, Group(name, example))
-        group.by_state[state] += count
-        group.work_types.add(work_type)
-        group.updated_wall_ms = max(group.updated_wall_ms, at_ms)
-        return group
+    def _add_if_matching(self, stored: Item | bytes) -> None:
+        """Bytes are a pending item that has not changed since it was added."""
+        query = self._query
+        item, spec = (None, unpack_header(stored)) if isinstance(stored, bytes) else (stored, stored.spec)
+        work_type, name = spec.new.work_type, spec.new.group
+        if query.work_type not in (None, work_type) or query.group not in (None, name):
+            return
+        state, error, nodes = (PENDING, None, ()) if item is None else (item.state, item.error, item.holders())
+        if query.node_id is not None and query.node_id.lower() not in nodes:
+            return
+        if (
+            self._text
+            and self._text not in "\n".join((spec.work_id, work_type, name or "", error or "", *nodes)).lower()
+        ):
+            return
+        self._by_state[state] += 1
+        if name is not None and query.folds_groups:
+            if name not in self._groups:
+                example = unpack_untouched(stored) if isinstance(stored, bytes) else stored
+                self._groups[name] = Group(name, example, is_live=True)
+            self._groups[name].add(state, work_type, 1, spec.created_wall_ms)
+        elif query.state in (None, state):
+            (self._leased if nodes else self._waiting).append(spec.work_id)
 
     def page(self, connection: sqlite3.Connection, offset: int, limit: int) -> Page:
         """The rows from ``offset`` on."""
@@ -122,7 +132,7 @@ class Search:
         state = self._query.state
         groups = [group for group in self._groups.values() if state is None or state in group.by_state]
         live_groups = [group for group in reversed(groups) if group.is_live]
-        live: list[Item | Group] = [*live_groups, *reversed(self._leased), *reversed(self._waiting)]
+        live: list[Group | str] = [*live_groups, *reversed(self._leased), *reversed(self._waiting)]
         done_groups = [(group.updated_wall_ms, group.name, group) for group in groups if not group.is_live]
         start, end = max(0, offset - len(live)), max(0, offset + limit - len(live))
         # At most one row for each finished group comes between single items, so SQLite can skip all before these.
@@ -130,12 +140,10 @@ class Search:
         singles = self._singles(connection, where, values, skipped, min(end, single_count) - skipped)
         done: list[tuple[int, str, Group | str]] = [*done_groups, *singles]
         done.sort(key=lambda row: row[:2], reverse=True)
-        rows: list[Item | Group | str] = [
-            *live[offset : offset + limit],
-            *(row for _, _, row in done[start - skipped : end - skipped]),
-        ]
+        entries = [row if isinstance(row, str) else _resolved(connection, row) for row in live[offset : offset + limit]]
+        entries += [_resolved(connection, row) for _, _, row in done[start - skipped : end - skipped]]
         total = len(live) + len(done_groups) + single_count
-        return Page(_resolved(connection, rows), total, self._by_state, cut_wall_ms)
+        return Page(entries, total, self._by_state, cut_wall_ms)
 
     def _cut(self, connection: sqlite3.Connection) -> int | None:
         if self._query.group is not None or self._query.signature is not None:
@@ -171,7 +179,7 @@ class Search:
         for name, work_type, state, count, at_ms, key in connection.execute(sql, values):
             self._by_state[state] += count
             if name is not None:
-                self._add_to_group(name, key, state, work_type, count, at_ms)
+                self._groups.setdefault(name, Group(name, key)).add(state, work_type, count, at_ms)
             elif self._query.state in (None, state):
                 singles += count
         return singles
@@ -191,14 +199,13 @@ class Search:
         ).fetchall()
 
 
-def _resolved(connection: sqlite3.Connection, rows: Sequence[Item | Group | str]) -> list[Item | Group]:
-    """Read archived items, and show a group of one as its item. An item that ended during the search appears once."""
-    found: dict[tuple[bool, str], Item | Group] = {}
-    for row in rows:
-        row = row.example if isinstance(row, Group) and row.by_state.total() == 1 else row
-        row = archived_item(connection, row) if isinstance(row, str) else row
-        found[(True, row.name) if isinstance(row, Group) else (False, row.spec.id)] = row
-    return list(found.values())
+def _resolved(connection: sqlite3.Connection, row: Group | str) -> Item | Group:
+    """Read a row's item from the archive. A group of one becomes its item."""
+    if isinstance(row, str):
+        return archived_item(connection, row)
+    if isinstance(row.example, str):
+        row.example = archived_item(connection, row.example)
+    return row.example if row.by_state.total() == 1 else row
 
 
 def archived_item(connection: sqlite3.Connection, key: str) -> Item:

@@ -103,7 +103,7 @@ def _comparable(ratings: Sequence[Rating], best: str | None) -> tuple[int | None
 def _models(
     trained: list[dict[str, Any]], known: Mapping[str, int], rated: Mapping[str, Rating], older: int
 ) -> list[dict[str, Any]]:
-    """The trained models and the other ``known`` ones, numbered in the order of their time."""
+    """The trained models and the other ``known`` ones, numbered from 1 in the order of their time."""
     by_model: dict[str, dict[str, Any]] = {
         model: {"model": model, "at_wall_ms": at_ms, **UNTRAINED} for model, at_ms in known.items()
     }
@@ -112,7 +112,7 @@ def _models(
     elos = {model: rating.elo for model, rating in rated.items()}
     ordered = sorted(by_model.values(), key=lambda row: (row["at_wall_ms"], elos.get(row["model"], 0)))
     rows = []
-    for generation, row in list(enumerate(ordered, older))[-MODELS_MAX:]:
+    for generation, row in list(enumerate(ordered, older + 1))[-MODELS_MAX:]:
         rating, created_at = rated.get(row["model"]), rfc3339(row.pop("at_wall_ms"))
         elo, error, games = (rating.elo, rating.error, rating.games) if rating else (None, None, 0)
         rows.append(
@@ -160,7 +160,7 @@ PROGRESS = shape(
 
 def routes() -> list[Route]:
     model = {
-        "generation": 0, "model": "0f" * 32, "parent": None, "work_id": WORK_ID, "created_at": AT, "name": "model.pt",
+        "generation": 1, "model": "0f" * 32, "parent": None, "work_id": WORK_ID, "created_at": AT, "name": "model.pt",
         "bytes": 181_000, "losses": {"policy_loss": 1.72}, "elo": 1204.5, "error": 61.2, "games": 80,
     }  # fmt: skip
     example = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections import Counter
 from typing import Any
@@ -13,7 +14,6 @@ from ringraft.api.server.responses import (
     AT,
     COUNT,
     COUNTS,
-    FLAG,
     TEXT,
     TEXT_OR_NULL,
     TIME,
@@ -35,10 +35,12 @@ from ringraft.base.timeslice import in_slices
 from ringraft.state import view
 from ringraft.state.model import WorkState
 from ringraft.state.records import Item
+from ringraft.state.training import unpacked_map
 
+PLACEHOLDER = re.compile(r"\{([^{}]+)\}")
 SLICE_MS = 4
 SEARCHES_MAX = 8
-"""Searches that run at once on one node. Each holds a reference to every live item that matches."""
+"""Searches that run at once on one node. Each holds the id of every live item that matches."""
 TEXT_CHARS_MAX = 200
 SPAN_MAX_S = 10 * 365 * 86_400
 NAMES_MAX = 10
@@ -83,9 +85,10 @@ async def _search(call: Call) -> Reply:
     await in_slices(search.scan_live(lambda: replica.machine.tables), call.node.clock, SLICE_MS)
     await replica.wait_archived()
     page = await call.node.archive.read(lambda connection: search.page(connection, offset, limit))
+    rows = page.rows(replica.machine.tables)
     return Reply(
         {
-            "items": [_group_row(row) if isinstance(row, Group) else _item_row(call, row) for row in page.rows],
+            "items": [_group_row(row) if isinstance(row, Group) else _item_row(row) for row in rows],
             "next_cursor": str(offset + limit) if offset + limit < page.total else None,
             "total": page.total,
             "by_state": _by_state(page.by_state),
@@ -102,23 +105,37 @@ def _by_state(counts: Counter[str]) -> dict[str, int]:
     return {state.value: counts[state] for state in WorkState if counts[state]}
 
 
-def _item_row(call: Call, item: Item) -> dict[str, Any]:
+def _item_row(item: Item) -> dict[str, Any]:
     shown = view.item(item)
     has_node = item.grant is not None and (item.is_leased or item.is_final)
     return {
         "kind": "item",
         **{name: shown[name] for name in ROW_FIELDS},
         "node_id": item.grant.node_id if item.grant is not None and has_node else None,
-        "is_retired": item.spec.id not in call.node.replica.machine.tables.items,
+        "summary": _summary(item),
     }
 
 
+def _summary(item: Item) -> str:
+    """The item's command with its array values filled in, or else the plain values of its config."""
+    config = unpacked_map(item.spec.new.config)
+    command, row = config.get("command"), config.get("values")
+    if not isinstance(command, list):
+        plain = (f"{name}={value}" for name, value in config.items() if isinstance(value, str | int | float))
+        return " ".join(plain)[:TEXT_CHARS_MAX]
+    values = ({"index": config["index"]} if "index" in config else {}) | (row if isinstance(row, dict) else {})
+    text = " ".join(map(str, command))[:TEXT_CHARS_MAX]
+    return PLACEHOLDER.sub(lambda match: str(values.get(match[1], match[0])), text)[:TEXT_CHARS_MAX]
+
+
 def _group_row(group: Group) -> dict[str, Any]:
+    assert not isinstance(group.example, str)
     return {
         "kind": "group",
         "group": group.name,
         "work_types": sorted(group.work_types)[:NAMES_MAX],
         "by_state": _by_state(group.by_state),
+        "summary": _summary(group.example),
         "updated_at": view.rfc3339(group.updated_wall_ms),
     }
 
@@ -170,11 +187,18 @@ ITEM_ROW = shape(
         "kind": word("item"), "work_id": TEXT, "work_type": TEXT, "state": word(*WorkState), "group": TEXT_OR_NULL,
         "priority": COUNT, "attempt": COUNT, "max_attempts": COUNT, "created_at": TIME, "started_at": TIME_OR_NULL,
         "finished_at": TIME_OR_NULL, "progress": ANY, "error": TEXT_OR_NULL, "node_id": TEXT_OR_NULL,
-        "is_retired": FLAG,
+        "summary": TEXT,
     }
 )  # fmt: skip
 GROUP_ROW = shape(
-    {"kind": word("group"), "group": TEXT, "work_types": listed(TEXT), "by_state": COUNTS, "updated_at": TIME}
+    {
+        "kind": word("group"),
+        "group": TEXT,
+        "work_types": listed(TEXT),
+        "by_state": COUNTS,
+        "updated_at": TIME,
+        "summary": TEXT,
+    }
 )
 FOUND = shape(
     {
@@ -193,7 +217,14 @@ FAILURES = shape({"items": listed(FAILURE), "errors": COUNT, "failed": COUNT})
 
 def routes() -> list[Route]:
     counts = {"RUNNING": 4, "FAILED": 2}
-    group = {"kind": "group", "group": "sweep", "work_types": ["training"], "by_state": counts, "updated_at": AT}
+    group = {
+        "kind": "group",
+        "group": "sweep",
+        "work_types": ["training"],
+        "by_state": counts,
+        "updated_at": AT,
+        "summary": "python3 train.py",
+    }
     found = {"items": [group], "next_cursor": None, "total": 1, "by_state": counts, "searched_since": None}
     failure = {
         "signature": "5d41402abc4b", "count": 2, "error": "exit code 1: CUDA out of memory", "work_id": WORK_ID,
@@ -204,7 +235,8 @@ def routes() -> list[Route]:
               doc="The order is: groups with live items, leased items, waiting items, finished work; each newest "
                   "first. `total` counts rows. `by_state` counts the items that match all filters but `state`. "
                   f"Without `group` or `error`, the newest {FINISHED_MAX:,} finished items are searched, and "
-                  "`searched_since` is set if there are older ones. A retired item cannot be retried.",
+                  "`searched_since` is set if there are older ones. "
+                  "`summary` is the command or config of the item, or of one item of the group.",
               answers=[Answer(200, "A page of rows.", FOUND, found)], query=SEARCH_QUERY, problems=("rate_limited",),
               consistency=Consistency.STALE),
         Route("GET", "/work/failures", failures, (Role.READER,), "Failed items, grouped by error", "work",

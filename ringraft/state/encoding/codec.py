@@ -244,6 +244,25 @@ def unpack_untouched(spec: bytes) -> Item:
     return Item(ItemSpec(work_id, seq, NewItem(**new), *rest), PENDING)
 
 
+class _NewItemHeader(msgspec.Struct, gc=False):
+    work_type: str
+    group: str | None = None
+
+
+class SpecHeader(msgspec.Struct, array_like=True, gc=False):
+    """The fields of a ``pack_spec`` encoding that searches need. They decode much faster than the whole item."""
+
+    tag: str
+    work_id: str
+    seq: int
+    new: _NewItemHeader
+    parent: str | None
+    created_wall_ms: int
+
+
+unpack_header = msgspec.msgpack.Decoder(SpecHeader).decode
+
+
 def pack_record(record: Record) -> bytes:
     """The canonical encoding of any other record."""
     tag = _OTHER_TAGS[type(record)]

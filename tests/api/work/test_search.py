@@ -32,6 +32,8 @@ async def ask():
             await ok(ask.post("/work/add", {"work_type": work_type, "work_id": work_id, "group": group}))
         await ok(ask.post("/work/add", {"work_type": "a", "work_id": "alone", "group": "of one"}))
         await ok(ask.post("/work/claim", {"node_id": "W2", "work_types": ["c"]}))
+        node.replica.machine.digest()
+        assert any(isinstance(stored, bytes) for _, stored in node.replica.machine.tables.items.stored_after(-1))
         yield ask
 
 
@@ -76,6 +78,14 @@ async def test_each_filter_applies_to_live_and_finished_items(ask):
     assert (await ask.get("/work/search?cursor=-1"))[1]["errors"][0]["pointer"] == "?cursor"
 
 
+async def test_a_row_shows_the_items_command_or_config(ask):
+    command = {"command": ["train", "--lr", "{lr}", "{index}", "{out}"], "values": {"lr": "0.1"}, "index": 3}
+    for config in (command, {"lr": 0.1, "net": "small", "files": ["a"]}):
+        await ok(ask.post("/work/add", {"work_type": "shown", "config": config}))
+    rows = (await ok(ask.get("/work/search?work_type=shown")))["items"]
+    assert [row["summary"] for row in rows] == ["lr=0.1 net=small", "train --lr 0.1 3 {out}"]
+
+
 async def test_old_items_beyond_the_bound_are_found_by_id_or_group(ask, monkeypatch):
     monkeypatch.setattr(archive_search, "FINISHED_MAX", 2)
     assert await names(ask, state="COMPLETED") == ["new"]
@@ -92,7 +102,7 @@ async def test_the_scan_takes_small_steps_and_survives_changes_between_them(ask,
     await ok(ask.post("/work/cancel", {"work_id": "waits"}))
     assert len(list(steps)) == 2
     page = await ask.node.shelf.read(lambda connection: search.page(connection, 0, 10))
-    assert [item.spec.work_id for item in page.rows] == ["alone", "sweep-2"]
+    assert [item.spec.work_id for item in page.rows(ask.node.replica.machine.tables)] == ["alone", "sweep-2"]
 
 
 async def test_failures_are_grouped_by_error_until_they_are_retried(ask):
