@@ -1,191 +1,208 @@
-// The page: asks the node that served it, and shows what it says.
+// Shows the page that the address names, and keeps its data fresh.
+// A page is a module with title(address), load(address) and view(data, address).
 
-import { Api, Poll } from "./api.js";
-import { Campaigns } from "./campaigns.js";
-import { Copies } from "./copies.js";
-import { told } from "./dialogs.js";
-import { at, el, find, say } from "./dom.js";
-import { Events } from "./events.js";
-import { Glance } from "./glance.js";
-import { showHealth } from "./health.js";
-import { Item } from "./item.js";
-import { Nodes } from "./nodes.js";
-import { Plans } from "./plan.js";
-import { Queue } from "./queue.js";
-import { Ratings } from "./ratings.js";
-import { Timeline } from "./timeline.js";
-import { showVoters } from "./voters.js";
+import { currentAddress, href } from "./address.js";
+import { ApiError, get, now, token } from "./api.js";
+import { h, render } from "./dom.js";
+import { capitalize, dateTime } from "./format.js";
+import * as campaigns from "./pages/campaigns.js";
+import * as cluster from "./pages/cluster.js";
+import * as failures from "./pages/failures.js";
+import * as files from "./pages/files.js";
+import * as item from "./pages/item.js";
+import * as machines from "./pages/machines.js";
+import * as overview from "./pages/overview.js";
+import * as plan from "./pages/plan.js";
+import * as training from "./pages/training.js";
+import * as work from "./pages/work.js";
+import { session } from "./session.js";
+import { signInForm, useToken } from "./signin.js";
+import { followTheme, otherTheme, toggleTheme } from "./theme.js";
+import { badge, empty, notice } from "./widgets.js";
 
-const STATUS_MS = 3000;
-const WORK_MS = 4000;
-const PART_MS = 10000;
-const EVENTS_SHOWN = 200;
-const DATA_CHARS_MAX = 300;
-/** The name of a file, for people its first digits. */
-const FILE = /\b([0-9a-f]{12})[0-9a-f]{52}\b/g;
-const FAULTS = new Set(["LEADER_LOST", "HOST_OFFLINE", "WORK_LOCAL_REFUSED", "VOTER_REMOVED"]);
+const REFRESH_MS = 3000;
+const REFRESH_MAX_MS = 30_000;
+/** The pause after a load is at least this many times as long as the load, so a busy node is asked less often. */
+const PAUSE_FACTOR = 8;
 
-const api = new Api();
-let who = null;
-let voters = [];
-let leaderId;
-let refused = false;
-let hasPast = false;
+/** By the first part of the path: the page, its section, and the number of further parts that it needs. */
+const PAGES = new Map(
+  Object.entries({
+    overview: [overview, "overview"],
+    work: [work, "work"],
+    failures: [failures, "work"],
+    campaigns: [campaigns, "work"],
+    item: [item, "work", 1],
+    training: [training, "training"],
+    plan: [plan, "training", 2],
+    machines: [machines, "machines"],
+    cluster: [cluster, "cluster"],
+    files: [files, "cluster"],
+  }),
+);
+const SECTIONS = ["overview", "work", "training", "machines", "cluster"];
+const NOT_FOUND = {
+  title: () => "No such page",
+  load: async () => ({}),
+  view: () => empty("There is no page at this address", "Check the link, or choose a page above."),
+};
 
-const may = (role) => who !== null && who.includes.includes(role);
-const item = new Item(api, may);
-const nodes = new Nodes(api, { may, changed: () => status.soon() });
-const queue = new Queue(api, { lookUp: (workId) => item.lookUp(workId), failed: (problem) => told(problem.message) });
-const timeline = new Timeline(() => api.now());
-const glance = new Glance(api);
-const status = new Poll(lookAtStatus, STATUS_MS);
-const work = new Poll(lookAtWork, WORK_MS);
-const campaigns = part("campaigns", new Campaigns(api, { may, changed: () => campaigns.soon() }));
-const parts = [
-  part("now", glance),
-  campaigns,
-  part("plans", new Plans(api)),
-  part("ratings", new Ratings(api, (problem) => told(problem.message))),
-  part("copies", new Copies(api)),
-];
-const events = new Events(api, { got: gotEvent, lost: () => addEvent(new Date(api.now()), "fault", "events were missed here"), linked });
+const main = document.getElementById("page");
+let address = currentAddress();
+/** { data, address, atMs } of the last successful load of this page. */
+let loaded = null;
+let failure = null;
+let failuresInRow = 0;
+let otherVoters = null;
+let timer = null;
+let loadNumber = 0;
 
-/** A section that is looked at now and then; what keeps it from being shown stands in it. */
-function part(name, shown) {
-  const line = find(`${name}-trouble`);
-  return new Poll(async () => {
-    if (who === null || refused) return true;
-    try {
-      await shown.look();
-      line.hidden = true;
-      return true;
-    } catch (problem) {
-      line.hidden = false;
-      say(line, problem.message);
-      return false;
-    }
-  }, PART_MS, line.parentElement);
+function currentPage() {
+  const [page, section, parts = 0] = PAGES.get(address.path[0] ?? "overview") ?? [NOT_FOUND];
+  return { page: address.path.slice(1).length < parts ? NOT_FOUND : page, section };
 }
 
-/** What is wrong with reaching this node; null when nothing is. */
-function trouble(problem) {
-  const line = find("trouble");
-  line.hidden = problem === null;
-  if (problem === null) return;
-  if (problem.status === 401) {
-    say(line, api.token ? "This node does not know the token." : "This node wants a token.");
-    // Nothing but the health is asked until there is another one.
-    refused = true;
-    events.stop();
-    if (!find("token-dialog").open) askToken();
-    return;
-  }
-  const others = problem.status === 0 ? voters.filter((voter) => voter.url && !sameOrigin(voter.url)) : [];
-  const links = others.flatMap((voter) => [" ", el("a", { href: new URL(voter.url).href, rel: "noreferrer" }, voter.node_id)]);
-  line.replaceChildren(problem.message + (links.length ? "; the other voters:" : ""), ...links);
-}
+const needsToken = () => failure?.status === 401 || (failure?.status === 403 && session.user === null);
 
-function sameOrigin(url) {
-  const parsed = URL.canParse(url) ? new URL(url) : null;
-  // Only what is a web address becomes a link.
-  return parsed === null || !["http:", "https:"].includes(parsed.protocol) || parsed.origin === location.origin;
-}
-
-async function lookAtStatus() {
-  let health = null;
+async function refresh() {
+  clearTimeout(timer);
+  const number = ++loadNumber;
+  const startMs = performance.now();
+  const asked = address;
   try {
-    health = await api.get("health");
-    if (refused) return showHealth(health, null), true;
-    const isNew = who === null;
-    who ??= await api.get("whoami");
-    const seen = await api.get("status");
-    voters = seen.voters;
-    say(find("token-open"), `${who.name} (${who.role})`);
-    showHealth(health, seen);
-    showVoters(voters, { api, here: seen.node_id, mayTransfer: may("admin"), changed: () => status.soon() });
-    nodes.show(seen.peers, null);
-    if (leaderId !== undefined && leaderId !== seen.leader_id) told(seen.leader_id ? `${seen.leader_id} leads` : "nobody leads");
-    leaderId = seen.leader_id;
-    timeline.leads(leaderId);
-    glance.status(health, seen, timeline.ledSinceMs);
-    trouble(null);
-    if (isNew) {
-      work.soon();
-      for (const one of parts) one.soon();
-      events.restart();
-    }
-    return true;
-  } catch (problem) {
-    if (health !== null) showHealth(health, null);
-    if (problem.status !== 401) glance.silent(problem.message);
-    trouble(problem);
-    return false;
+    session.user ??= await get("whoami");
+    const [health, data] = await Promise.all([get("health"), currentPage().page.load(asked)]);
+    if (number !== loadNumber) return;
+    session.health = health;
+    [loaded, failure, failuresInRow] = [{ data, address: asked, atMs: now() }, null, 0];
+    if (otherVoters === null) findOtherVoters();
+  } catch (error) {
+    if (number !== loadNumber) return;
+    if (!(error instanceof ApiError)) console.error(error);
+    [failure, failuresInRow] = [error, failuresInRow + 1];
+    if (loaded?.address !== asked || needsToken()) loaded = null;
   }
+  const pauseMs = failure ? REFRESH_MS * failuresInRow : PAUSE_FACTOR * (performance.now() - startMs);
+  const waitMs = Math.min(REFRESH_MAX_MS, Math.max(REFRESH_MS, pauseMs));
+  if (!needsToken()) timer = setTimeout(() => document.hidden || refresh(), waitMs);
+  draw();
+  if (needsToken()) document.getElementById("token").focus();
 }
 
-async function lookAtWork() {
-  if (who === null || refused) return true;
+/** Remembers where else the dashboard is served, for when this node stops answering. */
+async function findOtherVoters() {
+  otherVoters = [];
   try {
-    if (!hasPast) {
-      await queue.begin();
-      hasPast = true;
-    }
-    const seen = await api.get("work/status");
-    queue.show(seen);
-    glance.work(seen);
-    nodes.show(null, seen.leases_by_node);
-    return true;
+    const status = await get("status");
+    otherVoters = status.voters.filter(({ url, node_id: id }) => /^https?:\/\//.test(url) && id !== status.node_id);
   } catch {
-    return false;
+    otherVoters = null;
   }
 }
 
-function linked(isLive) {
-  say(find("link"), isLive ? "live" : "asking now and then");
-  find("link").dataset.state = isLive ? "live" : "wait";
+function healthBadge() {
+  if (failure?.status === 0) return badge("Disconnected", "red");
+  if (session.health === null || needsToken()) return null;
+  if (session.health.leader_id === null) return badge("No leader", "red");
+  return session.health.status === "ok" ? badge("Live", "green") : badge("Degraded", "amber");
 }
 
-function gotEvent(event) {
-  const kind = event.type === "LEADER_ELECTED" ? "election" : FAULTS.has(event.type) ? "fault" : "";
-  const data = Object.entries(event.data).map(([name, value]) => `${name} ${typeof value === "object" ? JSON.stringify(value) : value}`);
-  const text = `${event.type} ${data.join(", ")}`.replace(FILE, "$1").slice(0, DATA_CHARS_MAX);
-  addEvent(new Date(event.at), kind, text);
-  timeline.take(event.type, Date.parse(event.at), event.data, text);
-  if (!/^(WORK|LOCK|SELFPLAY|TRAINING)_/.test(event.type)) status.soon();
+function topBar(section) {
+  const status = healthBadge();
+  const switchTheme = () => {
+    toggleTheme();
+    draw();
+  };
+  return h(
+    "div",
+    h("button.skip", { onclick: () => main.focus() }, "Skip to content"),
+    h("a.brand", { href: "#/" }, h("img", { src: "web/icon.svg", alt: "" }), "ringraft"),
+    h(
+      "nav",
+      { "aria-label": "Sections" },
+      SECTIONS.map((name) =>
+        h("a", { href: href(name), "aria-current": name === section && "page" }, capitalize(name)),
+      ),
+    ),
+    h(
+      "div.actions",
+      status && h("a", { id: "health", href: href("cluster") }, status),
+      h("button.plain.theme", { "aria-label": `Use the ${otherTheme()} theme`, onclick: switchTheme }),
+      token() &&
+        session.user &&
+        h(
+          "button.plain",
+          { id: "sign-out", onclick: () => useToken(null) },
+          h("span.wide.muted", `${session.user.name} · `),
+          "Sign out",
+        ),
+    ),
+  );
 }
 
-function addEvent(when, kind, text) {
-  const list = find("events");
-  find("events-none").hidden = true;
-  list.prepend(el("li", {}, at(when), el("span", { class: { election: "warn", fault: "bad" }[kind] ?? "" }, text)));
-  while (list.childElementCount > EVENTS_SHOWN) list.lastElementChild.remove();
-  if (kind) queue.charts.mark(when.getTime(), kind, text);
+function failureNotice() {
+  const retry = h("button", { onclick: refresh }, "Try again");
+  const age = loaded && `This page shows the data of ${dateTime(loaded.atMs)}. `;
+  if (failure.status === 0) {
+    const links = (otherVoters ?? []).map(({ url, node_id: id }) => [
+      " ",
+      h("a", { href: `${url}/${location.hash}` }, id),
+    ]);
+    return notice(
+      "red",
+      h("strong", "This node does not answer. "),
+      age,
+      "Check that it runs and that you can reach it",
+      links.length ? [", or open the dashboard of another voter:", links, ". "] : ". ",
+      retry,
+    );
+  }
+  const advice = {
+    403: "Sign out, and sign in with a token that has this role. ",
+    422: [h("a", { href: href(address.path) }, "Clear the filters"), ". "],
+    503: ["The ", h("a", { href: href("cluster") }, "Cluster page"), " shows which voters are missing. "],
+  }[failure.status];
+  return notice("red", h("strong", "This page could not be loaded: "), `${failure.message}. `, age, advice, retry);
 }
 
-function askToken() {
-  find("token").value = "";
-  find("token-dialog").showModal();
-  find("token").focus();
+function draw() {
+  const { page, section } = currentPage();
+  document.title = `${page.title(address)} · ringraft`;
+  render(document.getElementById("top"), topBar(section));
+  main.setAttribute("aria-busy", failure === null && loaded?.address !== address);
+  if (needsToken()) return render(main, signInForm(failure));
+  const loading = h("div.loading", { role: "status" }, "Loading… If this takes long, the node is busy or starting.");
+  const content = loaded && h("div.page", { key: address.path.join("/") }, page.view(loaded.data, loaded.address));
+  render(
+    main,
+    failure && h("div", { id: "failure", role: "alert" }, failureNotice()),
+    content ?? (!failure && loading),
+  );
 }
 
-function useToken(token) {
-  api.token = token;
-  who = null;
-  refused = false;
-  find("token-dialog").close();
-  say(find("token-open"), "Token");
-  status.soon();
-}
-
-find("token-open").addEventListener("click", askToken);
-find("token-close").addEventListener("click", () => find("token-dialog").close());
-find("token-forget").addEventListener("click", () => useToken(null));
-find("token-form").addEventListener("submit", (event) => {
+window.addEventListener("hashchange", () => {
+  const before = address;
+  address = currentAddress();
+  const isOtherPage = before.path.join("/") !== address.path.join("/");
+  // When only a filter changes, the old rows stay until the new ones arrive.
+  if (isOtherPage) {
+    loaded = null;
+    main.focus({ preventScroll: true });
+  }
+  if (isOtherPage || before.params.page !== address.params.page) window.scrollTo(0, 0);
+  if (!needsToken()) failure = null;
+  draw();
+  refresh();
+});
+document.addEventListener("visibilitychange", () => document.hidden || needsToken() || refresh());
+document.addEventListener("keydown", (event) => {
+  const search = main.querySelector("input[type=search]");
+  if (event.key !== "/" || search === null || event.target.matches("input, select")) return;
   event.preventDefault();
-  useToken(find("token").value.trim());
+  search.focus();
 });
-find("events-work").addEventListener("change", (event) => {
-  events.withWork = event.target.checked;
-  events.restart();
-});
-status.soon();
+
+Object.assign(session, { redraw: draw, refresh });
+followTheme(draw);
+draw();
+refresh();

@@ -1,109 +1,139 @@
-// What happens, as it happens: server-sent events read with fetch, because EventSource cannot send a token.
+// Each type of event as a sentence. A test checks that every type that the cluster emits is here.
 
-const PAGE = 1000;
-// Each step of each item: a screenful a second, which hides the rest.
-const OF_WORK = "&without=WORK,LOCK,SELFPLAY,TRAINING";
-const PAGES_MAX = 10;
-const RETRY_MS = 1000;
-const RETRY_MAX_MS = 30000;
-const LINE_CHARS_MAX = 1 << 20;
-// The node writes something at least every 15 s: a stream that is silent for longer is dead.
-const SILENT_MAX_MS = 40000;
+import { href } from "./address.js";
+import { h } from "./dom.js";
+import { count, gameName, plural, shortHash, someOf, words } from "./format.js";
+import { itemLink, nodeLink } from "./widgets.js";
 
-/** Follows ``/events``; ends while the tab is hidden and goes on behind the last number seen. */
-export class Events {
-  #seq = null;
-  #stop = null;
-  #failures = 0;
-  #timer = null;
-  #isOn = false;
+/** Frequent events, which the list leaves out unless the user asks for them. */
+export const ROUTINE = [
+  "WORK_ADDED",
+  "WORK_CLAIMED",
+  "WORK_STARTED",
+  "WORK_COMPLETED",
+  "WORK_FAILED",
+  "WORK_RETRY",
+  "WORK_RETRIED",
+  "WORK_CANCELLED",
+  "WORK_RELEASED",
+  "WORK_EXPIRED",
+  "WORK_TIMEOUT",
+  "WORK_UNBLOCKED",
+  "WORK_RETIRED",
+  "WORK_PRIORITY_CHANGED",
+  "LOCK",
+  "SELFPLAY",
+];
 
-  constructor(api, { got, lost, linked }) {
-    Object.assign(this, { api, got, lost, linked });
-    this.withWork = false;
-    document.addEventListener("visibilitychange", () => { if (this.#isOn) this.restart(); });
-  }
+const item = (data) => itemLink(data.work_id);
+const node = (data) => nodeLink(data.node_id);
+const on = (data) => data.node_id && [" on ", node(data)];
+const by = (data) => (data.by ? ` by ${data.by}` : "");
+const why = (text) => (text ? `: ${text}` : "");
+const campaign = (data) => ["Campaign ", h("a", { href: href("campaigns") }, data.campaign_id)];
+const game = (config) => h("a", { href: href(["training", config]) }, gameName(config));
+const kindOfWork = (data) => [data.work_type, data.config].filter(Boolean).join(" ");
+const assignments = (values) =>
+  Object.entries(values)
+    .map(([name, value]) => `${name} = ${JSON.stringify(value)}`)
+    .join(", ");
 
-  /** Follow nothing until ``restart``. */
-  stop() {
-    clearTimeout(this.#timer);
-    this.#stop?.abort();
-    this.#stop = null;
-    this.#isOn = false;
-    this.linked(false);
-  }
+/** By type: the colour, and the sentence without its full stop. */
+const SENTENCES = {
+  LEADER_ELECTED: ["blue", (d) => [nodeLink(d.leader_id), ` became the leader in term ${d.term}`]],
+  LEADER_LOST: ["amber", (d) => [nodeLink(d.leader_id), `, the leader of term ${d.term}, no longer leads`]],
+  VOTERS_FORMED: ["blue", (d) => `The cluster was formed with the voters ${someOf(d.voters, 7)}`],
+  CLUSTER_REFOUNDED: ["red", (d) => `The cluster was recovered with the voters ${someOf(d.voters, 7)}`],
+  LEARNER_ADDED: ["blue", (d) => [node(d), ` at ${d.address} joined as a learner`]],
+  VOTER_ADMITTED: ["green", (d) => [node(d), " became a voter"]],
+  VOTER_REMOVED: ["amber", (d) => `${d.node_id} was removed from the voters`],
+  VERSION_AGREED: ["gray", (d) => `All voters now use command version ${d.version}`],
+  CONSENSUS_MODE_CHANGED: ["amber", (d) => `The consensus mode changed to ${d.mode}`],
+  MEMBERSHIP_MODE_CHANGED: ["amber", (d) => `The membership mode changed from ${d.before} to ${d.mode}`],
+  HOST_ONLINE: ["green", (d) => [node(d), " came online"]],
+  HOST_OFFLINE: ["red", (d) => [node(d), " went offline"]],
+  HOST_FORGOTTEN: ["gray", (d) => `${d.node_id} was removed from the list of nodes`],
+  NODE_DRAINED: ["amber", (d) => [node(d), ` was drained${by(d)}`]],
+  NODE_UNDRAINED: ["green", (d) => [node(d), " takes work again"]],
+  NODE_LIMITS_CHANGED: ["gray", () => "The limits on items per node changed"],
+  LIMITS_CHANGED: ["gray", (d) => `The cluster's limits changed: ${assignments(d.limits)}`],
+  SHARES_CHANGED: ["gray", (d) => `The shares of ${someOf(d.submitters)} changed`],
+  TOKEN_CREATED: ["gray", (d) => `The ${d.role} token ${d.token_id} was created${by(d)}`],
+  TOKEN_REVOKED: ["amber", (d) => `The token ${d.token_id} was revoked${by(d)}`],
+  GAME_ADDED: ["blue", (d) => `Version ${d.version} of the game ${d.name} was added${by(d)}`],
+  GAME_REMOVED: ["amber", (d) => `The game ${d.name} was removed${by(d)}`],
+  MODEL_PROMOTED: [
+    "green",
+    (d) =>
+      d.model
+        ? [
+            `Model ${shortHash(d.model)} became the best of `,
+            game(d.config),
+            d.over && `, replacing ${shortHash(d.over)}`,
+          ]
+        : [game(d.config), " no longer has a best model"],
+  ],
+  FILE_PINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was pinned${by(d)}`],
+  FILE_UNPINNED: ["gray", (d) => `The file ${shortHash(d.sha256)} was unpinned`],
+  CAMPAIGN_CREATED: ["blue", (d) => [campaign(d), ` started to make ${d.work_type} items`]],
+  CAMPAIGN_PAUSED: ["amber", (d) => [campaign(d), ` was paused${why(d.why)}`]],
+  CAMPAIGN_RESUMED: ["green", (d) => [campaign(d), " was resumed"]],
+  CAMPAIGN_TARGET_CHANGED: [
+    "gray",
+    (d) => [campaign(d), d.target === null ? " has no target now" : ` has the new target ${count(d.target)}`],
+  ],
+  CAMPAIGN_DONE: ["green", (d) => [campaign(d), ` is done${why(d.why)}`]],
+  CAMPAIGN_CANCELLED: ["gray", (d) => [campaign(d), ` ended${why(d.why)}`]],
+  CAMPAIGNS_HELD: ["amber", (d) => `Campaigns are held back, because ${count(d.pending)} items are pending`],
+  CAMPAIGNS_RELEASED: ["green", () => "Campaigns make items again"],
+  SCHEDULE_CREATED: ["blue", (d) => `Schedule ${d.schedule_id} was created`],
+  SCHEDULE_PAUSED: ["amber", (d) => `Schedule ${d.schedule_id} was paused`],
+  SCHEDULE_RESUMED: ["green", (d) => `Schedule ${d.schedule_id} was resumed`],
+  SCHEDULE_DELETED: ["gray", (d) => `Schedule ${d.schedule_id} was deleted`],
+  SCHEDULE_FIRED: ["gray", (d) => [`Schedule ${d.schedule_id} added `, item(d)]],
+  SCHEDULE_SKIPPED: ["amber", (d) => `Schedule ${d.schedule_id} skipped a run`],
+  SCHEDULE_REFUSED: ["red", (d) => `Schedule ${d.schedule_id} could not add its item`],
+  CONFIG_QUARANTINED: [
+    "red",
+    (d) => `${kindOfWork(d)} was quarantined after ${plural(d.failures, "failure")}${why(d.error)}`,
+  ],
+  CONFIG_QUARANTINE_LIFTED: ["green", (d) => `The quarantine of ${kindOfWork(d)} was lifted`],
+  WORK_TYPE_PAUSED: ["amber", (d) => `The work type ${d.work_type} was paused`],
+  WORK_TYPE_RESUMED: ["green", (d) => `The work type ${d.work_type} was resumed`],
+  WORK_WEIGHTS_CHANGED: [
+    "gray",
+    (d) => `Weights changed: ${d.weights.map((one) => `${one.name} = ${one.weight}`).join(", ")}`,
+  ],
+  WORK_LOCAL_REFUSED: [
+    "red",
+    (d) => ["Work that ", node(d), ` accepted while it was cut off was refused${why(d.detail)}`],
+  ],
+  GANG_GATHERING: ["gray", (d) => [item(d), ` is gathering ${plural(d.size, "worker")}`]],
+  GANG_FORMED: ["blue", (d) => [item(d), ` got the workers ${someOf(d.nodes, 7)}`]],
+  GANG_TIMED_OUT: ["amber", (d) => [item(d), ` did not get ${plural(d.size, "worker")} in time`]],
+  TRAINING_COMPLETE: ["green", (d) => ["The training ", item(d), " finished", on(d)]],
+  SELFPLAY_COMPLETE: ["green", (d) => ["The self-play ", item(d), " finished", on(d)]],
+  WORK_ADDED: ["gray", (d) => [item(d), " was added"]],
+  WORK_CLAIMED: ["cyan", (d) => [item(d), " was assigned to ", node(d)]],
+  WORK_STARTED: ["blue", (d) => [item(d), " started", on(d)]],
+  WORK_COMPLETED: ["green", (d) => [item(d), " completed", on(d)]],
+  WORK_FAILED: ["red", (d) => [item(d), " failed", on(d)]],
+  WORK_RETRY: ["amber", (d) => [item(d), " failed", on(d), " and will be tried again"]],
+  WORK_RETRIED: ["gray", (d) => [item(d), " was put back in the queue"]],
+  WORK_CANCELLED: ["gray", (d) => [item(d), " was cancelled"]],
+  WORK_RELEASED: ["gray", (d) => [item(d), " was released", on(d)]],
+  WORK_EXPIRED: ["amber", (d) => ["The lease of ", item(d), " expired", on(d)]],
+  WORK_TIMEOUT: ["amber", (d) => [item(d), " timed out", on(d)]],
+  WORK_UNBLOCKED: ["gray", (d) => [item(d), " no longer waits for other items"]],
+  WORK_RETIRED: ["gray", (d) => [item(d), " moved to the archive"]],
+  WORK_PRIORITY_CHANGED: ["gray", (d) => [item(d), ` now has priority ${d.priority}`]],
+  LOCK_GRANTED: ["gray", (d) => `${d.holder} acquired the lock ${d.name}`],
+  LOCK_RELEASED: ["gray", (d) => `${d.holder} released the lock ${d.name}`],
+  LOCK_EXPIRED: ["amber", (d) => `The lock ${d.name} of ${d.holder} expired`],
+};
 
-  /** End what runs and begin anew where it was, with the token and the choice of types there is then. */
-  restart() {
-    clearTimeout(this.#timer);
-    this.#stop?.abort();
-    this.#stop = null;
-    this.#isOn = true;
-    if (document.hidden) return;
-    const stop = (this.#stop = new AbortController());
-    this.#follow(stop.signal).then(() => RETRY_MS, () => Math.min(RETRY_MAX_MS, RETRY_MS * 2 ** this.#failures++))
-      .then((waitMs) => {
-        if (stop.signal.aborted) return;
-        this.linked(false);
-        this.#timer = setTimeout(() => this.restart(), waitMs);
-      });
-  }
-
-  get #without() { return this.withWork ? "" : OF_WORK; }
-
-  async #follow(signal) {
-    if (this.#seq === null) await this.#catchUp();
-    const headers = this.api.headers({ Accept: "text/event-stream", "Last-Event-ID": String(this.#seq) });
-    const answer = await fetch(`events?limit=1${this.#without}`, { headers, signal, cache: "no-store" });
-    if (!answer.ok) throw new Error(`status ${answer.status}`);
-    this.#failures = 0;
-    this.linked(true);
-    if (!answer.headers.get("Content-Type").startsWith("text/event-stream")) return this.#poll(signal);
-    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-    let text = "";
-    for (;;) {
-      const timer = setTimeout(() => reader.cancel(), SILENT_MAX_MS);
-      const { value, done } = await reader.read().finally(() => clearTimeout(timer));
-      if (done) return;
-      const parts = (text + value).split("\n\n");
-      text = parts.pop();
-      if (text.length > LINE_CHARS_MAX) throw new Error("an event without an end");
-      for (const part of parts) this.#take(part);
-    }
-  }
-
-  /** A node without a log passes the request on and answers pages. */
-  async #poll(signal) {
-    while (!signal.aborted) {
-      const page = await this.api.get(`events?since=${this.#seq}&wait_s=8${this.#without}`);
-      if (signal.aborted) return;
-      page.items.forEach(this.got);
-      this.#seq = page.next;
-    }
-  }
-
-  /** What is still remembered of the time before this page. */
-  async #catchUp() {
-    let seq = 0;
-    for (let i = 0; i < PAGES_MAX; i++) {
-      const page = await this.api.get(`events?since=${seq}&limit=${PAGE}${OF_WORK}`);
-      page.items.forEach(this.got);
-      if (page.next === seq) break;
-      seq = page.next;
-    }
-    this.#seq = seq;
-  }
-
-  #take(part) {
-    const fields = {};
-    for (const line of part.split("\n")) {
-      const colon = line.indexOf(": ");
-      if (colon > 0) fields[line.slice(0, colon)] = line.slice(colon + 2);
-    }
-    if (fields.event === "lost") this.lost();
-    else if (fields.data !== undefined) {
-      this.#seq = Number(fields.id);
-      this.got(JSON.parse(fields.data));
-    }
-  }
+/** { color, sentence }. A type from a newer version is shown with its fields. */
+export function describeEvent({ type, data }) {
+  const [color, sentence] = SENTENCES[type] ?? ["gray", (fields) => `${words(type)}${why(assignments(fields))}`];
+  return { color, sentence: [sentence(data), "."] };
 }

@@ -102,7 +102,7 @@ class Page:
         """What is there to read."""
         return str(await self.look(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
-    async def until(self, expression: str, *, deadline_s: float = 15.0) -> Any:
+    async def until(self, expression: str, *, deadline_s: float = 40.0) -> Any:
         """The first true value of ``expression``; fails, with what the page shows, when it is not in time."""
         try:
             async with asyncio.timeout(deadline_s):
@@ -112,6 +112,31 @@ class Page:
             shown = await self.text("body")
             raise AssertionError(f"{expression} did not come true; console {self.console}; page:\n{shown}") from None
         return found
+
+    async def shows(self, selector: str, text: str) -> None:
+        """Wait until the element has this text."""
+        await self.until(f"document.querySelector({json.dumps(selector)})?.innerText.includes({json.dumps(text)})")
+
+    async def column(self, selector: str) -> list[str]:
+        """The text of each element that matches."""
+        return list(await self.look(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.innerText)"))
+
+    async def loaded(self) -> None:
+        """Wait until the dashboard shows the page of the current address."""
+        await self.until("document.querySelector('main')?.ariaBusy === 'false'")
+
+    async def go(self, fragment: str) -> None:
+        await self.look(
+            f"location.hash === {json.dumps(fragment)} || new Promise(resolve => {{"
+            " addEventListener('hashchange', () => resolve(), {once: true});"
+            f" location.hash = {json.dumps(fragment)} }})"
+        )
+        await self.loaded()
+
+    async def reload(self) -> None:
+        await self.look("window.isOld = true")
+        await self.send("Page.reload")
+        await self.until("!window.isOld && document.querySelector('main')?.ariaBusy === 'false'")
 
     async def click(self, selector: str) -> None:
         """Click the middle of what ``selector`` finds, with the mouse."""
@@ -133,7 +158,7 @@ class Page:
         await self.send("Input.insertText", text=text)
 
     async def press(self, key: str) -> None:
-        codes = {"Tab": 9, "Enter": 13, "Escape": 27}
+        codes = {"Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "/": 191}
         pressed: Mapping[str, Any] = {"key": key, "code": key, "windowsVirtualKeyCode": codes[key]}
         more = {"text": "\r"} if key == "Enter" else {}
         await self.send("Input.dispatchKeyEvent", type="keyDown", **pressed, **more)

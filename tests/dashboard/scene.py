@@ -1,107 +1,127 @@
-"""An hour of a cluster that trains: what there is to see of it, without playing a game."""
+"""A real cluster with something to show on every page.
+
+The worker really runs the sweep and the plans. The results of self-play, training and matches are reported by the
+test, so no game is played.
+"""
 
 from __future__ import annotations
 
-import time
-from types import SimpleNamespace
+import hashlib
+import json
+import sys
+from pathlib import Path
 from typing import Any
 
-from ringraft.membership.base import Member, MemberState
-from ringraft.state.commands import NodeStatus, RegisterNode
-from ringraft.state.model import FINAL, Command
-from ringraft.training.planning import PLANNERS
-from ringraft.training.steps import WORK_TYPE, FinishedItem
-from tests.api.fake_node import Asker, FakeNode
+from tests.integration.cluster import Cluster, eventually
 
-MODELS = [f"{number:x}" * 64 for number in range(1, 9)]
-"""Each plays better than the one before."""
-MINUTE_MS = 60_000
+SECRET = "correct-horse-battery-staple-0123456789"
+HOSTILE = "<img src=x onerror='window.hit=1'><script>window.hit=1</script>"
+WEIGHTS = [f"weights of generation {number}".encode() for number in range(6)]
+MODELS = [hashlib.sha256(weights).hexdigest() for weights in WEIGHTS]
+PARENTS = [None, 0, 1, 1, 3, 4]
+"""The third model lost its match, so the fourth was trained from the second."""
+GAME = {"board_type": "hex5", "num_players": 2}
 
-
-async def an_hour(node: FakeNode, ask: Asker) -> None:
-    """Elections, a worker that went away, matches, campaigns, plans and files; the last minute is now."""
-    cluster = node.cluster
-    cluster.clock.set_wall_ms(round(time.time() * 1000) - 55 * MINUTE_MS)
-    gpu = {"name": "RTX 5090", "percent": 80, "vram_gb": 32.0}
-    members = dict(node.membership.members())
-    for name in ("w1", "w2"):
-        cluster.append(Command(RegisterNode(name, 1, ("worker",), None, b"\x80", (), "1")))
-        members[name] = Member(name, MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=(gpu,))
-    node.membership = SimpleNamespace(members=lambda: members)
-    assert node.replicator is not None
-    node.replicator._members = node.membership.members
-    cluster.lead("n1")
-    for number, model in enumerate(MODELS):
-        cluster.clock.advance_ms(5 * MINUTE_MS)
-        if number in (2, 3):
-            cluster.append(Command(NodeStatus("w2", 1, number == 3)))
-        opponent = MODELS[number - 1] if number else "random"
-        told = {"board_type": "hex8", "candidate": model, "opponent": opponent, "wins": 26, "losses": 14}
-        await good(ask, "/elo/result", told)
-    cluster.lead("n1")
-    await good(ask, "/models", {"config": "hex8_2p", "model": MODELS[-1]})
-    await campaigns(ask)
-    await good(ask, "/gauntlet/start", {"board_type": "hex8", "candidate": MODELS[-1], "seed": 1})
-    agents = ["random", "mcts-16", "mcts-64", MODELS[0]]
-    await good(ask, "/tournament/start", {"board_type": "hex8", "agents": agents, "seed": 1})
-    await work(node, ask)
-    await files(ask)
+PROGRAM = """
+import json, os, pathlib, sys, time
+config, gate = json.load(sys.stdin), sys.argv[1]
+ending, size = config["ending"], config["size"]
+print("\\x1b[32mloading\\x1b[0m 10%\\rloading 100%", flush=True)
+with open(os.environ["RINGRAFT_METRICS_FILE"], "a") as metrics:
+    for step in range(1, 21):
+        print(json.dumps({"step": step, "loss": 2 / step, "accuracy": 1 - 1 / step}), file=metrics)
+if ending == "wait":
+    while not os.path.exists(gate):
+        time.sleep(0.1)
+    print("the gate is open", flush=True)
+    time.sleep(600)
+if ending == "oom":
+    sys.exit(f"torch.OutOfMemoryError: CUDA out of memory. Tried to allocate {size}.50 GiB")
+if ending != "ok":
+    sys.exit(ending)
+pathlib.Path(os.environ["RINGRAFT_OUTPUT_DIR"], "weights.bin").write_bytes(bytes(range(256)) * 1000)
+"""
 
 
-async def good(ask: Asker, path: str, body: Any) -> Any:
-    """The answer to what is not refused."""
-    status, answer, _ = await ask.post(path, body)
-    assert status == 200, answer
-    return answer
+def start_voters(directory: Path) -> Cluster:
+    secret = directory / "secret"
+    secret.write_text(SECRET)
+    secret.chmod(0o600)
+    cluster = Cluster(directory, "--set", f"auth.secret_file={secret}")
+    cluster.headers = {"Authorization": f"Bearer {SECRET}"}
+    return cluster
 
 
-async def campaigns(ask: Asker) -> None:
-    games = {"work_type": "selfplay", "config": {"board_type": "hex8"}, "campaign_id": "hex8-games"}
-    await good(ask, "/campaigns", {**games, "target": 100_000, "item_units": 100})
-    await good(ask, "/campaigns", {"work_type": "training", "config": {"board_type": "hex8"}, "campaign_id": "learn"})
-    match = {"board_type": "hex8", "candidate": MODELS[-1], "opponent": MODELS[0]}
-    order = {"work_type": "evaluation", "config": match, "campaign_id": "is-it-better", "stop": {"sprt": {}}}
-    await good(ask, "/campaigns", {**order, "item_units": 20})
+def fill(cluster: Cluster) -> None:
+    start_worker(cluster)
+    add_sweep(cluster)
+    train(cluster)
+    play_gauntlet(cluster)
+    cluster.post("n1", "/tournament/start", {**GAME, "agents": ["random", "mcts-16"]}).ok()
+    order = {"work_type": "selfplay", "config": GAME, "campaign_id": "hex5-games", "target": 100_000}
+    cluster.post("n1", "/campaigns", order).ok()
+    cluster.add(work_type="render", work_id="stuck", group=HOSTILE, config={"note": HOSTILE})
+    cluster.add(work_type="render", work_id="report", depends_on=["stuck", "sweep-0"])
+    eventually(lambda: cluster.get("n1", "/work/failures").ok()["failed"] == 4)
+    eventually(lambda: cluster.get("n1", "/machines").ok()["totals"]["idle_spend"])
 
 
-async def work(node: FakeNode, ask: Asker) -> None:
-    """Have it done until no plan waits; campaigns make items again and again."""
-    await good(ask, "/work/add", {"work_type": "selfplay", "board_type": "square8", "priority": 100})
-    items = node.replica.machine.tables.items.values()
-    while any(one.state not in FINAL for one in items if one.spec.new.work_type == WORK_TYPE):
-        said = await good(ask, "/work/claim", {"node_id": "w1", "max_items": 20})
-        for item in said["items"]:
-            ending = plan(node, item) if item["work_type"] == WORK_TYPE else play(item)
-            await good(ask, "/work/complete", {"work_id": item["work_id"], "token": item["lease"]["token"], **ending})
-    for name in [one.spec.work_id for one in items if one.state in FINAL and one.spec.new.work_type == WORK_TYPE]:
-        node.archive.rows = {name: node.replica.machine.item(name), **node.archive.rows}
+def start_worker(cluster: Cluster) -> None:
+    program = cluster.directory / "program.py"
+    program.write_text(PROGRAM)
+    command = [sys.executable, "-I", "-S", str(program), str(cluster.directory / "gate")]
+    settings = {
+        "node.cost_per_hour": 3.6,
+        "worker.slots": 4,
+        "worker.work_types": ["sweep", "plan"],
+        "worker.executors": {"sweep": {"command": command, "collect": True}},
+    }
+    flags = [word for name, value in settings.items() for word in ("--set", f"{name}={json.dumps(value)}")]
+    flags += ["--set", f"auth.secret_file={cluster.directory / 'secret'}"]
+    cluster.worker("w1", *flags, within=["tests.dashboard.gpu_worker"])
 
 
-def plan(node: FakeNode, item: dict[str, Any]) -> dict[str, Any]:
-    done = {name: FinishedItem.of(node.replica.machine.item(name)) for name in item["depends_on"]}
-    step = PLANNERS[item["config"]["planner"]](item["work_id"], {**item["config"], "promoted": None}, done)
-    return {"result": step.result, "spawn": list(step.spawn)} | ({"then": step.then} if step.then else {})
+def add_sweep(cluster: Cluster) -> None:
+    """Two items complete, three run out of memory, one fails with markup, and one runs until it is stopped."""
+    items = [
+        {"work_id": f"sweep-{size}", "group": "sweep", "config": {"ending": ending, "size": size}, "max_attempts": 1}
+        for size, ending in enumerate(["ok", "ok", "oom", "oom", "oom", HOSTILE])
+    ]
+    running = {"config": {"ending": "wait", "size": 0}, "requirements": {"gpu": "RTX 4090"}}
+    items.append({"work_id": "long-run", **running})
+    cluster.post("n1", "/work/add_batch", {"items": [{"work_type": "sweep", **item} for item in items]}).ok()
 
 
-def play(item: dict[str, Any]) -> dict[str, Any]:
-    """A result as an executor's, in which the first side wins three of five."""
-    config = item["config"]
-    games = config.get("num_games", 1)
-    wins = games * 3 // 5
-    match item["work_type"]:
-        case "evaluation":
-            told = {"opponent": config["opponent"], "wins": wins, "draws": 0, "losses": games - wins, "errors": 0}
-        case "tournament":
-            told = {"points": [1.0, 0.0]}
-        case _:
-            told = {"games": games}
-    return {"result": told}
+def finish(cluster: Cluster, item: dict[str, Any], result: dict[str, Any], **more: Any) -> None:
+    body = {"work_id": item["work_id"], "token": item["lease"]["token"], "result": result, **more}
+    cluster.post("n1", "/work/complete", body).ok()
 
 
-async def files(ask: Asker) -> None:
-    """Twelve files, a few of them at one node only, which is short of room."""
-    lying = [{"sha256": f"{number:064x}", "size_bytes": 3_000_000 * (number + 1), "age_s": 60} for number in range(12)]
-    for node_id, count, room in (("n1", 12, 10**12), ("w1", 9, 10**9), ("w2", 4, 10**6)):
-        told = {"node_id": node_id, "catalog": None, "is_all": True, "room_bytes": room, "files": lying[:count]}
-        await good(ask, "/data/announce", told)
-    await good(ask, "/sync/plan", {})
+def train(cluster: Cluster) -> None:
+    for number, (model, parent) in enumerate(zip(MODELS, PARENTS, strict=True)):
+        cluster.add(work_type="selfplay", config={**GAME, "num_games": 200})
+        finish(cluster, cluster.claim("selfplay")[0], {"games": 200})
+        binary = {"Content-Type": "application/octet-stream"}
+        cluster.send("n1", "PUT", f"/data/file/{model}", raw=WEIGHTS[number], headers=binary).ok()
+        start = None if parent is None else MODELS[parent]
+        cluster.add(work_type="training", work_id=f"train-{number}", config={**GAME, "model": start})
+        losses = {"policy_loss": 1.2 + 1 / (number + 1), "value_loss": 0.9 - number / 20}
+        artifact = {"name": "model.pt", "sha256": model, "bytes": len(WEIGHTS[number])}
+        finish(cluster, cluster.claim("training")[0], losses, artifacts=[artifact])
+        wins = 40 if number == 2 else 68
+        match = {"candidate": model, "opponent": start or "random", "wins": wins, "losses": 100 - wins}
+        cluster.post("n1", "/elo/result", {**GAME, **match}).ok()
+    cluster.post("n1", "/models", {"config": "hex5_2p", "model": MODELS[-1]}).ok()
+
+
+def play_gauntlet(cluster: Cluster) -> None:
+    """The candidate scores 75 %, and passes in the second round."""
+    body = {**GAME, "candidate": MODELS[-1], "opponents": [MODELS[-2]], "games_per_round": 20, "games_per_item": 20}
+    name = cluster.post("n1", "/gauntlet/start", body).ok()["id"]
+
+    def is_done() -> bool:
+        for item in cluster.claim("evaluation"):
+            finish(cluster, item, {"opponent": MODELS[-2], "wins": 15, "draws": 0, "losses": 5, "errors": 0})
+        return bool(cluster.get("n1", f"/gauntlet/status?id={name}").ok()["state"] == "done")
+
+    eventually(is_done)

@@ -1,173 +1,311 @@
-"""The dashboard in a real browser."""
+"""The dashboard in Chromium. All tests share one browser, and one real cluster that asks for a token."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from pathlib import Path
+import json
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
+import pytest_asyncio
 
-from ringraft.auth.principals import Credentials, Principal, Role
 from ringraft.membership.base import Member, MemberState
-from tests.api.fake_node import SECRET, Asker, one_node
+from ringraft.state.commands import Tick
+from ringraft.state.model import Command
+from tests.api.fake_node import Asker, one_node
+from tests.api.finishing import archive, finish, ok
+from tests.breadth import by_tier
+from tests.dashboard import scene
 from tests.dashboard.browser import browser, needs_chromium
-from tests.dashboard.looks import look_everywhere
-from tests.integration.cluster import Cluster
+from tests.dashboard.scene import HOSTILE, MODELS, SECRET, WEIGHTS
+from tests.integration.cluster import eventually
 
-pytestmark = needs_chromium
+pytestmark = [needs_chromium, pytest.mark.asyncio(loop_scope="module")]
 
-HOSTILE = "<img src=x onerror='window.hit=1'><script>window.hit=1</script>"
-LEADS = (
-    "[...document.querySelectorAll('#voters tr')].find(row => row.innerText.includes('★ leader'))?.firstChild.innerText"
-)
-VISIBLE = "[...document.querySelectorAll('button')].filter(b => b.checkVisibility()).map(b => b.innerText)"
-
-
-def call(function: Callable[..., Any], *args: Any, **fields: Any) -> Any:
-    """A request of the blocking caller, beside the browser's listening."""
-    return asyncio.to_thread(function, *args, **fields)
+TOO_WIDE = """[...document.querySelectorAll('body *')]
+    .filter(node => !node.closest('.scroll *, .tabs *, data-chart *') && node.checkVisibility())
+    .filter(node => node.getBoundingClientRect().right > document.documentElement.clientWidth + 1)
+    .map(node => `${node.tagName}.${node.className}`)"""
+ROW_NAMES = "#items td.name > a"
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Any:
-    cluster = Cluster(tmp_path)
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = scene.start_voters(tmp_path_factory.mktemp("cluster"))
     try:
-        yield cluster.start()
+        scene.fill(cluster.start())
+        yield cluster
     finally:
         cluster.close()
 
 
-async def test_it_follows_a_failover_and_cancels_an_item(cluster: Cluster, tmp_path: Path) -> None:
-    leader = await call(cluster.leader)
-    here = next(name for name in cluster.nodes if name != leader)
-    work_id = await call(cluster.add, work_type="selfplay", config={"note": HOSTILE}, node=here)
-    async with browser(tmp_path) as page:
-        await page.open(cluster.nodes[here].url + "/")
-        assert await page.until(LEADS) == leader
-        await page.until("document.querySelector('#link').innerText === 'live'")
-        await page.until("document.querySelector('#queue').innerText.includes('Items')")
-
-        await page.type("#item-id", work_id)
-        await page.press("Enter")
-        await page.until("document.querySelector('#item').innerText.includes('What happened to it')")
-        assert "PENDING" in await page.text("#item .strip")
-        await page.look("document.querySelectorAll('#item details').forEach(node => { node.open = true })")
-        assert "onerror" in await page.text("#item")
-
-        await call(cluster.nodes[leader].kill)
-        following = await page.until(f"(now => now !== '{leader}' && now)({LEADS})")
-        assert following == await call(cluster.leader)
-        await page.until(
-            f"document.querySelector('#events').innerText.includes('LEADER_ELECTED leader_id {following}')"
-        )
-        await page.until("document.querySelector('#voters').innerText.includes('not reached')")
-        await page.until(f"document.querySelector('#now-leads').innerText.startsWith('{following}')")
-        await page.until(f"document.querySelector('#now-wrong').innerText.includes('not reached: {leader}')")
-        await page.until("document.querySelectorAll('#charts line.election').length > 0")
-
-        cancel = "#item button.act"
-        await page.click(cancel)
-        await page.until("document.querySelector('#confirm').open")
-        await page.press("Escape")
-        await page.until("!document.querySelector('#confirm').open")
-        assert (await call(cluster.item, work_id, node=here))["state"] == "PENDING", "done without a yes"
-        await page.click(cancel)
-        await page.until("document.activeElement.id === 'confirm-no'")
-        await page.press("Tab")
-        await page.press("Enter")
-        await page.until("document.querySelector('#item .strip').innerText.includes('CANCELLED')")
-        assert (await call(cluster.item, work_id, node=here))["state"] == "CANCELLED"
-
-        await look_everywhere(page, tmp_path)
-        assert page.console == []
-        assert {url.split("/")[2] for url in page.requests} == {cluster.nodes[here].url.split("/")[2]}
-        assert await page.look("[document.images.length, window.hit]") == [0, None]
-
-        await call(cluster.nodes[here].kill)
-        await page.until("document.querySelector('#now-leads').innerText.startsWith('Unknown')")
-        assert "the other voters:" in await page.text("#trouble")
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def tab(tmp_path_factory):
+    async with browser(tmp_path_factory.mktemp("browser")) as page:
+        await page.open("about:blank")
+        yield page
 
 
-async def test_leadership_is_handed_over_by_an_administrator(cluster: Cluster, tmp_path: Path) -> None:
-    leader = await call(cluster.leader)
-    here, other = (name for name in cluster.nodes if name != leader)
-    async with browser(tmp_path) as page:
-        await page.open(cluster.nodes[here].url + "/")
-        await page.click(f"[aria-label='Make {other} the leader']")
-        await page.click("#confirm-yes")
-        await page.until(f"{LEADS} === '{other}'")
-        await page.until(f"document.querySelector('#said').innerText.includes('{other} leads')")
-        assert await call(cluster.leader) == other
-        assert page.console == []
+@pytest_asyncio.fixture(loop_scope="module")
+async def page(tab):
+    """The tab at a laptop's size. No test may leave a script error, or markup from a user that was run."""
+    await tab.width(1280)
+    await tab.scheme("light")
+    tab.console.clear()
+    tab.requests.clear()
+    yield tab
+    was_hit = await tab.look("window.hit")
+    await tab.open("about:blank")
+    assert was_hit is None
+    assert [line for line in tab.console if "Failed to load resource" not in line] == []
 
 
-async def test_a_token_is_asked_for_and_kept_for_the_tab(tmp_path: Path) -> None:
-    tokens = {"reader-token": Principal("reader", Role.READER)}
-    async with one_node(credentials=Credentials(SECRET, tokens)) as node, browser(tmp_path) as page:
-        async with Asker(node) as asker:
-            await asker.post("/work/add", {"work_type": "selfplay", "work_id": "one"})
+async def sign_in(page, url, fragment, token=SECRET):
+    await page.open(f"{url}/{fragment}")
+    await page.loaded()
+    if await page.look("document.querySelector('#sign-out') !== null"):
+        if await page.look("sessionStorage.getItem('ringraft.token')") == token:
+            return
+        await page.click("#sign-out")
+    await page.until("document.activeElement.id === 'token'")
+    await page.type("#token", token)
+    await page.press("Enter")
+    await page.until("document.querySelector('.page') !== null")
+
+
+async def confirm(page, button, outcome):
+    await page.click(button)
+    await page.until("document.querySelector('#dialog').open")
+    await page.click("#dialog-yes")
+    await page.shows("#toast", outcome)
+    await page.click("#toast button")
+
+
+async def rows_become(page, names):
+    found = f"JSON.stringify([...document.querySelectorAll({json.dumps(ROW_NAMES)})].map(a => a.innerText).sort())"
+    await page.until(f"{found} === JSON.stringify({json.dumps(sorted(names))})")
+
+
+async def downloaded(page, button, file):
+    await page.send("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(file.parent))
+    await page.click(button)
+    return await asyncio.to_thread(eventually, file.read_bytes)
+
+
+async def test_the_first_screen_answers_the_three_questions_and_leads_to_a_failures_output(page, cluster):
+    url = cluster.nodes["n2"].url
+    await sign_in(page, url, "")
+    await page.shows("#gpus", "1 of 2 busy")
+    assert "GPU 1 of w1 has been idle" in await page.text("#gpus") and "$3.60 per hour" in await page.text("#gpus")
+    assert await page.text("#strength .badge") == "Yes"
+    assert "Generation 6 compared with generation 1" in await page.text("#strength")
+    assert await page.column("#failed .count") == ["3", "1"]
+    assert "CUDA out of memory" in await page.text("#failed li") and "onerror" in await page.text("#failed")
+    assert "1 render item cannot run" in await page.text("#attention")
+    assert await page.look("document.querySelector('.answers').getBoundingClientRect().bottom") < 720
+
+    await page.click("#failed li a")
+    await page.shows("item-output", "loading 100%\ntorch.OutOfMemoryError")
+    assert (await page.text("item-output")).startswith("loading 100%"), "escape codes and redrawn lines are left out"
+    assert {request.split("/")[2] for request in page.requests if "//" in request} == {url.split("/")[2]}
+
+
+async def test_every_page_fits_a_phone_and_a_desk_and_names_its_controls(page, cluster, tmp_path):
+    gauntlet, tournament = (
+        cluster.get("n1", f"/{kind}/list").ok()["items"][0]["id"] for kind in ("gauntlet", "tournament")
+    )
+    pages = {
+        "overview": "4 items failed", "work": "Group of 6", "failures": HOSTILE, "campaigns": "of 100,000 games",
+        "item/sweep-5": HOSTILE, "item/report": "Depends on", "item/stuck": "Why it waits", "training": "Passed",
+        f"plan/gauntlet/{gauntlet}": "Sequential test", "machines": "H100", "cluster": "became the leader in term",
+        f"plan/tournament/{tournament}": "Standings", "files": "Copies wanted",
+    }  # fmt: skip
+    await sign_in(page, cluster.nodes["n2"].url, "#/files")
+    backgrounds = set()
+    for number, (path, text) in enumerate(pages.items()):
+        await page.go(f"#/{path}")
+        await page.shows("main", text)
+        for scheme, width in (("dark", 360), ("light", 1280)):
+            await page.width(width)
+            await page.scheme(scheme)
+            await page.until(f"document.documentElement.dataset.theme === '{scheme}'")
+            await page.until(f"document.documentElement.scrollWidth <= {width}")
+            assert await page.look(TOO_WIDE) == [], (path, width)
+            backgrounds.add(await page.look("getComputedStyle(document.body).backgroundColor"))
+            if by_tier(False, long=True):
+                await page.picture(tmp_path / f"{number}-{scheme}.png")
+        assert await page.nameless() == [], path
+        assert not {"undefined", "NaN", "[object"} & set((await page.text("main")).split()), path
+    assert len(backgrounds) == 2
+
+
+async def test_filters_are_in_the_address_and_survive_a_reload(page, cluster):
+    await sign_in(page, cluster.nodes["n2"].url, "#/work")
+    await page.press("/")
+    await page.send("Input.insertText", text="out of MEMORY")
+    await rows_become(page, ["sweep"])
+    await page.click(ROW_NAMES)
+    await rows_become(page, ["sweep-2", "sweep-3", "sweep-4"])
+    assert await page.look("location.hash") == "#/work?q=out+of+MEMORY&group=sweep"
+    await page.reload()
+    await rows_become(page, ["sweep-2", "sweep-3", "sweep-4"])
+    assert await page.look("document.querySelector('input[type=search]').value") == "out of MEMORY"
+    for fragment, advice in [
+        ("#/work?q=nothing", "Clear the filters"), ("#/work?state=NOPE", "Clear the filters"),
+        ("#/work?page=99", "Go to the first page"), ("#/item/nope", "There is no item nope"),
+        ("#/item/%E0%3Cb%3E", "There is no item"), ("#/constructor", "no page at this address"),
+    ]:  # fmt: skip
+        await page.go(fragment)
+        await page.shows("main", advice)
+
+
+async def test_an_item_shows_live_output_metrics_and_artifacts(page, cluster, tmp_path):
+    await sign_in(page, cluster.nodes["n2"].url, "#/item/long-run")
+    await page.shows("item-output", "loading 100%")
+    (cluster.directory / "gate").touch()
+    await page.shows("item-output", "the gate is open")
+    await page.go("#/item/sweep-0")
+    await page.until("document.querySelectorAll('#metrics canvas').length === 2")
+    await page.look("document.querySelector('data-chart').focus()")
+    await page.press("ArrowLeft")
+    await page.shows(".tooltip", "Step 20\nloss 0.1")
+    assert await downloaded(page, "#artifacts button", tmp_path / "weights.bin") == bytes(range(256)) * 1000
+
+
+async def test_training_shows_lineage_losses_and_the_sequential_test(page, cluster, tmp_path):
+    await sign_in(page, cluster.nodes["n3"].url, "#/training/hex5_2p")
+    parents = ["Generation 5", "Generation 4", "Generation 2", "Generation 2", "Generation 1", "Scratch"]
+    assert await page.column("#models tbody td:nth-child(3)") == parents
+    assert await page.column("#models .badge") == ["Best", *["Ancestor"] * 4]
+    assert await page.column(".loss h2") == ["Policy loss", "Value loss"]
+    test = await page.look("document.querySelector('.gauntlet data-chart').ariaLabel")
+    assert test.startswith("Sequential test") and "30 / 0 / 10" in await page.text(".gauntlet")
+    await page.until("document.querySelectorAll('canvas').length === 5")
+    assert await downloaded(page, "#summary button", tmp_path / "hex5_2p-generation-6-model.pt") == WEIGHTS[5]
+    await page.go("#/cluster")
+    await page.shows("#events", f"Model {MODELS[5][:8]} became the best of hex5.")
+
+
+async def test_a_selection_is_cancelled_and_retried_after_a_confirmation(page, cluster):
+    def states():
+        return [cluster.item(f"pick-{number}")["state"] for number in range(4)]
+
+    for number in range(4):
+        cluster.add(work_type="pick", work_id=f"pick-{number}", group="picked" if number > 1 else None)
+    await sign_in(page, cluster.nodes["n2"].url, "#/work?work_type=pick")
+    await page.click("[aria-label='Select item pick-0']")
+    await page.click("[aria-label='Select group picked']")
+    await page.click("#selection [data-verb=cancel]")
+    await page.until("document.activeElement.id === 'dialog-no'")
+    await page.press("Escape")
+    assert states() == ["PENDING"] * 4
+    await confirm(page, "#selection [data-verb=cancel]", "Cancelled 3 items.")
+    assert states() == ["CANCELLED", "PENDING", "CANCELLED", "CANCELLED"]
+    await page.shows(".chips", "Cancelled\n3")
+    await page.click("thead input")
+    await confirm(page, "#selection [data-verb=retry]", "Retried 3 items.")
+    assert states() == ["PENDING"] * 4
+    for number in range(4):
+        cluster.post("n1", "/work/cancel", {"work_id": f"pick-{number}"}).ok()
+
+
+async def test_a_machine_is_drained_and_a_campaign_paused(page, cluster):
+    await sign_in(page, cluster.nodes["w1"].url, "#/machines")
+    await page.shows("#node-w1 tbody tr", "long-run")
+    assert "40%" in await page.text("#node-w1 tbody tr") and "Idle" in await page.text("#node-w1 tr + tr")
+    await confirm(page, "[aria-label='Drain w1']", "w1 is drained.")
+    assert [one["node_id"] for one in cluster.get("n1", "/status").ok()["drained"]] == ["w1"]
+    await confirm(page, "[aria-label='Undrain w1']", "w1 takes work again.")
+    await page.go("#/campaigns")
+    await confirm(page, "[aria-label='Pause hex5-games']", "is paused")
+    assert cluster.get("n1", "/campaigns/hex5-games").ok()["state"] == "PAUSED"
+    await confirm(page, "[aria-label='Resume hex5-games']", "is resumed")
+    await page.go("#/cluster")
+    await page.shows("#voters", "w1 is a worker")
+    await page.shows("#events", "w1 takes work again.")
+
+
+async def test_a_reader_is_told_which_token_an_action_needs(page, cluster):
+    made = cluster.post("n1", "/admin/tokens", {"role": "reader", "name": "viewer"}).ok()
+    await sign_in(page, cluster.nodes["n1"].url, "#/item/stuck", made["token"])
+    await page.click("[data-verb=cancel]")
+    await page.shows("#toast", "ringraft token create submitter")
+    assert cluster.item("stuck")["state"] == "PENDING"
+    assert await page.look("[sessionStorage.length, localStorage.length, document.cookie]") == [1, 0, ""]
+    assert not any(made["token"] in request for request in page.requests)
+    await page.click("#sign-out")
+    await page.until("document.activeElement.id === 'token'")
+    await page.type("#token", "wrong")
+    await page.press("Enter")
+    await page.shows("#sign-in", "does not know this token")
+
+
+async def test_it_transfers_leadership_and_recovers_from_the_loss_of_its_node(page, cluster):
+    here, other = await asyncio.to_thread(cluster.followers)
+    await sign_in(page, cluster.nodes[here].url, "#/cluster")
+    await confirm(page, f"[aria-label='Make {other} the leader']", f"{other} is the leader.")
+    await page.shows("#elections tbody tr", other)
+    await asyncio.to_thread(cluster.nodes[here].kill)
+    try:
+        await page.shows("#failure", "This node does not answer")
+        assert await page.text("#health") == "Disconnected" and "Voters" in await page.text(".page")
+        links = await page.look("[...document.querySelectorAll('#failure a')].map(a => a.href)")
+        assert f"{cluster.nodes[other].url}/#/cluster" in links
+    finally:
+        await asyncio.to_thread(cluster.nodes[here].start().wait_ready)
+    await page.until("document.querySelector('#failure') === null")
+
+
+async def test_each_page_of_an_empty_cluster_says_what_to_do(page):
+    advice = {
+        "overview": "ringraft loop start", "work": "ringraft run", "failures": "No item failed",
+        "campaigns": "ringraft campaign", "training": "ringraft game add", "machines": "ringraft-worker --join",
+        "files": "ringraft data put",
+    }  # fmt: skip
+    async with one_node(secret=None) as node:
         await page.open(node.url + "/")
-        await page.until("document.querySelector('#token-dialog').open")
-        assert "n1" in await page.text("#health"), "the health needs no token"
-        assert page.requests.count(node.url + "/whoami") == 1
-        await page.type("#token", "reader-token")
-        await page.press("Enter")
-        assert await page.until(LEADS) == "n1"
-        await page.type("#item-id", "one")
-        await page.press("Enter")
-        await page.until("document.querySelector('#item').innerText.includes('What happened to it')")
-        shown = await page.look(VISIBLE)
-        assert "Look again" in shown and "Cancel" not in shown and "Make leader" not in shown
-        assert await page.look("[sessionStorage.length, localStorage.length, document.cookie]") == [1, 0, ""]
-        # The one complaint is the browser's own, of the first question without a token.
-        assert ["401" in said for said in page.console] == [True], page.console
-        assert not any("reader-token" in url for url in page.requests)
+        for path, text in advice.items():
+            await page.go(f"#/{path}")
+            await page.shows("main", text)
 
 
-async def test_a_large_cluster_is_shown_a_page_at_a_time(tmp_path: Path) -> None:
-    async with one_node(secret=None) as node, browser(tmp_path) as page:
-        gpu = {"name": HOSTILE, "percent": 50, "vram_gb": 32.0}
-        members = {
-            f"w{i}": Member(f"w{i}", MemberState.DEAD if i == 150 else MemberState.ALIVE, 1, (), ("worker",), 0.5,
-                            resources={"cpu_percent": 12.5}, gpus=(gpu,) * 8)
-            for i in range(200)
-        }  # fmt: skip
+async def test_long_lists_are_paged_and_a_retired_failure_is_added_again(page):
+    gpus = ({"name": HOSTILE, "percent": 50},) * 8
+    members = {f"w{n}": Member(f"w{n}", MemberState.ALIVE, 1, (), ("worker",), 0.5, gpus=gpus) for n in range(200)}
+    async with one_node(secret=None) as node, Asker(node, None) as ask:
+        await finish(ask, {"work_type": "night", "work_id": "old", "lr": 0.1}, error="exit code 1")
+        node.archive.rows["old"] = node.replica.machine.item("old")
+        node.clock.advance_ms(2 * 3_600_000)
+        node.cluster.append(Command(Tick()))
+        assert node.replica.machine.item("old") is None
+        await ok(ask.post("/work/add_batch", {"items": [{"work_type": "a", "work_id": f"i{n}"} for n in range(120)]}))
+        await archive(node)
         node.membership = SimpleNamespace(members=lambda: members)
-        async with Asker(node, None) as asker:
-            for i in range(40):
-                await asker.post("/work/add", {"work_type": f"type-{i}", "work_id": f"item-{i}"})
-        await page.open(node.url + "/")
-        await page.until("document.querySelectorAll('#nodes tr').length === 25")
-        await page.until("document.querySelector('#now-waits').innerText.includes('1 × type-0')")
-        assert "1 node away: w150" in await page.text("#now-wrong")
-        assert (await page.text("#nodes tr")).startswith("w150"), "trouble comes first"
-        assert "200 nodes" in await page.text("#nodes-count") and "1,592 GPUs" in await page.text("#nodes-count")
-        await page.click("#nodes-pager button:nth-of-type(2)")
-        await page.until("document.querySelector('#nodes-pager').innerText.includes('26 to 50 of 200')")
-        await page.type("#nodes-filter", "w199")
-        await page.until("document.querySelectorAll('#nodes tr').length === 1")
-        await page.until("document.querySelectorAll('#types li').length === 12")
-        await page.click("#states button")
-        await page.until("document.querySelectorAll('#items-rows tr').length === 25")
-        await page.click("#items-more")
-        await page.until("document.querySelectorAll('#items-rows tr').length === 15")
-        await look_everywhere(page, tmp_path)
-        assert page.console == []
-        assert await page.look("[document.images.length, window.hit]") == [0, None]
+        await page.open(node.url + "/#/work?state=PENDING&page=3")
+        await rows_become(page, [f"i{number}" for number in range(20)])
+        assert "101–120 of 120" in await page.text(".pager")
+        await page.go("#/machines?page=10")
+        assert "1,600 of 1,600" in await page.text("#totals") and len(await page.column(".machine")) == 20
+        await page.go("#/failures")
+        await confirm(page, "[data-verb=retry]", "Retried 1 item.")
+        assert node.replica.machine.item("old.again1")["config"] == {"lr": 0.1}
 
 
-async def test_a_node_without_a_log_shows_what_the_cluster_says(cluster: Cluster, tmp_path: Path) -> None:
-    worker = await call(cluster.worker, "w1")
-    async with browser(tmp_path) as page:
-        await page.open(worker.url + "/")
-        await page.until("document.querySelector('#health').innerText.includes('w1: well')")
-        await page.until("document.querySelector('#voters-none').checkVisibility()")
-        assert not await page.look("document.querySelector('#voters-some').checkVisibility()")
-        await page.until("document.querySelector('#nodes').innerText.includes('w1')")
-        assert "Drain" not in await page.look(VISIBLE), "it does not know who is drained"
-        await page.until("document.querySelector('#queue').innerText.includes('Items')")
-        await page.until("document.querySelector('#events').innerText.includes('LEADER_ELECTED')")
-        assert page.console == []
+@pytest.mark.parametrize(
+    ("elos", "best", "answer"),
+    [
+        ([], None, "Too early"),
+        ([500, None], 0, "Too early"),
+        ([500, 700], 1, "Yes"),
+        ([500, 540], 1, "Not clear"),
+        ([500, 700, 690, 650, 680], 1, "Not lately"),
+        ([500, 480, 490, 470], 0, "Not lately"),
+        ([700, 500], 1, "No"),
+    ],
+)
+async def test_a_model_counts_as_stronger_only_beyond_the_intervals(page, cluster, elos, best, answer):
+    models = [{"generation": number, "model": f"m{number}", "elo": elo, "error": 40} for number, elo in enumerate(elos)]
+    progress = {"models": models, "best": f"m{best}", "promoted_at": None, "games": {"total": 0}}
+    await page.open(cluster.nodes["n1"].url + "/livez")
+    verdict = f"import('/web/strength.js').then(module => module.strengthVerdict({json.dumps(progress)}).answer)"
+    assert await page.look(verdict) == answer

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 from importlib.resources import files
 from importlib.resources.abc import Traversable
 
@@ -16,6 +17,7 @@ TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
+    ".txt": "text/plain; charset=utf-8",
     ".svg": "image/svg+xml",
 }
 PAGE = "index.html"
@@ -62,15 +64,22 @@ def _serve(file: Traversable) -> Handler:
     return serve
 
 
+def _files_below(directory: Traversable, path: str) -> Iterator[tuple[str, Traversable]]:
+    for entry in sorted(directory.iterdir(), key=lambda entry: entry.name):
+        if entry.is_dir():
+            yield from _files_below(entry, f"{path}/{entry.name}")
+        elif entry.name.endswith(tuple(TYPES)):
+            yield f"{path}/{entry.name}", entry
+
+
 def routes() -> list[Route]:
     """One route per static file, so that any other path is a 404, and ``/whoami``."""
     open_to_all = (Role.OPEN,)
-    found = sorted((file for file in (files("ringraft") / "web").iterdir()), key=lambda file: file.name)
-    page = next(file for file in found if file.name == PAGE)
+    assets = dict(_files_below(files("ringraft") / "web", "/web"))
+    page = assets.pop(f"/web/{PAGE}")
     table = [
-        Route("GET", f"/web/{file.name}", _serve(file), open_to_all, "A file of the dashboard", "health",
-              is_local=True, is_asset=True)
-        for file in found if file is not page
+        Route("GET", path, _serve(file), open_to_all, "A file of the dashboard", "health", is_local=True, is_asset=True)
+        for path, file in assets.items()
     ]  # fmt: skip
     example = {"name": "admin", "role": "admin", "node_id": None, "includes": sorted(set(Role) - {Role.OPEN})}
     roles = word(*Role)

@@ -46,7 +46,7 @@ async def test_only_health_the_dashboard_and_the_peers_own_handshake_are_open(no
     is_open = {route.path for route in routes(node) if route.is_open and not route.is_asset}
     assert is_open == {"/", "/health", "/livez", "/readyz", "/raft/connect"}
     assets = {route.path for route in routes(node) if route.is_asset}
-    assert assets == {f"/web/{file.name}" for file in WEB.iterdir() if file.name != "index.html"}
+    assert assets == {f"/web/{file.relative_to(WEB)}" for file in WEB.rglob("*.*") if file.name != "index.html"}
 
 
 @pytest.mark.parametrize(

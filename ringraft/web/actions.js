@@ -1,0 +1,78 @@
+// Buttons that change the cluster: confirmation, the request, and a message about the outcome.
+
+import { newKey, post } from "./api.js";
+import { h, render } from "./dom.js";
+import { hasRole, session } from "./session.js";
+
+const TOAST_MS = 8000;
+
+let toastTimer;
+
+/** Shows a message. An error stays until it is dismissed. */
+export function toast(text, { isError = false } = {}) {
+  const place = document.getElementById("toast");
+  const dismiss = () => render(place);
+  render(place, h("div", { class: isError && "red" }, h("span", text), h("button", { onclick: dismiss }, "Dismiss")));
+  clearTimeout(toastTimer);
+  if (!isError) toastTimer = setTimeout(dismiss, TOAST_MS);
+}
+
+/** Resolves to true when the user agrees. */
+export function confirm(title, text, verb) {
+  const dialog = document.getElementById("dialog");
+  return new Promise((resolve) => {
+    const answer = (agreed) => () => {
+      dialog.close();
+      resolve(agreed);
+    };
+    render(
+      dialog,
+      h("h2", { id: "dialog-title" }, title),
+      h("p", text),
+      h(
+        "div.actions",
+        h("button", { id: "dialog-no", autofocus: true, onclick: answer(false) }, "Go back"),
+        h("button.primary", { id: "dialog-yes", onclick: answer(true) }, verb),
+      ),
+    );
+    dialog.oncancel = () => resolve(false);
+    dialog.showModal();
+  });
+}
+
+/** A write. When its outcome is unknown, the user may repeat it with the same idempotency key. Throws ApiError. */
+export async function write(path, body) {
+  const key = newKey();
+  for (;;) {
+    try {
+      return await post(path, body, key);
+    } catch (error) {
+      const text = `${error.message}. The request may have been applied. Repeating it has no second effect.`;
+      if (error.outcome !== "unknown" || !(await confirm("The outcome is unknown", text, "Repeat"))) throw error;
+    }
+  }
+}
+
+/** A button for users with `role`. For others it says which token it needs. */
+export function roleButton(role, text, onclick, props = {}) {
+  if (hasRole(role)) return h("button", { ...props, onclick }, text);
+  const why = `This needs a token with the role ${role}; yours has the role ${session.user.role}.`;
+  const explain = () => toast(`${why} Create one with "ringraft token create ${role}" and sign in with it.`);
+  return h("button", { ...props, "aria-disabled": "true", title: why, onclick: explain }, text);
+}
+
+/** A button for one write, which asks first. `done` is the message for success. */
+export function actionButton({ role, verb, title, text, path, body = null, done }) {
+  const run = async () => {
+    if (!(await confirm(`${title}?`, text, verb))) return;
+    try {
+      await write(path, body);
+      toast(done);
+    } catch (error) {
+      const outcome = error.outcome === "unknown" ? "the outcome is unknown" : "not done";
+      toast(`${title}: ${outcome}. ${error.message}`, { isError: true });
+    }
+    session.refresh();
+  };
+  return roleButton(role, verb, run, { "aria-label": title, key: verb });
+}

@@ -1,0 +1,89 @@
+// Problems that need a person, each as { color, text, href }. The worst come first.
+
+import { href } from "./address.js";
+import { count, plural, someOf } from "./format.js";
+import { isUp } from "./gpus.js";
+
+const problem = (color, text, target) => ({ color, text, href: target });
+const names = (machines) => someOf(machines.map((machine) => machine.node_id));
+
+export function problems({ health, machines, work, quarantine, campaigns, files }) {
+  const all = [
+    ...clusterProblems(health),
+    ...machineProblems(machines.items),
+    ...queueProblems(work, quarantine?.items ?? []),
+    ...campaigns
+      .filter((one) => one.state === "PAUSED" && (one.why || one.error))
+      .map((one) =>
+        problem("amber", `Campaign ${one.campaign_id} is paused: ${one.why || one.error}`, href("campaigns")),
+      ),
+    ...(files ? fileProblems(files) : []),
+  ];
+  return all.filter(Boolean).sort((a, b) => (b.color === "red") - (a.color === "red"));
+}
+
+export function clusterProblems(health) {
+  const stopped = "There is no leader. No item can be added or finished until a majority of the voters is back.";
+  const failed = health.checks.filter((check) => !check.ok && !["leader", "quorum"].includes(check.name));
+  return [
+    ...(health.leader_id === null ? [problem("red", stopped, href("cluster"))] : []),
+    ...failed.map((check) => problem("amber", `${health.node_id}, ${check.name}: ${check.detail}`, href("cluster"))),
+  ];
+}
+
+function machineProblems(machines) {
+  const down = machines.filter((machine) => machine.state === "dead");
+  const drained = machines.filter((machine) => machine.drained && isUp(machine));
+  const voters = down.filter((machine) => machine.roles.includes("voter"));
+  const others = down.filter((machine) => !voters.includes(machine));
+  return [
+    voters.length && problem("red", `${plural(voters.length, "voter")} down: ${names(voters)}`, href("cluster")),
+    others.length &&
+      problem(
+        "amber",
+        `${plural(others.length, "machine")} down: ${names(others)}`,
+        href("machines", { show: "down" }),
+      ),
+    drained.length &&
+      problem("amber", `Drained, so given no work: ${names(drained)}`, href("machines", { q: "drained" })),
+    ...machines
+      .filter((machine) => machine.unhealthy && isUp(machine))
+      .map(({ node_id: id, unhealthy }) =>
+        problem("red", `${id} takes no work: ${unhealthy}`, href("machines", { node: id })),
+      ),
+  ];
+}
+
+function queueProblems(work, quarantined) {
+  const waiting = (type) => href("work", { work_type: type, state: "PENDING" });
+  return [
+    work.backpressure.active && problem("red", "The queue is full, and new items are refused.", href("work")),
+    ...work.demands.map(({ work_type: type, count: items, detail }) =>
+      problem("amber", `${plural(items, `${type} item`)} cannot run: ${detail}`, waiting(type)),
+    ),
+    ...work.paused_types.map((type) =>
+      problem(
+        "amber",
+        `The type ${type} is paused, with ${count(work.queues[type]?.ready ?? 0)} ready. Run "ringraft work resume ${type}".`,
+        waiting(type),
+      ),
+    ),
+    ...quarantined
+      .filter((one) => one.is_held)
+      .map(({ work_type: type, config, failures, error }) =>
+        problem(
+          "red",
+          `${type} ${config} is in quarantine after ${plural(failures, "failure")} in a row: ${error}`,
+          href("failures"),
+        ),
+      ),
+  ];
+}
+
+function fileProblems({ waiting, nodes }) {
+  const full = nodes.filter((node) => node.is_short);
+  return [
+    waiting && problem("amber", `${plural(waiting, "file")} with too few copies cannot be copied now.`, href("files")),
+    full.length && problem("amber", `Low on disk space: ${names(full)}`, href("files")),
+  ];
+}

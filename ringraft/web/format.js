@@ -1,0 +1,80 @@
+// Numbers, times and names as text. A missing value is a dash.
+
+import { now } from "./api.js";
+
+export const NONE = "–";
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+const formatter = (options) => {
+  const { format } = new Intl.NumberFormat("en", options);
+  return (value) => (Number.isFinite(value) ? format(value).replace("-", "−") : NONE);
+};
+
+export const count = formatter({ maximumFractionDigits: 0, signDisplay: "negative" });
+export const signed = formatter({ maximumFractionDigits: 0, signDisplay: "exceptZero" });
+export const compact = formatter({ notation: "compact", maximumSignificantDigits: 3 });
+export const tenths = formatter({ minimumFractionDigits: 1, maximumFractionDigits: 1 });
+export const hundredths = formatter({ minimumFractionDigits: 2, maximumFractionDigits: 2 });
+export const thousandths = formatter({ minimumFractionDigits: 3, maximumFractionDigits: 3 });
+export const money = formatter({ style: "currency", currency: "USD" });
+const significant = formatter({ maximumSignificantDigits: 4 });
+
+/** Any measured value, such as a loss. */
+export function number(value) {
+  if (!Number.isFinite(value) || Math.abs(value) >= 1000) return count(value);
+  return value !== 0 && Math.abs(value) < 0.001 ? value.toExponential(1) : significant(value);
+}
+
+export const percent = (value) => (Number.isFinite(value) ? `${Math.round(value)}%` : NONE);
+export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** "NOT_BETTER" becomes "Not better". */
+export const words = (name) => capitalize(String(name).toLowerCase().replaceAll("_", " "));
+export const record = ({ wins, draws, losses }) => `${count(wins)} / ${count(draws)} / ${count(losses)}`;
+/** Shortens each SHA-256 to its first digits. */
+export const shortHash = (text) => String(text ?? NONE).replace(/\b([0-9a-f]{8})[0-9a-f]{56}\b/g, "$1");
+/** An error without the words that say only that a program exited, so that a narrow column shows the cause. */
+export const cause = (error) => (error ?? "").replace(/^(?:.{0,60} failed with )?exit code \d+: /, "");
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+
+/** "a, b, c and 4 more" */
+export function someOf(names, max = 3) {
+  return names.slice(0, max).join(", ") + (names.length > max ? ` and ${count(names.length - max)} more` : "");
+}
+
+/** "connect4_2p" becomes "connect4", and "hex8_3p" becomes "hex8, 3 players". */
+export const gameName = (config) => config.replace(/_2p$/, "").replace(/_(\d)p$/, ", $1 players");
+
+export function bytes(value) {
+  if (!Number.isFinite(value)) return NONE;
+  const power = value < 1024 ? 0 : Math.min(BYTE_UNITS.length - 1, Math.floor(Math.log2(value) / 10));
+  const scaled = value / 1024 ** power;
+  return `${power > 0 && scaled < 10 ? tenths(scaled) : count(scaled)} ${BYTE_UNITS[power]}`;
+}
+
+export function duration(seconds) {
+  if (!Number.isFinite(seconds)) return NONE;
+  if (seconds === 0) return "0 s";
+  if (seconds < 0.95) return `${tenths(Math.max(0, seconds))} s`;
+  if (seconds < 90) return `${Math.round(seconds)} s`;
+  const minutes = Math.round(seconds / 60);
+  if (minutes < 60) return `${minutes} min`;
+  if (minutes < 600) return `${Math.floor(minutes / 60)} h${minutes % 60 ? ` ${minutes % 60} min` : ""}`;
+  return minutes < 2880 ? `${Math.round(minutes / 60)} h` : `${Math.round(minutes / 1440)} d`;
+}
+
+/** Seconds from one RFC 3339 time to another, or to now. */
+export const secondsSince = (from, to = null) => ((to ? Date.parse(to) : now()) - Date.parse(from)) / 1000;
+
+export function ago(time) {
+  const seconds = secondsSince(time);
+  if (Math.abs(seconds) < 5) return "just now";
+  return seconds < 0 ? `in ${duration(-seconds)}` : `${duration(seconds)} ago`;
+}
+
+/** In the browser's time zone. Today's times have no date. */
+export function dateTime(time) {
+  const date = new Date(time);
+  const day = date.toDateString() === new Date(now()).toDateString() ? {} : { month: "short", day: "numeric" };
+  return date.toLocaleString("en", { ...day, hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+}

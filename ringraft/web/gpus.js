@@ -1,0 +1,67 @@
+// Are the GPUs busy? The answer and the chart, from /machines.
+
+import { chart } from "./chart.js";
+import { count, duration, number, percent, plural, sum } from "./format.js";
+
+const WELL_USED = 0.75;
+
+export const isUp = (machine) => ["alive", "suspect"].includes(machine.state);
+export const gpuName = (gpu) => gpu.name.replace(/^NVIDIA (GeForce )?/, "");
+export const busyPercent = (upSeconds, idleSeconds) => (upSeconds > 0 ? 100 * (1 - idleSeconds / upSeconds) : null);
+
+/** Each GPU of the machines that are up, as { machine, gpu }. */
+export const runningGpus = ({ items }) =>
+  items.filter(isUp).flatMap((machine) => machine.gpus.map((gpu) => ({ machine, gpu })));
+
+/** { color, answer, headline, detail } */
+export function gpuVerdict(machines) {
+  const { gpus, busy_gpus: busy } = machines.totals;
+  if (gpus === 0) return workerVerdict(machines.items.filter((one) => isUp(one) && one.roles.includes("worker")));
+  const headline = `${count(busy)} of ${count(gpus)} busy`;
+  if (busy === gpus) {
+    const loads = runningGpus(machines)
+      .map(({ gpu }) => gpu.percent)
+      .filter(Number.isFinite);
+    const detail = loads.length
+      ? `The average load is ${percent(sum(loads) / loads.length)}.`
+      : "Each GPU has an item.";
+    return { color: "green", answer: "Yes", headline, detail };
+  }
+  const [{ machine, gpu }] = runningGpus(machines)
+    .filter((one) => one.gpu.is_idle)
+    .sort((a, b) => b.gpu.idle_s - a.gpu.idle_s);
+  const time = gpu.idle_s ? `has been idle for ${duration(gpu.idle_s)}` : "is idle";
+  const detail = `GPU ${gpu.index} of ${machine.node_id} ${time}${gpu.work_ids.length ? ", although an item holds it" : ""}.`;
+  if (busy === 0) return { color: "red", answer: "No", headline, detail };
+  return { color: "amber", answer: busy / gpus >= WELL_USED ? "Mostly" : "Partly", headline, detail };
+}
+
+function workerVerdict(workers) {
+  const busy = workers.filter((worker) => worker.leases > 0).length;
+  if (workers.length === 0) {
+    return {
+      color: "gray",
+      answer: "No workers",
+      headline: "No workers",
+      detail: "Nothing runs until a worker joins.",
+    };
+  }
+  const headline = `${count(busy)} of ${plural(workers.length, "worker")} busy`;
+  return { color: "gray", answer: "No GPUs", headline, detail: "No machine reports a GPU." };
+}
+
+export function busyChart({ series }, size) {
+  if (series.length < 2 || !series.some((point) => point.gpus > 0)) return null;
+  return chart({
+    label: "Busy GPUs over time",
+    size,
+    min: 0,
+    whole: true,
+    format: number,
+    x: series.map((point) => point.at_s),
+    series: [
+      { label: "Available", color: "gray", values: series.map((point) => point.gpus) },
+      { label: "Busy", color: "green", style: "area", values: series.map((point) => point.busy) },
+    ],
+  });
+}

@@ -1,0 +1,92 @@
+// Files: the replication of games, models and artifacts.
+
+import { get } from "../api.js";
+import { h } from "../dom.js";
+import { bytes, count, duration, shortHash } from "../format.js";
+import { clusterTabs } from "../tabs.js";
+import {
+  badge,
+  bar,
+  card,
+  command,
+  empty,
+  figures,
+  heading,
+  nodeLink,
+  notice,
+  pageOf,
+  pager,
+  table,
+} from "../widgets.js";
+
+const PAGE_SIZE = 50;
+const FAULTS_SHOWN = 10;
+
+export const title = () => "Files";
+
+export const load = () => get("sync/status");
+
+export function view(status, { params }) {
+  const nodes = status.nodes.toSorted(
+    (a, b) =>
+      b.is_short - a.is_short || a.is_up - b.is_up || a.node_id.localeCompare(b.node_id, "en", { numeric: true }),
+  );
+  const state = (node) =>
+    !node.is_up ? badge("Down", "red") : node.is_short ? badge("Low on space", "amber") : badge("Up", "green");
+  return [
+    heading("Cluster"),
+    clusterTabs("files"),
+    !status.is_settled &&
+      notice("gray", "The nodes are still reporting their files to the leader. The figures may be too low."),
+    status.faults
+      .slice(0, FAULTS_SHOWN)
+      .map((fault) => notice("amber", `${fault.node_id} could not fetch ${shortHash(fault.sha256)}: ${fault.detail}`)),
+    card(
+      null,
+      { id: "summary" },
+      figures(
+        ["Files", count(status.files)],
+        ["Copies wanted", count(status.copies)],
+        ["With too few copies", count(status.lacking)],
+        ["Being copied", count(status.coming)],
+        ["Cannot be copied now", count(status.waiting), status.waiting > 0 && "Add a node, or free disk space"],
+      ),
+    ),
+    h(
+      "div.grid.two-one",
+      card(
+        "Nodes",
+        { id: "stores", flush: true },
+        table(
+          "Files by node",
+          [
+            ["Node", (node) => nodeLink(node.node_id)],
+            ["State", state],
+            ["Files", (node) => count(node.files), "number"],
+            ["Size", (node) => bytes(node.size_bytes), "number wide"],
+            ["Free", (node) => bytes(node.room_bytes), "number"],
+            ["Reported", (node) => `${duration(node.told_s)} ago`, "number wide"],
+          ],
+          pageOf(nodes, params, PAGE_SIZE),
+          (node) => node.node_id,
+        ),
+        pager(params, PAGE_SIZE, nodes.length),
+      ),
+      card("Files by number of copies", { id: "copies" }, copies(status)),
+    ),
+  ];
+}
+
+function copies({ by_copies: byCopies, copies: wanted, files }) {
+  const rows = Object.entries(byCopies).map(([number, total]) =>
+    h(
+      "li",
+      h("span", `${number} ${number === "1" ? "copy" : "copies"}`),
+      bar([[total, number < wanted ? "amber" : "green"]], `${count(total)} of ${count(files)}`, files),
+      h("span.value", count(total)),
+    ),
+  );
+  return rows.length
+    ? h("ul.loads", rows)
+    : empty("No files", "Artifacts appear here, and files from", command("ringraft data put FILE"));
+}

@@ -1,0 +1,279 @@
+// Item: one work item with its output, metrics, attempts, artifacts, dependencies and config.
+
+import { roleButton } from "../actions.js";
+import { href, hrefWith } from "../address.js";
+import { get, optional, queryString } from "../api.js";
+import { affected, applyToRows } from "../bulk.js";
+import { h } from "../dom.js";
+import { downloadButton } from "../download.js";
+import { bytes, cause, count, dateTime, duration, NONE, plural, someOf, words } from "../format.js";
+import { metricPlots } from "../metrics.js";
+import "../output.js";
+import { session } from "../session.js";
+import {
+  badge,
+  card,
+  choices,
+  command,
+  empty,
+  facts,
+  groupLink,
+  isFinal,
+  itemLink,
+  json,
+  muted,
+  nodeLink,
+  notice,
+  selectParam,
+  stateBadge,
+  table,
+  timeAgo,
+} from "../widgets.js";
+import { runTime } from "./work.js";
+
+/** Dependencies whose state is looked up. The others are only linked. */
+const DEPENDENCIES_LOADED = 20;
+const OUTCOME_COLORS = { completed: "green", failed: "red", timeout: "red", expired: "amber", preempted: "amber" };
+
+const itemPath = (id) => `work/item/${encodeURIComponent(id)}`;
+/** A stale read is answered by this node, also while there is no leader. */
+const readItem = (id) => get(itemPath(id), { consistency: "stale" });
+const hasEntries = (value) => value !== null && value !== undefined && Object.keys(value).length > 0;
+
+export const title = ({ path }) => path[1];
+
+export async function load({ path: [, id] }) {
+  const item = await readItem(id).catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
+  if (item === null) return null;
+  const isWaiting = ["PENDING", "BLOCKED"].includes(item.state);
+  const [why, attempts, metrics, dependencies] = await Promise.all([
+    isWaiting ? optional(get(`work/why/${encodeURIComponent(id)}`)) : null,
+    optional(get(`${itemPath(id)}/attempts`, { timeout_s: 2 })),
+    optional(get(`${itemPath(id)}/metrics`, { timeout_s: 2 })),
+    Promise.all(
+      item.depends_on.map(async (other, index) => ({
+        id: other,
+        item: index < DEPENDENCIES_LOADED ? await optional(readItem(other)) : null,
+      })),
+    ),
+  ]);
+  return { item, why, attempts: attempts?.items ?? [], metrics, dependencies };
+}
+
+export function view(data, { path: [, id], params }) {
+  if (data === null) {
+    return card(
+      null,
+      {},
+      empty(`There is no item ${id}`, h("a", { href: href("work", { q: id }) }, "Search for similar ids")),
+    );
+  }
+  const { item, why, attempts, metrics, dependencies } = data;
+  const plots = metricPlots(metrics);
+  return [
+    header(item),
+    session.health.leader_id === null &&
+      notice("amber", "There is no leader. This is the item as this node last saw it."),
+    item.error && item.state !== "COMPLETED" && errorNotice(item),
+    h(
+      "div.grid.two-one",
+      h(
+        "div.stack",
+        why && whyCard(why),
+        outputCard(item, attempts, params),
+        plots && card("Metrics", { id: "metrics" }, plots),
+        attempts.length > 0 && attemptsCard(attempts),
+      ),
+      h(
+        "div.stack",
+        detailsCard(item, attempts),
+        Array.isArray(item.artifacts) && item.artifacts.length > 0 && artifactsCard(item),
+        dependencies.length > 0 && dependenciesCard(item, dependencies),
+        [
+          ["Result", item.result],
+          ["Progress", isFinal(item.state) ? null : item.progress],
+          ["Config", item.config],
+          ["Requirements", item.requirements],
+        ].map(([name, value]) => hasEntries(value) && card(name, {}, json(value, name))),
+      ),
+    ),
+  ];
+}
+
+function header(item) {
+  const rows = [{ kind: "item", ...item }];
+  const button = (verb) =>
+    affected(verb, rows) > 0 &&
+    roleButton("submitter", words(verb), () => applyToRows(verb, rows), { "data-verb": verb });
+  return h(
+    "div",
+    h(
+      "nav.crumbs",
+      { "aria-label": "Breadcrumbs" },
+      h("a", { href: href("work") }, "Work"),
+      item.group && [" / ", groupLink(item.group)],
+    ),
+    h(
+      "div.heading",
+      h("h1", h("span.id", item.work_id), stateBadge(item.state)),
+      h("div.actions", button("retry"), button("cancel")),
+    ),
+  );
+}
+
+function errorNotice({ state, error }) {
+  const [color, text] = { FAILED: ["red", "Failed: "], CANCELLED: ["gray", "Cancelled: "] }[state] ?? [
+    "amber",
+    "The last attempt failed: ",
+  ];
+  return h("div", { id: "error" }, notice(color, h("strong", text), h("code", error)));
+}
+
+function whyCard({ reasons, rejections, position, estimate_s: estimate }) {
+  const byCause = Map.groupBy(Object.entries(rejections ?? {}), ([, code]) => code);
+  return card(
+    "Why it waits",
+    { id: "why" },
+    h(
+      "ul.reasons",
+      reasons.map(({ code, detail }) =>
+        h("li", badge(words(code.replace(/(?<=.)[A-Z]/g, "_$&")), "amber"), " ", detail),
+      ),
+    ),
+    facts(
+      ["Ahead of it", position > 0 && plural(position, "item")],
+      ["Expected start", estimate !== null && `in about ${duration(estimate)}`],
+      ...[...byCause].map(([code, nodes]) => [
+        `Ruled out: ${words(code).toLowerCase()}`,
+        someOf(
+          nodes.map(([id]) => id),
+          8,
+        ),
+      ]),
+    ),
+  );
+}
+
+function outputCard(item, attempts, params) {
+  const shown = attempts.find(({ attempt }) => String(attempt) === params.attempt) ?? attempts.at(-1);
+  if (shown === undefined && item.lease === null && item.history.length === 0) {
+    const advice = isFinal(item.state)
+      ? "The item ended before a worker started it."
+      : "It appears here, live, when a worker starts the item.";
+    return card("Output", { id: "output" }, empty("No output", advice));
+  }
+  const isLive = item.lease !== null && !shown?.outcome;
+  const path = `${itemPath(item.work_id)}/log${queryString({ attempt: shown?.attempt, rank: params.rank, follow: true })}`;
+  const ranks = Array.from({ length: item.gang?.size ?? 0 }, (_, rank) => [String(rank), `Rank ${rank}`]);
+  const aside = [
+    isLive && badge("Live", "blue"),
+    ranks.length > 1 && selectParam("Rank", "rank", params.rank ?? "0", ranks),
+    attempts.length > 1 &&
+      choices(
+        "segments",
+        "Attempt",
+        attempts
+          .slice(-6)
+          .map(({ attempt }) => [`Attempt ${attempt}`, hrefWith({ attempt }), attempt === shown.attempt]),
+      ),
+  ];
+  return card("Output", { id: "output", aside }, h("item-output", { key: path, spec: { path, isLive } }));
+}
+
+function attemptsCard(attempts) {
+  return card(
+    "Attempts",
+    { id: "attempts", flush: true },
+    table(
+      "Attempts",
+      [
+        [
+          "Attempt",
+          ({ attempt }) =>
+            h("a", { href: hrefWith({ attempt }), "aria-label": `Output of attempt ${attempt}` }, attempt),
+        ],
+        [
+          "Outcome",
+          ({ outcome }) => (outcome ? badge(words(outcome), OUTCOME_COLORS[outcome]) : badge("Running", "blue")),
+        ],
+        ["Node", (one) => nodeLink(one.node_id)],
+        ["Reason", ({ reason }) => h("span", { title: reason }, cause(reason)), "grow wide"],
+        ["Ended", (one) => timeAgo(one.ended_at), "number"],
+      ],
+      attempts.toReversed(),
+      (one) => one.attempt,
+    ),
+  );
+}
+
+function detailsCard(item, attempts) {
+  const nodeId = item.lease?.node_id ?? (isFinal(item.state) && attempts.at(-1)?.node_id);
+  const time = (at) => at && dateTime(at);
+  return card(
+    "Details",
+    { id: "details" },
+    facts(
+      ["Type", h("a", { href: href("work", { work_type: item.work_type }) }, item.work_type)],
+      ["Command", Array.isArray(item.config.command) && h("code", item.config.command.join(" "))],
+      ["Node", nodeId && nodeLink(nodeId)],
+      [
+        "Gang",
+        item.gang && (item.gang.members.map((member) => member.node_id).join(", ") || plural(item.gang.size, "worker")),
+      ],
+      ["Run time", item.started_at && runTime(item)],
+      ["Failed attempts", `${count(item.attempt)} of ${count(item.max_attempts)} allowed`],
+      ["Priority", item.priority],
+      ["Time limit", item.timeout_s && duration(item.timeout_s)],
+      ["Created", time(item.created_at)],
+      ["Started", time(item.started_at)],
+      ["Finished", time(item.finished_at)],
+      ["Not before", item.state === "PENDING" && time(item.not_before)],
+      ["Checkpoint", item.checkpoint && bytes(item.checkpoint.bytes)],
+      ["Game", item.game && `${item.game.name}, version ${item.game.version}`],
+      ["Campaign", item.campaign && h("a", { href: href("campaigns") }, item.campaign)],
+      ["Added by", item.parent && itemLink(item.parent)],
+      ["Only on", item.target_node],
+      ["Never on", item.excluded_nodes.join(", ")],
+      ["Unique key", item.unique_key],
+    ),
+  );
+}
+
+/** Programs list their own artifacts, so an entry may have any form. */
+function artifactsCard({ artifacts, work_id: id }) {
+  const nameOf = (one) =>
+    [one?.name, one?.path, one?.sha256].find((name) => typeof name === "string") ?? JSON.stringify(one);
+  const isStored = (one) => /^[0-9a-f]{64}$/.test(one?.sha256);
+  return card(
+    "Artifacts",
+    { id: "artifacts", flush: true },
+    table(
+      "Artifacts",
+      [
+        ["Name", (one) => h("span", { title: nameOf(one) }, nameOf(one)), "grow"],
+        ["Size", (one) => bytes(one?.bytes), "number"],
+        ["", (one) => (isStored(one) ? downloadButton(one.sha256, nameOf(one)) : muted("Not stored")), "number"],
+      ],
+      artifacts,
+    ),
+    artifacts.length > 1 && h("div.footer", command(`ringraft work download ${id} --to DIR`)),
+  );
+}
+
+function dependenciesCard(item, dependencies) {
+  const rule = { cancel: "is cancelled", run: "runs anyway", wait: "waits" }[item.on_dependency_failure];
+  return card(
+    "Depends on",
+    { id: "dependencies", flush: true },
+    table(
+      "Dependencies",
+      [
+        ["Item", (one) => itemLink(one.id), "grow"],
+        ["State", (one) => (one.item ? stateBadge(one.item.state) : muted(NONE))],
+      ],
+      dependencies,
+      (one) => one.id,
+    ),
+    h("div.footer", muted(`If one of them fails, this item ${rule}.`)),
+  );
+}

@@ -1,0 +1,173 @@
+// Plan: one loop, gauntlet, tournament or CMA-ES search.
+
+import { actionButton } from "../actions.js";
+import { href } from "../address.js";
+import { get } from "../api.js";
+import { chart } from "../chart.js";
+import { h } from "../dom.js";
+import { count, NONE, number, percent, record, shortHash, signed, words } from "../format.js";
+import { isRunning, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, testChart } from "../plans.js";
+import { badge, card, empty, figures, json, muted, notice, table } from "../widgets.js";
+
+const VIEWS = { loop, gauntlet, tournament, cmaes };
+
+export const title = ({ path }) => path[2];
+
+export async function load({ path: [, kind, id] }) {
+  if (!Object.hasOwn(VIEWS, kind)) return null;
+  const report = kind === "gauntlet" ? loadGauntlet(id) : get(`${kind}/status`, { id });
+  return report.catch((error) => ([404, 422].includes(error.status) ? null : Promise.reject(error)));
+}
+
+export function view(report, { path: [, kind, id] }) {
+  const training = h("a", { href: href("training") }, "Training");
+  if (report === null)
+    return card(null, {}, empty(`There is no ${kind} ${id}`, "The runs of each game are listed under ", training, "."));
+  const cancel = actionButton({
+    role: "submitter",
+    verb: "Cancel",
+    title: `Cancel ${report.id}`,
+    path: "work/cancel",
+    body: { group: report.id },
+    text: "Its unfinished items are cancelled. Its games, models and ratings stay.",
+    done: `${report.id} is cancelled.`,
+  });
+  const trouble = report.why ?? report.error ?? report.first_error;
+  return [
+    h(
+      "div",
+      h(
+        "nav.crumbs",
+        { "aria-label": "Breadcrumbs" },
+        training,
+        ` / ${PLAN_KINDS[kind]}`,
+        report.board_type && ` of ${report.board_type}`,
+      ),
+      h(
+        "div.heading",
+        h("h1", h("span.id", report.id), planBadge(report)),
+        h(
+          "div.actions",
+          h("a.button", { href: href("work", { group: report.id }) }, "List its items"),
+          isRunning(report) && cancel,
+        ),
+      ),
+    ),
+    trouble && notice(report.state === "failed" ? "red" : "amber", trouble),
+    report.board_type
+      ? VIEWS[kind](report)
+      : card(null, {}, empty("No results yet", "List its items to see why its first step waits.")),
+  ];
+}
+
+const interval = (elo) =>
+  elo ? [h("b", signed(elo.value)), muted(` (${signed(elo.low)} to ${signed(elo.high)})`)] : muted(NONE);
+const ofTotal = (part, total) => `${count(part)} of ${count(total)}`;
+
+function gauntlet(report) {
+  return [
+    card(
+      null,
+      {},
+      figures(
+        ["Candidate", shortHash(report.candidate)],
+        ["Games", count(report.games)],
+        ["Wins / draws / losses", record(report)],
+        report.errors > 0 && ["Broken games", count(report.errors)],
+      ),
+    ),
+    card(
+      "Sequential test",
+      { aside: muted("It stops when the log-likelihood ratio (LLR) crosses a bound") },
+      testChart(report) ?? empty("No games yet", "The test starts with the first result."),
+    ),
+    card("Opponents", { flush: true }, opponentsTable(report)),
+  ];
+}
+
+function loop({ generation, generations, step, best, final, history, state }) {
+  const steps = { play: "Self-play", train: "Self-play", judge: "Training", promote: "Match", end: "Final match" };
+  return [
+    card(
+      null,
+      {},
+      figures(
+        ["Generations", ofTotal(generation, generations)],
+        state === "running" && ["Now", steps[step] ?? step],
+        ["Best model", shortHash(best)],
+        final && ["Last model against the first", interval(final.elo), record(final)],
+      ),
+    ),
+    history.length > 0 &&
+      card(
+        "Generations",
+        { flush: true },
+        table(
+          "Generations",
+          [
+            ["Generation", (one) => one.generation + 1],
+            ["Model", (one) => h("code", shortHash(one.model)), "wide"],
+            ["Against", (one) => h("code", shortHash(one.against)), "wide"],
+            ["Verdict", (one) => (one.promoted ? badge("Promoted", "green") : badge("Rejected"))],
+            ["Score", (one) => percent(one.score === null ? null : 100 * one.score), "number"],
+            ["Elo gain", (one) => interval(one.elo), "number"],
+            ["Self-play games", (one) => count(one.games), "number wide"],
+          ],
+          history.toReversed(),
+          (one) => one.generation,
+        ),
+      ),
+  ];
+}
+
+function tournament({ format, played, matches, standings }) {
+  return [
+    card(null, {}, figures(["Format", words(format)], ["Matches", ofTotal(played, matches)])),
+    card(
+      "Standings",
+      { flush: true },
+      table(
+        "Standings",
+        [
+          ["Rank", (one) => one.rank],
+          ["Agent", (one) => shortHash(one.agent), "grow"],
+          ["Points", (one) => number(one.points), "number"],
+          ["Played", (one) => count(one.played), "number"],
+          ["Won", (one) => count(one.won), "number wide"],
+          ["Buchholz", (one) => number(one.buchholz), "number wide"],
+        ],
+        standings,
+        (one) => one.agent,
+      ),
+    ),
+  ];
+}
+
+function cmaes({ generation, generations, population, best, sigma, history }) {
+  const series = (label, color, name) => ({ label, color, style: "marked", values: history.map((one) => one[name]) });
+  return [
+    card(
+      null,
+      {},
+      figures(
+        ["Generations", ofTotal(generation, generations)],
+        ["Population", count(population)],
+        ["Best fitness", number(best?.score)],
+        ["Step size", number(sigma)],
+      ),
+    ),
+    history.length > 0 &&
+      card(
+        "Fitness by generation",
+        {},
+        chart({
+          label: "Fitness by generation",
+          xLabel: "Generation",
+          size: "tall",
+          x: history.map((_, index) => generation - history.length + index + 1),
+          series: [series("Best", "blue", "best"), series("Mean", "gray", "mean")],
+        }),
+      ),
+    best && card("Best weights", {}, json(best.weights, "Best weights")),
+  ];
+}

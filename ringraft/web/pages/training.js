@@ -1,0 +1,246 @@
+// Training: for one game, Elo and losses by generation, games per hour, gauntlets, runs and models.
+
+import { href } from "../address.js";
+import { get, optional } from "../api.js";
+import { h } from "../dom.js";
+import { downloadButton } from "../download.js";
+import { bytes, count, duration, gameName, NONE, number, plural, shortHash, thousandths, words } from "../format.js";
+import { metricPlots } from "../metrics.js";
+import { listPlans, loadGauntlet, opponentsTable, PLAN_KINDS, planBadge, planLink, testChart } from "../plans.js";
+import { ancestry, bestModel, eloChart, gamesChart, lossCharts, strengthVerdict } from "../strength.js";
+import {
+  badge,
+  card,
+  choices,
+  command,
+  empty,
+  figures,
+  heading,
+  itemLink,
+  muted,
+  pageOf,
+  pager,
+  spanChoices,
+  spanOf,
+  SPANS_S,
+  table,
+  timeAgo,
+} from "../widgets.js";
+import { campaignsTable, liveFirst } from "./campaigns.js";
+
+const MODELS_PER_PAGE = 15;
+const GAUNTLETS_SHOWN = 3;
+const RUNS_SHOWN = 30;
+
+export const title = ({ path }) => (path[1] ? `Training ${gameName(path[1])}` : "Training");
+
+export async function load({ path, params }) {
+  const [known, allPlans, campaigns] = await Promise.all([
+    get("training/configs"),
+    listPlans(),
+    get("campaigns", { limit: 1000 }),
+  ]);
+  const configs = [...new Set([...known.items, ...allPlans].map((one) => one.config).filter(Boolean))];
+  const config = path[1] ?? configs[0];
+  if (config === undefined) return { configs, progress: null };
+  const plans = allPlans.filter((plan) => plan.config === config);
+  const newestGauntlets = plans.filter((plan) => plan.kind === "gauntlet").slice(0, GAUNTLETS_SHOWN);
+  const [progress, ...gauntlets] = await Promise.all([
+    get("training/progress", { config, span_s: SPANS_S[spanOf(params)] }),
+    ...newestGauntlets.map((plan) => optional(loadGauntlet(plan.id))),
+  ]);
+  const newest = progress.models.findLast((model) => model.work_id !== null);
+  const metrics =
+    newest && (await optional(get(`work/item/${encodeURIComponent(newest.work_id)}/metrics`, { timeout_s: 2 })));
+  const own = campaigns.items.filter((one) => one.class === config);
+  return { configs, progress, plans, gauntlets: gauntlets.filter(Boolean), campaigns: own, newest, metrics };
+}
+
+export function view({ configs, progress, plans, gauntlets, campaigns, newest, metrics }, { params }) {
+  if (progress === null) {
+    return [
+      heading("Training"),
+      card(
+        null,
+        {},
+        empty(
+          "Nothing has been trained yet",
+          "Add your game with ",
+          h("code", "ringraft game add DIR"),
+          ", or try a built-in one:",
+          command("ringraft loop start board_type=hex5"),
+        ),
+      ),
+    ];
+  }
+  const { config, models } = progress;
+  const verdict = strengthVerdict(progress);
+  const generations = new Map(models.map((model) => [model.model, `Generation ${model.generation}`]));
+  const nameOf = (agent) => generations.get(String(agent).split("@")[0]) ?? shortHash(agent);
+  const plots = metricPlots(metrics);
+  const search = progress.simulations === null ? "" : `, at ${count(progress.simulations)} simulations per move`;
+  return [
+    heading("Training", spanChoices(params)),
+    choices(
+      "tabs",
+      "Games",
+      [...new Set([...configs, config])].sort().map((one) => [gameName(one), href(["training", one]), one === config]),
+    ),
+    summary(progress, verdict, spanOf(params)),
+    card(
+      "Elo by generation",
+      { id: "elo", aside: h("small", `95% intervals${search}`) },
+      eloChart(progress, { size: "tall", withBaselines: true }) ?? empty(verdict.headline, verdict.detail),
+    ),
+    h(
+      "div.grid.auto",
+      lossCards(progress),
+      card(
+        "Games per hour",
+        { id: "games" },
+        gamesChart(progress) ?? empty("No self-play", "Choose a longer time span, or start a loop."),
+      ),
+    ),
+    plots &&
+      card(`Training of generation ${newest.generation}`, { id: "newest", aside: itemLink(newest.work_id) }, plots),
+    gauntlets.map((gauntlet) => gauntletCard(gauntlet, nameOf)),
+    models.length > 0 && modelsCard(progress, nameOf, params),
+    progress.baselines.length > 1 && baselinesCard(progress.baselines),
+    plans.length > 0 && runsCard(plans, nameOf),
+    campaigns.length > 0 &&
+      card("Campaigns", { flush: true }, campaignsTable(liveFirst(campaigns).slice(0, RUNS_SHOWN))),
+  ];
+}
+
+const rating = ({ elo, error }) => (elo === null ? muted(NONE) : [count(elo), muted(` ± ${count(error)}`)]);
+const loss = (value) => (Math.abs(value) < 0.01 ? number(value) : thousandths(value));
+const fileName = (config, model) =>
+  `${config}-generation-${model.generation}-${model.name?.split("/").at(-1) ?? shortHash(model.model)}`;
+
+function summary(progress, verdict, span) {
+  const { config, games, models } = progress;
+  const best = bestModel(progress);
+  const gain = verdict.margin && verdict.headline;
+  return h(
+    "div.card.split",
+    { id: "summary" },
+    figures(
+      ["Best model", best ? `Generation ${best.generation}` : NONE, best && shortHash(best.model)],
+      ["Elo", best ? rating(best) : NONE, gain && `${gain} over the first model`],
+      [
+        "Models",
+        count(models.at(-1)?.generation ?? 0),
+        models.length > 0 && ["newest ", timeAgo(models.at(-1).created_at)],
+      ],
+      [
+        "Games per hour",
+        count(games.per_hour),
+        `${plural(games.total, "game")} in the last ${duration(SPANS_S[span])}`,
+      ],
+    ),
+    best && downloadButton(best.model, fileName(config, best), "Download best model"),
+  );
+}
+
+function lossCards(progress) {
+  const charts = lossCharts(progress);
+  if (charts.length > 0) return charts.map(({ name, chart }) => card(name, { class: "loss" }, chart));
+  return card(
+    "Loss",
+    {},
+    empty("No losses reported", "End the training's output with a line such as", command('{"loss": 0.42}')),
+  );
+}
+
+function gauntletCard(gauntlet, nameOf) {
+  const aside = [planLink({ kind: "gauntlet", id: gauntlet.id }), planBadge(gauntlet)];
+  return card(
+    `Gauntlet of ${nameOf(gauntlet.candidate)}`,
+    { id: gauntlet.id, class: "gauntlet", aside },
+    h(
+      "div.grid.one-two",
+      testChart(gauntlet, nameOf) ?? empty("No games yet", "The test starts with the first result."),
+      opponentsTable(gauntlet, nameOf),
+    ),
+  );
+}
+
+function modelsCard(progress, nameOf, params) {
+  const { config, models, best } = progress;
+  const line = new Set(ancestry(bestModel(progress), models));
+  const lineage = (model) =>
+    model.model === best
+      ? badge("Best", "green")
+      : line.has(model) && model !== bestModel(progress) && badge("Ancestor", "blue");
+  const parent = (model) => (model.parent ? nameOf(model.parent) : muted(model.work_id ? "Scratch" : "Unknown"));
+  const losses = [...new Set(models.flatMap((model) => Object.keys(model.losses)))].slice(0, 2);
+  return card(
+    "Models",
+    { id: "models", flush: true },
+    table(
+      "Models",
+      [
+        ["Generation", (model) => h("div.beside", h("b", model.generation), lineage(model))],
+        ["Model", (model) => h("code", { title: model.model }, shortHash(model.model)), "wide"],
+        ["Trained from", parent, "wide"],
+        ["Elo", rating, "number"],
+        ["Rated games", (model) => count(model.games), "number wide"],
+        ...losses.map((name) => [words(name), (model) => loss(model.losses[name]), "number wide"]),
+        ["Size", (model) => bytes(model.bytes), "number wide"],
+        [
+          "Trained",
+          (model) =>
+            model.work_id
+              ? h("a", { href: href(["item", model.work_id]) }, timeAgo(model.created_at))
+              : muted("Elsewhere"),
+          "number wide",
+        ],
+        ["", (model) => downloadButton(model.model, fileName(config, model)), "number"],
+      ],
+      pageOf(models.toReversed(), params, MODELS_PER_PAGE),
+      (model) => model.model,
+    ),
+    pager(params, MODELS_PER_PAGE, models.length),
+  );
+}
+
+function baselinesCard(baselines) {
+  return card(
+    "Named opponents",
+    { id: "baselines", flush: true },
+    table(
+      "Named opponents",
+      [
+        ["Agent", (one) => one.agent],
+        ["Elo", rating, "number"],
+      ],
+      baselines,
+      (one) => one.agent,
+    ),
+  );
+}
+
+function runsCard(plans, nameOf) {
+  const about = (plan) =>
+    plan.why ??
+    plan.error ??
+    (plan.candidate && `${nameOf(plan.candidate)}, ${plural(plan.games, "game")}`) ??
+    (plan.generations && `${count(plan.generation)} of ${plural(plan.generations, "generation")}`) ??
+    (plan.matches && `${count(plan.played)} of ${count(plan.matches)} matches`);
+  return card(
+    "Loops, gauntlets and tournaments",
+    { id: "runs", flush: true },
+    table(
+      "Runs",
+      [
+        ["Run", planLink],
+        ["Kind", (plan) => PLAN_KINDS[plan.kind], "wide"],
+        ["State", planBadge],
+        ["Details", (plan) => muted(about(plan)), "grow wide"],
+        ["Started", (plan) => timeAgo(plan.created_at), "number wide"],
+      ],
+      plans.slice(0, RUNS_SHOWN),
+      (plan) => plan.id,
+    ),
+  );
+}

@@ -1,0 +1,263 @@
+// Work: live and finished items, with filters, search, and cancel and retry of a selection.
+
+import { roleButton } from "../actions.js";
+import { href, hrefWith, pageNumber, setParams } from "../address.js";
+import { get } from "../api.js";
+import { affected, applyToRows } from "../bulk.js";
+import { h } from "../dom.js";
+import {
+  cause,
+  count,
+  dateTime,
+  duration,
+  NONE,
+  plural,
+  secondsSince,
+  shortHash,
+  someOf,
+  sum,
+  words,
+} from "../format.js";
+import { session } from "../session.js";
+import { workTabs } from "../tabs.js";
+import {
+  card,
+  choices,
+  command,
+  describeStates,
+  empty,
+  groupLink,
+  heading,
+  isFinal,
+  itemLink,
+  muted,
+  nodeLink,
+  pager,
+  searchField,
+  selectParam,
+  SPANS_S,
+  STATE_COLORS,
+  stateBadge,
+  stateBar,
+  table,
+  timeAgo,
+} from "../widgets.js";
+
+const PAGE_SIZE = 50;
+const FILTERS = ["q", "state", "work_type", "group", "node_id", "error"];
+
+/** The selected rows by key. The selection lasts over pages of one search. */
+const selection = new Map();
+let selectedIn = null;
+
+const keyOf = (row) => (row.kind === "group" ? `group ${row.group}` : `item ${row.work_id}`);
+
+export const title = ({ params }) => params.group ?? "Work";
+
+export async function load({ params }) {
+  const filters = Object.fromEntries(FILTERS.map((name) => [name, params[name]]));
+  const search = {
+    ...filters,
+    span_s: SPANS_S[params.span],
+    fold: !(params.flat || params.group || params.error),
+    limit: PAGE_SIZE,
+    cursor: (pageNumber(params) - 1) * PAGE_SIZE,
+  };
+  const [found, queue] = await Promise.all([get("work/search", search), get("work/status")]);
+  return { found, types: Object.keys(queue.by_type) };
+}
+
+export function view({ found, types }, { params }) {
+  const search = href("work", { ...params, page: null });
+  if (search !== selectedIn) selection.clear();
+  selectedIn = search;
+  for (const row of found.items) if (selection.has(keyOf(row))) selection.set(keyOf(row), row);
+  const cut =
+    found.searched_since &&
+    `Items that finished before ${dateTime(found.searched_since)} are left out. Search for an exact id, or open a group.`;
+  return [
+    heading("Work"),
+    workTabs("work"),
+    filterBar(
+      params,
+      [...new Set([...types, ...found.items.flatMap((row) => row.work_types ?? row.work_type)])].sort(),
+    ),
+    stateChips(found.by_state, params),
+    params.group && groupSummary(params.group, found.by_state),
+    card(
+      null,
+      { id: "items", flush: true },
+      found.items.length ? rowsTable(found.items, params) : noRows(params),
+      pager(params, PAGE_SIZE, found.total),
+    ),
+    cut && h("p.muted", cut),
+    selection.size > 0 && selectionBar(),
+  ];
+}
+
+function filterBar(params, types) {
+  const spans = Object.entries(SPANS_S).map(([span, seconds]) => [span, `Last ${duration(seconds)}`]);
+  const removable = (name, text) =>
+    params[name] &&
+    h(
+      "a.button.filter",
+      { href: hrefWith({ [name]: null }), "aria-label": `Remove the filter ${text}` },
+      text,
+      muted(" ×"),
+    );
+  const onchange = (event) => setParams({ flat: !event.target.checked && 1 });
+  return h(
+    "div.toolbar",
+    searchField("Search id, type, group, node or error", params),
+    selectParam("Type", "work_type", params.work_type ?? "", [["", "All types"], ...types.map((type) => [type, type])]),
+    selectParam("Finished within", "span", params.span ?? "", [["", "Any time"], ...spans]),
+    removable("group", `Group: ${params.group}`),
+    removable("node_id", `Node: ${params.node_id}`),
+    removable("error", "One error"),
+    !params.group &&
+      !params.error &&
+      h("label.check", h("input", { type: "checkbox", checked: !params.flat, onchange }), "Groups as one row"),
+  );
+}
+
+function stateChips(byState, params) {
+  const states = Object.keys(STATE_COLORS).filter((state) => byState[state] || state === params.state);
+  return choices("chips", "Filter by state", [
+    [["All ", h("b", count(sum(Object.values(byState))))], hrefWith({ state: null }), !params.state],
+    ...states.map((state) => [
+      [h("i.dot", { class: STATE_COLORS[state] }), `${words(state)} `, h("b", count(byState[state] ?? 0))],
+      hrefWith({ state }),
+      state === params.state,
+    ]),
+  ]);
+}
+
+function groupSummary(group, byState) {
+  const rows = [{ kind: "group", group, by_state: byState }];
+  const buttons = [verbButton("retry", rows, "Retry group"), verbButton("cancel", rows, "Cancel group")];
+  return card(
+    `Group ${group}`,
+    { id: "group", aside: buttons },
+    h("div.progress", stateBar(byState), muted(describeStates(byState))),
+  );
+}
+
+function verbButton(verb, rows, text) {
+  const run = async () => {
+    if (await applyToRows(verb, rows)) selection.clear();
+    session.redraw();
+  };
+  return roleButton("submitter", text, run, { disabled: affected(verb, rows) === 0, "data-verb": verb });
+}
+
+function selectionBar() {
+  const rows = [...selection.values()];
+  const button = (verb) => verbButton(verb, rows, `${words(verb)} ${count(affected(verb, rows))}`);
+  return h(
+    "div.selection",
+    { id: "selection" },
+    h("b", `${plural(rows.length, "row")} selected`),
+    button("retry"),
+    button("cancel"),
+    h("button.plain", { onclick: () => select(rows, false) }, "Clear"),
+  );
+}
+
+function select(rows, isSelected) {
+  for (const row of rows) {
+    if (isSelected) selection.set(keyOf(row), row);
+    else selection.delete(keyOf(row));
+  }
+  session.redraw();
+}
+
+function checkbox(label, rows) {
+  const selected = rows.filter((row) => selection.has(keyOf(row))).length;
+  return h("input", {
+    type: "checkbox",
+    "aria-label": label,
+    checked: selected === rows.length,
+    indeterminate: selected > 0 && selected < rows.length,
+    onchange: (event) => select(rows, event.target.checked),
+  });
+}
+
+function rowsTable(rows, params) {
+  const either = (ofItem, ofGroup) => (row) => (row.kind === "group" ? ofGroup?.(row) : ofItem(row));
+  const itemName = (item) => [
+    itemLink(item.work_id),
+    item.group && !params.group && item.group !== item.work_id && h("small", "in ", groupLink(item.group)),
+    item.state === "FAILED" && h("small.narrow.error", cause(item.error)),
+  ];
+  const groupName = (row) => [
+    h("a.id.group", { href: hrefWith({ group: row.group }) }, row.group),
+    h("small", `Group of ${count(sum(Object.values(row.by_state)))}`),
+  ];
+  return table(
+    "Work items",
+    [
+      [checkbox("Select all rows of this page", rows), (row) => checkbox(`Select ${keyOf(row)}`, [row]), "select"],
+      ["Name", either(itemName, groupName), "name"],
+      [
+        "State",
+        either(
+          (item) => stateBadge(item.state),
+          (row) => stateBar(row.by_state),
+        ),
+        "state",
+      ],
+      [
+        "Details",
+        either(details, (row) => [describeStates(row.by_state), h("small", shortHash(row.summary))]),
+        "grow wide",
+      ],
+      [
+        "Type",
+        either(
+          (item) => item.work_type,
+          (row) => someOf(row.work_types, 2),
+        ),
+        "wide",
+      ],
+      ["Node", either((item) => nodeLink(item.node_id)), "wide"],
+      ["Run time", either(runTime), "number wide"],
+      [
+        "Updated",
+        either(
+          (item) => timeAgo(item.finished_at ?? item.started_at ?? item.created_at),
+          (row) => timeAgo(row.updated_at),
+        ),
+        "number wide",
+      ],
+    ],
+    rows,
+    keyOf,
+  );
+}
+
+export const runTime = (item) =>
+  item.started_at ? duration(secondsSince(item.started_at, item.finished_at)) : muted(NONE);
+
+function details(item) {
+  const news = status(item);
+  return news ? [news, h("small", shortHash(item.summary))] : muted(shortHash(item.summary));
+}
+
+function status({ state, error, progress, attempt, max_attempts: maxAttempts }) {
+  if (state === "COMPLETED") return null;
+  if (isFinal(state)) return h("span", { class: state === "FAILED" ? "error" : "muted", title: error }, cause(error));
+  const retry = attempt > 0 && `Attempt ${attempt + 1} of ${maxAttempts}`;
+  const reported = Object.entries(progress ?? {})
+    .filter(([, value]) => typeof value !== "object")
+    .map((pair) => pair.join(" "));
+  return [retry, state === "RUNNING" ? reported.slice(0, 4).join(", ") : cause(error)].filter(Boolean).join(" · ");
+}
+
+function noRows(params) {
+  if (pageNumber(params) > 1)
+    return empty("This page has no rows", h("a", { href: hrefWith({}) }, "Go to the first page"));
+  if ([...FILTERS, "span"].some((name) => params[name])) {
+    return empty("No item matches", h("a", { href: href("work") }, "Clear the filters"));
+  }
+  return empty("No work yet", "Run a command on the cluster's workers:", command("ringraft run -- python3 train.py"));
+}

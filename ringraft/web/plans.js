@@ -1,0 +1,124 @@
+// Loops, gauntlets, tournaments and CMA-ES searches: listing them, and the view of a gauntlet's sequential test.
+
+import { href } from "./address.js";
+import { get, optional } from "./api.js";
+import { chart } from "./chart.js";
+import { h } from "./dom.js";
+import { hundredths, NONE, record, shortHash, signed, words } from "./format.js";
+import { badge, muted, table } from "./widgets.js";
+
+export const PLAN_KINDS = { loop: "Loop", gauntlet: "Gauntlet", tournament: "Tournament", cmaes: "CMA-ES" };
+const LISTED_MAX = 30;
+/** Listing costs the node several reads for each plan, so a list is reused for this long. */
+const LIST_KEPT_MS = 8000;
+const DECISION_COLORS = { better: "green", not_better: "red", undecided: "amber" };
+const STATE_COLORS = { running: "blue", done: "green", failed: "red", cancelled: "gray" };
+
+/** Gauntlets that are done do not change, so they are loaded once. */
+const finishedGauntlets = new Map();
+let listed = { plans: [], atMs: -Infinity };
+
+export const isRunning = (plan) => !["done", "failed", "cancelled"].includes(plan.state);
+export const planLink = ({ kind, id }) => h("a.id", { href: href(["plan", kind, id]) }, id);
+
+/** The state, or for a gauntlet that is done its decision. */
+export function planBadge({ state, decision, passed }) {
+  if (state === "done" && decision) return passed ? badge("Passed", "green") : decisionBadge(decision);
+  return badge(words(state), STATE_COLORS[state] ?? "amber");
+}
+
+const decisionBadge = (decision) => badge(words(decision), DECISION_COLORS[decision]);
+
+const configOf = (plan) => (plan.board_type ? `${plan.board_type}_${plan.num_players ?? 2}p` : "");
+
+/** The newest plans of all kinds, the running ones first. */
+export async function listPlans() {
+  if (performance.now() - listed.atMs < LIST_KEPT_MS) return listed.plans;
+  const lists = await Promise.all(
+    Object.keys(PLAN_KINDS).map(async (kind) => {
+      const page = await optional(get(`${kind}/list`, { limit: LISTED_MAX }));
+      return (page?.items ?? []).map((plan) => ({ config: configOf(plan), ...plan, kind }));
+    }),
+  );
+  const order = (a, b) => isRunning(b) - isRunning(a) || Date.parse(b.created_at) - Date.parse(a.created_at);
+  listed = { plans: lists.flat().sort(order), atMs: performance.now() };
+  return listed.plans;
+}
+
+/** A gauntlet's status, with `rounds`: the report of each finished round, oldest first. */
+export async function loadGauntlet(id) {
+  if (finishedGauntlets.has(id)) return finishedGauntlets.get(id);
+  const status = await get("gauntlet/status", { id });
+  const steps = await get("work/history", { group: id, work_type: "plan", limit: 200 });
+  const rounds = steps.items
+    .map((step) => step.result)
+    .filter((result) => Array.isArray(result?.opponents))
+    .reverse();
+  const gauntlet = { ...status, rounds };
+  if (status.state === "done") finishedGauntlets.set(id, gauntlet);
+  return gauntlet;
+}
+
+/** The log-likelihood ratio between the bounds at which the test stops. */
+export function testGauge(llr, [low, high]) {
+  const position = (value) => 100 * Math.max(0, Math.min(1, (value - low) / (high - low)));
+  const [left, right] = [position(0), position(llr)].sort((a, b) => a - b);
+  const label = `Log-likelihood ratio ${hundredths(llr)}; the test stops at ${hundredths(low)} and ${hundredths(high)}`;
+  return h(
+    "span.gauge",
+    { role: "img", "aria-label": label, title: label },
+    muted(hundredths(low)),
+    h(
+      "span.track",
+      h("span", { class: llr < 0 ? "red" : "green", style: { left: `${left}%`, width: `${right - left}%` } }),
+      h("i", { style: { left: `${position(0)}%` } }),
+    ),
+    muted(hundredths(high)),
+  );
+}
+
+/** `nameOf` gives an agent's name for display. */
+export function opponentsTable(gauntlet, nameOf = shortHash) {
+  const elo = ({ games, elo: { value, low, high } }) =>
+    games ? [h("b", signed(value)), h("span.muted.wide", ` (${signed(low)} to ${signed(high)})`)] : NONE;
+  return table(
+    `Opponents in ${gauntlet.id}`,
+    [
+      ["Opponent", (one) => nameOf(one.opponent)],
+      ["Decision", (one) => decisionBadge(one.decision)],
+      ["LLR", (one) => hundredths(one.llr), "number"],
+      ["Test", (one) => testGauge(one.llr, one.bounds), "wide"],
+      ["Elo", elo, "number"],
+      ["W / D / L", record, "number wide"],
+    ],
+    gauntlet.opponents ?? [],
+  );
+}
+
+/** The log-likelihood ratio against each opponent after each round. null before the first game. */
+export function testChart(gauntlet, nameOf = shortHash) {
+  const opponents = gauntlet.opponents ?? [];
+  if (!opponents.some((one) => one.games > 0)) return null;
+  const results = [...gauntlet.rounds, gauntlet].flatMap((round) => round.opponents);
+  const paths = opponents.map(
+    ({ opponent }) =>
+      new Map([[0, 0], ...results.filter((one) => one.opponent === opponent).map((one) => [one.games, one.llr])]),
+  );
+  const x = [...new Set(paths.flatMap((path) => [...path.keys()]))].sort((a, b) => a - b);
+  const [low, high] = opponents[0].bounds;
+  return chart({
+    label: `Sequential test of ${gauntlet.id}`,
+    xLabel: "Games",
+    x,
+    series: opponents.map(({ opponent }, index) => ({
+      label: `LLR against ${nameOf(opponent)}`,
+      style: "marked",
+      color: ["blue", "violet", "cyan", "amber"][index % 4],
+      values: x.map((games) => paths[index].get(games) ?? null),
+    })),
+    levels: [
+      { y: high, label: "better", color: "green" },
+      { y: low, label: "not better", color: "red" },
+    ],
+  });
+}

@@ -1,0 +1,41 @@
+// The form that asks for a token.
+
+import { setToken, token } from "./api.js";
+import { h } from "./dom.js";
+import { session } from "./session.js";
+import { command, notice } from "./widgets.js";
+
+export function useToken(value, remember = false) {
+  setToken(value, remember);
+  session.user = null;
+  session.refresh();
+}
+
+function submit(event) {
+  event.preventDefault();
+  const { token: field, remember } = event.target.elements;
+  useToken(field.value.trim(), remember.checked);
+  field.value = "";
+}
+
+/** `error` is the node's refusal: 401, or 403 for a token that may not read. */
+export function signInForm(error) {
+  const refusal =
+    error.status === 403
+      ? `This request is not allowed: ${error.message}.`
+      : "The cluster does not know this token. It may be mistyped, expired or revoked.";
+  const rule = { pattern: " *[!-~]+ *", title: "A token has no spaces, and only ASCII characters." };
+  return h(
+    "form.card.sign-in",
+    { id: "sign-in", onsubmit: submit },
+    h("h1", "Sign in"),
+    (token() || error.status === 403) && notice("red", refusal),
+    h("p", "This cluster needs a token. An administrator creates one with"),
+    command("ringraft token create reader"),
+    h("p.muted", "A reader can look. A submitter can also cancel and retry work. An admin can also drain machines."),
+    h("label", { for: "token" }, "Token"),
+    h("input", { id: "token", name: "token", type: "password", required: true, autocomplete: "off", ...rule }),
+    h("label.check", h("input", { type: "checkbox", name: "remember" }), "Stay signed in on this browser"),
+    h("button.primary", "Sign in"),
+  );
+}
