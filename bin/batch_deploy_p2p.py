@@ -1,6 +1,6 @@
 #!/bin/sh
 # Deploy until enough machines run a healthy node. The same as: ringraft fleet repair
-# Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
+# This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu
 needs=run

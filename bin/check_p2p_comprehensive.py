@@ -1,6 +1,6 @@
 #!/bin/sh
-# The list of machines beside what the nodes say. The same as: ringraft fleet check
-# Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
+# Compare the host list with the running cluster. The same as: ringraft fleet check
+# This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu
 needs=run

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Is the node on this machine well? The same as: ringraft fleet local
-# Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
+# Check the node on this machine. The same as: ringraft fleet local
+# This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu
 needs=run

@@ -1,6 +1,6 @@
 #!/bin/sh
-# All nodes over SSH at once. The same as: ringraft fleet status
-# Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
+# Check all nodes over SSH. The same as: ringraft fleet status
+# This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu
 needs=run

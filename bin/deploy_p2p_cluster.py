@@ -1,6 +1,6 @@
 #!/bin/sh
-# Install on all machines, start what does not run. The same as: ringraft fleet deploy
-# Runs as a shell script and as a Python script alike: to Python, what the shell reads is a string.
+# Install on all machines and start the stopped nodes. The same as: ringraft fleet deploy
+# This file is both a shell script and a Python script: Python sees the shell part as a string.
 """:"
 set -eu
 needs=run

@@ -1,10 +1,9 @@
-"""Makes the environment that the scripts run in, once, and prints its interpreter. Standard library only.
+"""Creates the scripts' virtual environment if needed, and prints its interpreter. Uses only the standard library.
 
-The environment is ``.venv`` beside this checkout (or RINGRAFT_VENV), filled from
-``requirements/NAME.txt``, every file checked by its hash. A note in it says which locks it holds, so
-that the next start costs nothing and a changed lock rebuilds it. One process at a time builds;
-a build that was cut short is begun again. An interpreter that already has every locked package at
-its version (a container, say) is used as it is.
+The environment is ``.venv`` in this checkout, or RINGRAFT_VENV. It is installed from ``requirements/NAME.txt`` with
+hash checking. A marker file records the installed locks, so later starts are free and a changed lock causes a rebuild.
+A file lock serialises builds, and an interrupted build starts over. An interpreter that already has every locked
+package, as in a container, is used directly.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 LOCKS = {"run": ("run",), "test": ("run", "test"), "docs": ("run", "docs")}
-"""What each environment is good for: the test lock holds all of the run lock."""
+"""The locks that each environment satisfies. The test lock includes the run lock."""
 NOTE = "ringraft-environment.json"
 
 
 def main() -> int:
-    """Exit code 0 with the interpreter on stdout, or 1 with a sentence on stderr."""
+    """Print the interpreter and return 0, or print an error and return 1."""
     name = sys.argv[1]
     if has_all(name):
         print(sys.executable)
@@ -38,7 +37,7 @@ def main() -> int:
     if not is_ready(directory, name):
         directory.parent.mkdir(parents=True, exist_ok=True)
         with directory.with_name(directory.name + ".lock").open("w") as lock:
-            # Whoever waits here finds the environment made by the one it waited for.
+            # Another process may have built the environment while this one waited for the lock.
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not is_ready(directory, name):
                 fault = build(directory, name)
@@ -50,7 +49,7 @@ def main() -> int:
 
 
 def has_all(name: str) -> bool:
-    """Whether this interpreter has the lock's packages at their versions; those for other Pythons are left out."""
+    """Return True if this interpreter has the lock's packages at their versions, ignoring those for other Pythons."""
     lock = (ROOT / "requirements" / f"{name}.txt").read_text()
     pinned = re.findall(r"^([A-Za-z0-9_.-]+)==(\S+) \\$", lock, re.MULTILINE)
     try:
@@ -60,13 +59,13 @@ def has_all(name: str) -> bool:
 
 
 def is_ready(directory: Path, name: str) -> bool:
-    """The note names this lock as it is now, and the interpreter is the one that was used."""
+    """Return True if the environment was built from the current lock with the current Python."""
     note = read_note(directory)
     return note.get(name) == lock_hash(name) and note.get("python") == version() and (directory / "bin/python").exists()
 
 
 def read_note(directory: Path) -> dict[str, str]:
-    """What the environment holds; empty when there is none or it was not finished."""
+    """Read the marker file. It is empty if the environment is missing or unfinished."""
     try:
         note: dict[str, str] = json.loads((directory / NOTE).read_text())
         return note
@@ -75,18 +74,18 @@ def read_note(directory: Path) -> dict[str, str]:
 
 
 def version() -> str:
-    """Of the Python that builds: a minor version has packages of its own."""
+    """Return the Python minor version and architecture, which determine the packages."""
     return f"{sys.version_info.major}.{sys.version_info.minor} {os.uname().machine}"
 
 
 def lock_hash(name: str) -> str:
-    """Of the lock as it stands in the checkout, with what builds it."""
+    """Return a hash of the lock and of the build lock."""
     locks = [(ROOT / "requirements" / f"{lock}.txt").read_bytes() for lock in ("build", name)]
     return hashlib.sha256(b"\0".join(locks)).hexdigest()
 
 
 def build(directory: Path, name: str) -> str | None:
-    """Make the environment from nothing, or add to one that holds the smaller lock; a sentence when it fails."""
+    """Create the environment, or extend one that has a smaller lock. Return an error message on failure."""
     note = read_note(directory)
     grows = name == "test" and note.get("run") == lock_hash("run") and is_ready(directory, "run")
     if directory.exists() and not grows:
@@ -122,14 +121,14 @@ def install(directory: Path, name: str) -> None:
 
 
 def write_note(directory: Path, note: dict[str, str]) -> None:
-    """Only now is the environment finished."""
+    """Write the marker file, which marks the environment as finished."""
     temporary = directory / f"{NOTE}.tmp"
     temporary.write_text(json.dumps(note, indent=2))
     temporary.replace(directory / NOTE)
 
 
 def say(sentence: str) -> None:
-    """Chatter; stdout carries the interpreter's path only."""
+    """Print a progress message to stderr. Stdout carries only the interpreter's path."""
     print(sentence, file=sys.stderr, flush=True)
 
 

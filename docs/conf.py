@@ -28,5 +28,5 @@ suppress_warnings = ["misc.highlighting_failure"]
 
 
 def setup(app: Sphinx) -> None:
-    """Write what follows from the code before anything is read."""
+    """Generate the reference pages before Sphinx reads the sources."""
     app.connect("builder-inited", lambda _app: generated_pages.write(ROOT / "docs" / "generated"))

@@ -1,4 +1,4 @@
-"""Pages that follow from the code: settings, commands, the REST interface, names in the environment."""
+"""Generates the reference pages from the code: settings, commands, the REST API and legacy variables."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def _row(method: str, path: str, operation: dict[str, Any]) -> str:
 
 
 def aliases() -> Iterator[str]:
-    """What an environment of earlier installations may hold."""
+    """List the legacy environment variables."""
     yield "| variable | setting |\n|---|---|"
     for name, key in ALIASES:
         yield f"| `{name}` | `{key}` |"
@@ -93,5 +93,5 @@ def aliases() -> Iterator[str]:
 
 
 def cell(text: str) -> str:
-    """As it may stand in a table."""
+    """Escape text for a table cell."""
     return " ".join(text.split()).replace("|", "\\|")

@@ -13,8 +13,8 @@ from ringraft.rescue.backup import check, state_chunks
 from ringraft.rescue.recover import StoppedNode
 from ringraft.state.machine import StateMachine
 from tests.compat.public_names import REQUIRED, metric_names, public_names
+from tests.integration.backup_kit import ringraft
 from tests.integration.cluster import Cluster, eventually
-from tests.integration.test_backup import ringraft
 
 RELEASE = Path(__file__).parent / "f2d95dc"
 EXPECTED = json.loads((RELEASE / "expected.json").read_text())

@@ -14,7 +14,7 @@ from ringraft.auth.node_signature import SIGNATURE_HEADER, NodeSigner
 from ringraft.auth.principals import Principal, Role
 from tests.defences.fort import SECRET, Fort
 from tests.integration.cluster import call, eventually
-from tests.membership.conformance.test_conformance import sniffed
+from tests.membership.conformance.sniffer import sniffed
 
 MADE_UP = 2**40
 """A sequence that no node reaches by itself."""

@@ -24,7 +24,7 @@ import pytest
 
 from tests.defences.fort import SECRET, Fort, port_of, tell
 from tests.integration.cluster import clean_environment, eventually, fresh
-from tests.integration.test_connections import UPGRADE, memory_bytes
+from tests.integration.raw_http import UPGRADE, memory_bytes
 from tests.node.processes import ROOT
 
 MIB = 1024 * 1024

@@ -17,7 +17,7 @@ from ringraft.duties.autoscaler import BY, COMING_S, Autoscaler, ProgramFailed, 
 from ringraft.duties.demand import RunTimes, Wanted, survey, wanted
 from ringraft.settings.tree import ScalingSettings
 from ringraft.state import commands as ops
-from tests.duties.test_populator import LONG, WALL_MS, Log, campaign
+from tests.duties.kit import LONG, WALL_MS, Log, campaign
 from tests.state.support import Queue, new_item
 
 SETTINGS = replace(

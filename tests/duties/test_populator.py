@@ -18,32 +18,18 @@ from ringraft.duties.populator import Populator, elo_a_day, gpu_share
 from ringraft.duties.scheduler import Scheduler
 from ringraft.settings.tree import CampaignSettings
 from ringraft.state import commands as ops
-from ringraft.state.model import Command, Limits, NewItem
-from ringraft.state.records import CampaignOrder, ScheduleOrder
+from ringraft.state.model import NewItem
+from ringraft.state.records import ScheduleOrder
 from ringraft.training.ratings import Rating
+from tests.duties.kit import LONG, WALL_MS, Log, campaign
 from tests.state.support import Queue, new_item
 
-WALL_MS = 1_800_000_000_000
 DAY_MS = 86_400_000
 SETTINGS = CampaignSettings(
     campaigns_max=10, item_s=600, first_units=10, units_max=1000, failures_max=5, training_games_min=10,
     training_cooldown_s=1, training_window=4, schedules_max=10, populate_s=60, pending_high=5, pending_low=2,
     mix_selfplay=0.6, mix_training=0.3, mix_tournament=0.1,
 )  # fmt: skip
-LONG = Limits(lease_default_ms=3_600_000)
-
-
-class Log:
-    """A log of one voter over a ``Queue``; counts what was proposed."""
-
-    def __init__(self, queue: Queue) -> None:
-        self.queue = queue
-        self.machine = queue.machine
-        self.proposed: list[Any] = []
-
-    async def propose(self, command: Command, *, deadline_s: float) -> Any:
-        self.proposed.append(command.op)
-        return self.queue.do(command.op)
 
 
 class Rated:
@@ -68,11 +54,6 @@ def populator(log: Log, rated: Any = None, leads: bool = True, now_ms: int = WAL
     clock = SimpleNamespace(wall_ms=lambda: now_ms)
     return Populator(replica=log, consensus=log, results=rated or Rated(), settings=SETTINGS, clock=clock,
                      leads=lambda: leads)  # type: ignore[arg-type]  # fmt: skip
-
-
-def campaign(queue: Queue, name: str, **fields: Any) -> None:
-    order = CampaignOrder(**{"work_type": "selfplay", "config": b"\x80", "class_key": "hex8_2p", **fields})
-    queue.done(ops.CreateCampaign(order, name))
 
 
 async def test_only_the_leader_says_anything_and_nothing_twice() -> None:

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.fleet.machines import Machines, make_wheel, missing
-from tests.fleet.test_rolling import prepare, release_options
+from tests.fleet.releases import prepare, release_options
 
 WHY_NOT = missing() or (None if shutil.which("nft") else "no nft here (Debian: nftables)")
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))

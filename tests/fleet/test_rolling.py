@@ -14,38 +14,20 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import ringraft
 from tests.docs.pages import listed
-from tests.fleet.machines import ROOT, Machines, make_locks, make_wheel, missing
+from tests.fleet.machines import ROOT, Machines, make_wheel, missing
+from tests.fleet.releases import BROKEN, outcome, prepare, release_options
 
 WHY_NOT = missing()
 pytestmark = pytest.mark.skipif(WHY_NOT is not None, reason=str(WHY_NOT))
-BROKEN = {"ringraft/node/run.py": "\nraise RuntimeError('this release is broken')\n"}
 SICK = {
     "ringraft/node/process.py": "\n\ndef print_ready(*_: object) -> None:\n    import os\n\n    os._exit(3)\n",
 }
 """Starts well enough to join the others, and dies when it should say that it is ready."""
-
-
-def outcome(said: subprocess.CompletedProcess[str]) -> dict[str, dict[str, Any]]:
-    assert said.stdout, said.stderr
-    return {host["node_id"]: host for host in json.loads(said.stdout)["hosts"]}
-
-
-def release_options(machines: Machines) -> list[str]:
-    locks, wheels = machines.directory / "locks", machines.directory / "wheels"
-    return ["--locks", str(locks), "--wheels", str(wheels), "--secret-file", str(machines.directory / "secret")]
-
-
-def prepare(machines: Machines) -> Machines:
-    machines.start()
-    (machines.directory / "secret").write_text("s" * 40 + "\n")
-    make_locks(machines.directory)
-    return machines
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 
 from ringraft.fleet.release import Release, sha256_of
 from ringraft.fleet.signing import NotSigned, check, make_key, read_release, sign, write_note
-from tests.fleet.test_update import NEW, Stage
+from tests.fleet.fake_hosts import NEW, Stage
 
 KEY, PUBLIC = make_key()
 OTHER_KEY, OTHER_PUBLIC = make_key()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.fleet.machines import Machines, make_locks, make_wheel, missing, run
-from tests.fleet.test_rolling import BROKEN, outcome, release_options
+from tests.fleet.releases import BROKEN, outcome, release_options
 
 PYTHON = "/usr/bin/python3"
 SITE = "/srv/packages"

@@ -4,53 +4,12 @@ from __future__ import annotations
 
 import json
 import stat
-import subprocess
-import threading
 from pathlib import Path
 from typing import Any
 
-from tests import forking
+from tests.integration.backup_kit import Load, address, ringraft
 from tests.integration.cluster import FAST, Cluster, Process, eventually, fresh
 from tests.node.processes import free_ports
-
-
-def ringraft(*words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
-    done = forking.run("ringraft", *words)
-    assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
-    assert "Traceback" not in done.stderr
-    return done
-
-
-def address(cluster: Cluster, name: str) -> str:
-    return cluster.nodes[name].url.removeprefix("http://")
-
-
-class Load:
-    """Adds items, claims and completes some of them, until told to stop; knows what was acknowledged."""
-
-    def __init__(self, cluster: Cluster, work_type: str) -> None:
-        self.added: list[str] = []
-        self.completed: list[str] = []
-        self._cluster, self._work_type = cluster, work_type
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-
-    def __enter__(self) -> Load:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join()
-
-    def _run(self) -> None:
-        while not self._stop.is_set():
-            self.added.append(self._cluster.add(work_type=self._work_type))
-            if len(self.added) % 3 == 0:
-                (item,) = self._cluster.claim(self._work_type)
-                body = {"work_id": item["work_id"], "token": item["lease"]["token"], "result": {"n": 1}}
-                self._cluster.post("n1", "/work/complete", body).ok()
-                self.completed.append(item["work_id"])
 
 
 def restored_cluster(tmp_path: Path, file: Path, voters: int) -> dict[str, Process]:

@@ -13,6 +13,7 @@ from statistics import median
 import pytest
 
 from tests.integration.cluster import FAST, Cluster, Process, call, eventually, fresh
+from tests.integration.raw_http import UPGRADE, memory_bytes
 from tests.node.processes import free_ports
 
 HEADER_S = 1.0
@@ -224,10 +225,6 @@ def test_500_slow_heads_and_100_slow_bodies_at_the_leader_delay_nobody_and_cause
             connection.close()
 
 
-UPGRADE = (
-    b"GET /raft/connect HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-)
 FRAME_START = b"\x82\xff" + (16 * 1024 * 1024 - 1).to_bytes(8, "big") + bytes(4)
 """Of a masked message as large as those that voters send each other."""
 
@@ -256,13 +253,6 @@ def test_who_proves_nothing_at_the_voters_door_may_say_little_and_bars_nobody(sh
     finally:
         for connection in strangers:
             connection.close()
-
-
-def memory_bytes(node: Process) -> int:
-    """What a process has in memory."""
-    status = Path(f"/proc/{node.ready['pid']}/status").read_text()
-    (line,) = [line for line in status.splitlines() if line.startswith("VmRSS:")]
-    return int(line.split()[1]) * 1024
 
 
 def rest_of(node: Process, sent: bytes) -> bytes:

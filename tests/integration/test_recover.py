@@ -7,8 +7,8 @@ import shutil
 import sys
 from pathlib import Path
 
+from tests.integration.backup_kit import Load, address, ringraft
 from tests.integration.cluster import FAST, Cluster, Process, eventually, fresh
-from tests.integration.test_backup import Load, address, ringraft
 from tests.node.processes import free_ports
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from ringraft.consensus.storage.segment import RECORD_BYTES, decode_header, scan
+from tests.node.agreement import agree
+from tests.node.items import add, held
 from tests.node.processes import Cluster, VoterProcess, eventually_some
-from tests.node.test_cluster_process import add, held
-from tests.node.test_voters_process import agree
 
 ITEM_ID = "held-by-two"
 

@@ -8,21 +8,15 @@ from pathlib import Path
 
 from tests import forking
 from tests.integration.cluster import FAST
+from tests.node.agreement import agree
+from tests.node.items import add, held
 from tests.node.processes import Cluster, VoterProcess, eventually_some, free_ports
-from tests.node.test_cluster_process import add, held
 
 
 async def cli(*words: str) -> tuple[int, str, str]:
     """``ringraft …``: its exit code and what it said."""
     done = await asyncio.to_thread(forking.run, "ringraft", *words)
     return done.returncode, done.stdout, done.stderr
-
-
-async def agree(cluster: Cluster) -> None:
-    async def same() -> bool:
-        return len(await cluster.digests()) == 1
-
-    await eventually_some(same)
 
 
 async def test_a_wiped_voter_does_not_vote_and_is_admitted_when_it_has_caught_up(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ pytest.importorskip("pyspiel")
 from ringraft.training import learner  # noqa: E402 - need the extra
 from ringraft.training.learner import NumpyLearner, learner_for  # noqa: E402
 from ringraft.training.network import Adam, Network, Shape, softmax  # noqa: E402
-from tests.training.test_learning import Bench, games  # noqa: E402
+from tests.training.kit import Bench, games  # noqa: E402
 
 needs_torch = pytest.mark.skipif(not learner.has_torch(), reason="needs PyTorch (the extra torch)")
 SHAPE = Shape("any", 2, 40, 9, (32, 16))

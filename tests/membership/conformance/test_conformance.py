@@ -11,7 +11,6 @@ import os
 import shutil
 import signal
 import socket
-import struct
 import subprocess
 import sys
 import time
@@ -22,10 +21,10 @@ from typing import Any
 import pytest
 
 from tests import forking
+from tests.membership.conformance.sniffer import SOON_S, sniffed
 from tests.node.processes import ROOT, free_ports
 
 HEARTBEAT_S = 0.2
-SOON_S = 20.0
 MODES = ("http", "swim", "hybrid")
 ALIVE = {"alive"}
 
@@ -204,24 +203,6 @@ def test_what_was_forged_or_replayed_brings_nobody_back(group: Group) -> None:
         assert heard
         assert counters["replays_dropped"] >= 1
         assert counters["decrypt_failures"] + counters["decode_errors"] >= 1
-
-
-def sniffed(port: int, enough: int = 10) -> list[bytes]:
-    """Datagrams as they come to ``port`` on loopback."""
-    try:
-        tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0800))
-    except PermissionError:
-        pytest.skip("only root may listen to what others send")
-    found: list[bytes] = []
-    with tap:
-        tap.bind(("lo", 0))
-        tap.settimeout(SOON_S)
-        while len(found) < enough:
-            frame = tap.recv(65535)[14:]
-            begin = (frame[0] & 15) * 4
-            if frame[9] == socket.IPPROTO_UDP and struct.unpack("!H", frame[begin + 2 : begin + 4])[0] == port:
-                found.append(frame[begin + 8 :])
-    return found
 
 
 @contextlib.contextmanager

@@ -1,0 +1,31 @@
+"""An in-process log and campaigns, for the tests of the leader's duties."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ringraft.state import commands as ops
+from ringraft.state.model import Command, Limits
+from ringraft.state.records import CampaignOrder
+from tests.state.support import Queue
+
+WALL_MS = 1_800_000_000_000
+LONG = Limits(lease_default_ms=3_600_000)
+
+
+class Log:
+    """A log of one voter over a ``Queue``; counts what was proposed."""
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.machine = queue.machine
+        self.proposed: list[Any] = []
+
+    async def propose(self, command: Command, *, deadline_s: float) -> Any:
+        self.proposed.append(command.op)
+        return self.queue.do(command.op)
+
+
+def campaign(queue: Queue, name: str, **fields: Any) -> None:
+    order = CampaignOrder(**{"work_type": "selfplay", "config": b"\x80", "class_key": "hex8_2p", **fields})
+    queue.done(ops.CreateCampaign(order, name))
