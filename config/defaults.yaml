@@ -156,6 +156,7 @@ worker:
   lease_s: 30              # lease duration that a worker requests; renewed after a third of it
   orphan_s: 3600           # how long a worker keeps running its items while it cannot reach the cluster
   drain_s: 10              # how long running items may finish after SIGTERM, before they are released
+  warm_idle_s: 60          # how long the process of a warm executor waits for its next item before it is ended
   checkpoint_s: 60         # how often a running item's checkpoint directory is stored, if it has changed
   disk_free_min_gb: 1      # the worker stops claiming below this much free disk, or above the next three limits; null: no check
   memory_percent_max: 95   # memory use of the machine or container
@@ -171,7 +172,7 @@ worker:
   capabilities: {}         # cpus, memory_gb and labels replace what was detected; gpus are checked against the driver, and no more are offered
   all_gpus: false          # offer every card of the models in capabilities.gpus; true where the host list has gpu without gpu_count
   isolate_gpus: false      # true: no item sees a GPU unless it asks for one; false: those of declared executors see all
-  executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect
+  executors: {}            # work_type: {command: [program, argument…]} or {entry_point: "module:function"}, arguments, inputs, collect, warm
   allow_code: false        # run bundles: code that admins and developers upload, as the user of programs; needs a cluster secret
   secrets: {}              # NAME: file. `ringraft run --secret NAME` sets the variable NAME to the text of that file
   setup_timeout_s: 3600    # timeout of a bundle's setup command; enough to install PyTorch over a slow link

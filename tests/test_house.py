@@ -147,7 +147,8 @@ def test_only_config_reads_the_environment() -> None:
     wrong = [
         f"{path}:{node.lineno}"
         for path, tree in TREES.items()
-        if path != "ringraft/config.py"
+        # warm_entry.py runs in a user's program, and only sets the variables of each item there.
+        if path not in ("ringraft/config.py", "ringraft/worker/warm_entry.py")
         for node in ast.walk(tree)
         if isinstance(node, ast.Attribute) and dotted(node) in ("os.environ", "os.environb", "os.getenv", "os.putenv")
     ]

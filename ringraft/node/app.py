@@ -578,6 +578,7 @@ class Node:
                 incarnation=lambda: self.identity.incarnation,  # It rises if the voters knew this id with another disk.
                 data_dir=directory.path,
                 client=self._own_client,
+                open_stream=self._own_client.stream,
                 config=settings.worker,
                 addresses=self._advertised,
                 poll_s=settings.node.work_poll_interval_s,

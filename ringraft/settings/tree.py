@@ -369,6 +369,7 @@ class WorkerSettings:
     lease_s: Annotated[float, Range(0.05, DAY_S)]
     orphan_s: Annotated[float, Range(0, YEAR_S)]
     drain_s: Annotated[float, Range(0, DAY_S)]
+    warm_idle_s: Annotated[float, Range(0, DAY_S)]
     checkpoint_s: Annotated[float, Range(0.05, DAY_S)]
     disk_free_min_gb: Annotated[float, Range(0, 1_000_000)] | None
     memory_percent_max: Annotated[float, Range(1, 100)] | None

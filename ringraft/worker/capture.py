@@ -96,9 +96,14 @@ class Capture:
 
     async def close(self) -> None:
         """End the capture and wait briefly for the voters, so that whoever sees the attempt end can read all of it."""
-        if self.position != Position():
+        if self.has_content:
             self._is_closed = True
             await self._uploader.flush(self)
+
+    @property
+    def has_content(self) -> bool:
+        """Whether the attempt has output or metrics."""
+        return bool(self._size or (self._metrics is not None and self._metrics.sample.total))
 
     @property
     def position(self) -> Position:

@@ -81,7 +81,7 @@ class Checkpoints:
         self._packed_serial = 0
         self._recorded: Tree = {}
         self._delivered: set[str] = set()
-        self._pid = 0
+        self._pid: Callable[[], int | None] = lambda: None
         self._timer: asyncio.TimerHandle | None = None
         self._saving: asyncio.Task[None] | None = None
         self._holding: asyncio.Task[None] | None = None
@@ -113,8 +113,8 @@ class Checkpoints:
         self._recorded, self._delivered = self._packed.tree, set(saved["files"])
         logger.info("restored a checkpoint action=checkpoint_restored work_id=%s", self._item["work_id"])
 
-    def start(self, pid: int, every_s: float) -> None:
-        """Save the directory every ``every_s`` while process ``pid`` runs."""
+    def start(self, pid: Callable[[], int | None], every_s: float) -> None:
+        """Save the directory every ``every_s`` while the program runs. ``pid`` returns None until it has started."""
         self._pid = pid
         if self._may_save:
             self._timer = asyncio.get_running_loop().call_later(every_s, self._begin_saving, every_s)
@@ -153,7 +153,7 @@ class Checkpoints:
         return None
 
     def _look(self) -> tuple[Tree, list[str]]:
-        writing = open_for_writing(self._pid, self._directory)
+        writing = [] if (pid := self._pid()) is None else open_for_writing(pid, self._directory)
         return scan(self._directory), writing
 
     def has_files(self) -> bool:

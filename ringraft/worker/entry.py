@@ -1,4 +1,4 @@
-"""Calls an item's entry point. Run as ``python -m ringraft.worker.entry`` with the arguments of ``launch.py``.
+"""Calls an item's entry point. Run as ``python -m ringraft.worker.entry DIRECTORY USER``.
 
 The result or error is written to a file. The process exits when the function returns, even if threads or children are
 still running.
@@ -21,7 +21,7 @@ import ringraft
 from ringraft.base.atomic_file import write_durably
 from ringraft.base.endings import ArgumentError, ProgramFailed, completion, exit_code, raised
 from ringraft.base.payload import NotStorable, check_size
-from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, RESULT_FILE, enter
+from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, become, set_death_signal
 from ringraft.worker.task import PAYLOAD_BYTES_MAX, Gang, Task
 from ringraft.worker.workdir import populate
 
@@ -31,39 +31,51 @@ CANCEL_S: Final = 2
 """How long the asyncio tasks that an async function leaves behind may take to end."""
 
 
-def main(arguments: list[str]) -> int:
+def main(directory: Path, user: str) -> int:
     """Run the item described in the run directory, and return the exit code."""
-    directory, item = Path(arguments[0]), enter(arguments)
-    # Training code often calls ``parse_args()``, which must not see the launcher's arguments.
-    sys.argv = [item["entry_point"]]
-    # ringraft's dependencies may be in a directory that only the worker's own environment put on the path.
-    beside = str(Path(ringraft.__file__).parent.parent)
-    if beside not in sys.path:
-        sys.path.append(beside)
+    enter(user)
+    item = json.loads((directory / ITEM_FILE).read_bytes())
     try:
-        return run(item, directory)
+        fields = run(item, directory, is_first=True)
+        if isinstance(fields, int):
+            return fields
+        write_durably(directory / RESULT_FILE, json.dumps(fields).encode())
+        return record_exit(directory, 0)
     finally:
         stop_waiting()
 
 
-def run(item: dict[str, Any], directory: Path) -> int:
-    """Call the function, write its result or error, and return the exit code."""
+def enter(user: str) -> None:
+    """Switch to ``user`` unless that is empty. Call it before reading any file that the user can modify."""
+    if user:
+        parent_pid = os.getppid()
+        become(user)
+        set_death_signal(parent_pid)
+    # ringraft's dependencies may be in a directory that only the worker's own environment put on the path.
+    beside = str(Path(ringraft.__file__).parent.parent)
+    if beside not in sys.path:
+        sys.path.append(beside)
+
+
+def run(item: dict[str, Any], directory: Path, *, is_first: bool) -> dict[str, Any] | int:
+    """Call the function. Returns the fields of its completion, or an exit code after recording its error."""
     pid = os.getpid()
+    # Training code often calls ``parse_args()``, which must not see this module's arguments.
+    sys.argv = [item["entry_point"]]
     try:
-        if "bundle" in item:
-            populate(Path(item["scratch"]), Path(item["bundle"]["directory"]), set(item["bundle"]["shared"]))
+        if is_first and "bundle" in item:
+            populate(Path.cwd(), Path(item["bundle"]["directory"]), set(item["bundle"]["shared"]))
         fields = {"artifacts": [], **completion(call(item["entry_point"], task_of(item, directory)))}
         for name in ("result", "artifacts"):
             check_size(fields[name], name, PAYLOAD_BYTES_MAX)
     except BaseException as error:
         if os.getpid() != pid:
             raise  # this is a child forked by the function; only the item's own process reports
-        code = report_error(error, directory)
-    else:
-        if os.getpid() != pid:
-            return 0
-        write_durably(directory / RESULT_FILE, json.dumps(fields).encode())
-        code = 0
+        return record_exit(directory, report_error(error, directory))
+    return fields if os.getpid() == pid else 0
+
+
+def record_exit(directory: Path, code: int) -> int:
     (directory / EXIT_FILE).write_text(str(code))
     return code
 
@@ -82,7 +94,7 @@ def task_of(item: dict[str, Any], directory: Path) -> Task:
         reported=item["reported"],
         gang=Gang(item["gang"]["rank"], tuple(item["gang"]["nodes"])) if "gang" in item else None,
         campaign=item.get("campaign"),
-        bundle=Path(item["scratch"]) if "bundle" in item else None,
+        bundle=Path(item.get("workdir") or item["scratch"]) if "bundle" in item else None,
         inputs={sha256: Path(path) for sha256, path in item["inputs"].items()},
     )
 
@@ -147,4 +159,4 @@ def stop_waiting() -> None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main(Path(sys.argv[1]), sys.argv[2]))

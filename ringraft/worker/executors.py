@@ -46,6 +46,7 @@ DECLARATION: Final = schema.Checker(
             "environment": schema.Field(schema.Map(schema.String(TEXT_CHARS_MAX), 256)),
             "inputs": schema.Field(schema.Array(schema.String(256, 1), 256)),
             "collect": schema.Field(schema.Boolean()),
+            "warm": schema.Field(schema.Boolean()),
             "grace_s": schema.Field(schema.Number(0, 3600)),
             "games": schema.Field(schema.Array(schema.ID, 256, 1)),
         },
@@ -129,6 +130,11 @@ class Executor:
     """Returns the executor for one item's config."""
     secrets: Callable[[Mapping[str, Any]], dict[str, str]] | None = None
     """Reads the secret variables that a config asks for. Blocks on the disk. Raises SecretMissing."""
+    warm: bool | Callable[[Path], bool] = False
+    """Whether the process is kept between items. A function decides that from the directory of the item's bundle."""
+
+    def is_warm(self, bundle: Path | None) -> bool:
+        return self.warm if isinstance(self.warm, bool) else bundle is not None and self.warm(bundle)
 
     def files(self, config: Mapping[str, Any]) -> list[str]:
         """The hashes of the input files that ``config`` names, without duplicates."""
@@ -251,6 +257,7 @@ def declare(work_type: str, declaration: Mapping[str, Any]) -> Executor:
         inputs=inputs,
         collect=declaration.get("collect") is True,
         grace_s=declaration.get("grace_s"),
+        warm=declaration.get("warm") is True,
         is_declared=True,
     )
     entry_point = declaration.get("entry_point")

@@ -118,6 +118,16 @@ class Gpus:
             return (self._lent[token],)
         return self._holds[token].ids if token in self._holds else ()
 
+    def share_of(self, token: int) -> int:
+        """The share of each of its cards that an item may fill. That is all, unless it leased a fraction."""
+        return self._holds[token].part if token in self._holds else WHOLE_GPU
+
+    def free_share(self, name: str) -> int:
+        """The share of a card that no running item holds."""
+        if name in self._lent.values():
+            return 0
+        return WHOLE_GPU - sum(hold.part for hold in self._holds.values() if name in hold.ids)
+
     def end_loan(self, token: int) -> None:
         """Return a borrowed card when the item's process has exited. Storing its files needs no GPU."""
         if self._lent.pop(token, None):

@@ -64,9 +64,14 @@ class Health:
         """A message for each failing check. Empty while the machine is healthy."""
         return list(self._faults.values())
 
+    @property
+    def is_cached(self) -> bool:
+        """Whether the last check passed so recently that ``check`` would not repeat it."""
+        return self._clock.monotonic_s() < self._healthy_until_s
+
     def check(self) -> bool:
         """Whether the machine is healthy. Logs each new fault once. Queries the driver, so call it in a thread."""
-        if self._clock.monotonic_s() < self._healthy_until_s:
+        if self.is_cached:
             return True
         faults = dict(self._find_faults())
         for what in faults.keys() - self._faults.keys():

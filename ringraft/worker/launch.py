@@ -1,24 +1,28 @@
-"""The first code in an item's process: ``python launch.py [--variables FD] DIRECTORY PARENT_PID USER [GROUP]…``.
+"""The resident launcher: a small process that forks and executes the worker's programs.
 
-It joins the control groups, sets the parent-death signal, resets the state inherited from the worker and from Python,
-and executes the declared command. ``entry.py`` starts the same way.
+Forking this process is ten times cheaper than starting an interpreter for each program, and unlike ``posix_spawn`` it
+lets the child join a control group and set its parent-death signal. ``launcher.py`` starts it as
+``python -I -S launch.py OPEN_FILES`` with a Unix socket as standard input. It exits when that socket closes.
 
-It may start as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
-isolated mode, and reads the command's variables, such as ``LD_PRELOAD``, as JSON from the descriptor FD.
+It may run as root, so no executor or bundle may influence it. It imports only the standard library, runs in Python's
+isolated mode, and receives each program's variables, such as ``LD_PRELOAD``, as data.
 """
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import json
 import os
 import pwd
 import resource
+import select
 import signal
+import socket
+import struct
 import sys
-from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 ITEM_FILE: Final = "item.json"
 RESULT_FILE: Final = "result.json"
@@ -29,94 +33,160 @@ EXIT_FILE: Final = "exit-code"
 """Holds an entry point's exit code. It overrides the interpreter's, whose shutdown may hang or crash."""
 PROCESSES_FILE: Final = "cgroup.procs"
 """A process joins a control group by writing 0 to this file."""
-VARIABLES_OPTION: Final = "--variables"
 CANNOT_EXECUTE: Final = 126
 """The exit code of a shell for a program that it cannot start."""
 PR_SET_PDEATHSIG: Final = 1
+PR_SET_CHILD_SUBREAPER: Final = 36
 PR_SET_NO_NEW_PRIVS: Final = 38
 NICE: Final = 5
 """Programs run at a lower priority than the worker, so that a busy machine still renews its leases."""
 
+REQUEST: Final = struct.Struct("=QI")
+"""A request's number and the size of the JSON that follows. The program's descriptors 0, 1 and 2 come with it."""
+EVENT: Final = struct.Struct("=QBi")
+"""A request's number, one of the three kinds below, and the pid or the exit code."""
+STARTED: Final = 0
+EXITED: Final = 1
+EXITED_WITH_ORPHANS: Final = 2
+"""Descendants of the program may still be running."""
 
-def main(arguments: list[str]) -> int:
-    """Execute the item's command. Returns an exit code only if that fails."""
-    variables: dict[str, str] | None = None
-    if arguments[0] == VARIABLES_OPTION:
-        with open(int(arguments[1]), "rb") as file:
-            variables = json.load(file)
-        arguments = arguments[2:]
-    command = enter(arguments)["command"]
-    # Python ignores these two at its start, and a signal stays ignored across execve.
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(number, signal.SIG_DFL)
+_prctl: Final = ctypes.CDLL(None, use_errno=True).prctl if sys.platform.startswith("linux") else None
+
+
+def serve(channel: socket.socket) -> None:
+    """Start the requested programs and report their exits, until the worker closes ``channel`` or dies."""
+    running: dict[int, int] = {}
+    woken, wake = os.pipe()
+    os.set_blocking(wake, False)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
     try:
-        execute(command, variables)
+        while True:
+            ready = select.select([channel.fileno(), woken], [], [])[0]
+            if woken in ready:
+                os.read(woken, 4096)
+                _reap(channel, running)
+            if channel.fileno() in ready and not _start_next(channel, running):
+                return
+    except ConnectionError:
+        return
+    finally:
+        for pid in running:
+            with contextlib.suppress(OSError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+def _start_next(channel: socket.socket, running: dict[int, int]) -> bool:
+    """Read one request and fork its process. Returns False at the end of the stream."""
+    header, descriptors, _, _ = socket.recv_fds(channel, REQUEST.size, 3)
+    if len(header) < REQUEST.size:
+        return False
+    number, size = REQUEST.unpack(header)
+    body = b""
+    while len(body) < size:
+        if not (piece := channel.recv(size - len(body))):
+            return False
+        body += piece
+    request, parent_pid = json.loads(body), os.getpid()
+    try:
+        if not (pid := os.fork()):
+            _become_program(channel, number, request, descriptors, parent_pid)
+        running[pid] = number
     except OSError as error:
-        lacks_interpreter = error.errno == errno.ENOENT and os.path.exists(command[0])
-        why = "the interpreter in its #! line is missing, or the line ends in CRLF" if lacks_interpreter else None
-        print(f"cannot start {command[0]}: {why or error.strerror}", file=sys.stderr)
-    return CANNOT_EXECUTE
+        with contextlib.suppress(OSError):
+            os.write(descriptors[2], f"cannot start {request['command'][0]}: {error.strerror}\n".encode())
+        channel.sendall(EVENT.pack(number, EXITED, CANNOT_EXECUTE))
+    for descriptor in descriptors:
+        os.close(descriptor)
+    return True
 
 
-def enter(arguments: list[str]) -> dict[str, Any]:
-    """Set up this process for an item, as USER unless that is empty. Returns the contents of the item file."""
-    directory, parent_pid, name, groups = Path(arguments[0]), int(arguments[1]), arguments[2], arguments[3:]
-    for group in groups:
-        (Path(group) / PROCESSES_FILE).write_text("0")
-    if name:
-        # Switch before reading anything, because the user's other programs can modify the directory. Switching also
-        # clears the parent-death signal, so it must come first.
-        become(name)
-    bind_to_worker(parent_pid)
-    reset_signals()
-    os.nice(NICE)
-    item: dict[str, Any] = json.loads((directory / ITEM_FILE).read_bytes())
-    if "open_files" in item:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (item["open_files"], resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
-    return item
+def _become_program(
+    channel: socket.socket, number: int, request: dict[str, Any], descriptors: list[int], parent_pid: int
+) -> NoReturn:
+    """The forked child. Every page that it touches is copied, so it does as little as possible."""
+    command = request["command"]
+    try:
+        os.setsid()
+        # Reported only now, so that the worker can signal the process group as soon as it knows the pid.
+        channel.send(EVENT.pack(number, STARTED, os.getpid()))
+        for target, descriptor in enumerate(descriptors):
+            os.dup2(descriptor, target)
+            os.close(descriptor)
+        for group in request["groups"]:
+            with open(f"{group}/{PROCESSES_FILE}", "w") as file:
+                file.write("0")
+        if request["user"]:
+            become(request["user"])
+        set_death_signal(parent_pid)
+        os.chdir(request["directory"])
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        execute(command, request["variables"])
+    except (OSError, ValueError, KeyError) as error:
+        why = str(error)
+        if isinstance(error, OSError) and error.filename == command[0]:
+            why = str(error.strerror)
+            if error.errno == errno.ENOENT and os.path.exists(command[0]):
+                why = "the interpreter in its #! line is missing, or the line ends in CRLF"
+        os.write(2, f"cannot start {command[0]}: {why}\n".encode(errors="replace"))
+    finally:
+        os._exit(CANNOT_EXECUTE)
+
+
+def _reap(channel: socket.socket, running: dict[int, int]) -> None:
+    """Collect the programs and adopted orphans that have exited, and report the programs."""
+    with contextlib.suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            if (number := running.pop(ended[0], None)) is not None:
+                kind = EXITED_WITH_ORPHANS if _may_have_orphans(running) else EXITED
+                channel.sendall(EVENT.pack(number, kind, os.waitstatus_to_exitcode(ended[1])))
+
+
+def _may_have_orphans(running: dict[int, int]) -> bool:
+    """As a subreaper this process adopts whatever a program leaves, which spares the worker a scan of all processes."""
+    try:
+        with open(f"/proc/self/task/{os.getpid()}/children", "rb", buffering=0) as file:
+            return not running.keys() >= set(map(int, file.read().split()))
+    except OSError:
+        return True
 
 
 def become(name: str) -> None:
-    """Switch permanently to this user, with its supplementary groups, which give access to devices."""
+    """Switch permanently to this user, with its supplementary groups, which give access to devices.
+
+    The switch clears the parent-death signal.
+    """
     user = pwd.getpwnam(name)
-    os.fchown(sys.stdout.fileno(), user.pw_uid, user.pw_gid)  # or the program cannot open /dev/stdout
     os.initgroups(name, user.pw_gid)
     os.setgid(user.pw_gid)
     os.setuid(user.pw_uid)
 
 
 def bind_to_worker(parent_pid: int) -> None:
-    """Have the kernel kill this process when the worker dies, and forbid it to gain privileges.
+    """Have the kernel kill this process when its parent dies, and forbid it to gain privileges.
 
     Both settings survive execve. The second one disables sudo and other setuid programs. On systems other than Linux,
     the worker kills leftover processes at its next start.
     """
-    if not sys.platform.startswith("linux"):
-        return
-    libc = ctypes.CDLL(None, use_errno=True)
-    for option, value in ((PR_SET_PDEATHSIG, int(signal.SIGKILL)), (PR_SET_NO_NEW_PRIVS, 1)):
-        if libc.prctl(option, value, 0, 0, 0) != 0:
-            raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
+    _set(PR_SET_NO_NEW_PRIVS, 1)
+    set_death_signal(parent_pid)
+
+
+def set_death_signal(parent_pid: int) -> None:
+    """Have the kernel kill this process when its parent dies. Exits if the parent is already dead."""
+    _set(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent_pid:
         raise SystemExit("the worker exited before this process started")
 
 
-def reset_signals() -> None:
-    """Handle signals as a Python started from a terminal does.
-
-    A worker under ``nohup`` ignores SIGHUP, and one that a script started with ``&`` ignores SIGINT and SIGQUIT.
-    """
-    for number in signal.valid_signals() - {signal.SIGPIPE, signal.SIGXFSZ}:
-        if signal.getsignal(number) is signal.SIG_IGN:
-            signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+def _set(option: int, value: int) -> None:
+    if _prctl is not None and _prctl(option, value, 0, 0, 0) != 0:
+        raise OSError(ctypes.get_errno(), f"prctl({option}) failed")
 
 
-def execute(command: list[str], variables: dict[str, str] | None) -> None:
+def execute(command: list[str], variables: dict[str, str]) -> None:
     """Replace this process. A script without a ``#!`` line is given to ``sh``, as a shell does. Raises OSError."""
     try:
-        if variables is None:
-            os.execv(command[0], command)
         os.execve(command[0], command, variables)
     except OSError as error:
         if error.errno != errno.ENOEXEC:
@@ -127,5 +197,20 @@ def execute(command: list[str], variables: dict[str, str] | None) -> None:
         execute(["/bin/sh", *command], variables)
 
 
+def main(open_files: int) -> None:
+    """Set up the state that all programs inherit, and serve the worker."""
+    # A service manager may signal every process of the worker. The launcher must outlive the drain that follows.
+    signal.pthread_sigmask(signal.SIG_SETMASK, {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE})
+    # An ignored signal stays ignored across execve. Python ignores SIGPIPE, and nohup ignores SIGHUP.
+    for number in signal.valid_signals():
+        if signal.getsignal(number) not in (signal.SIG_DFL, None):
+            signal.signal(number, signal.SIG_DFL)
+    os.nice(NICE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    _set(PR_SET_NO_NEW_PRIVS, 1)
+    _set(PR_SET_CHILD_SUBREAPER, 1)
+    serve(socket.socket(fileno=0))
+
+
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    main(int(sys.argv[1]))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
-from typing import Final
+from typing import BinaryIO, Final
 
 from ringraft.worker.redaction import Redactor
 
@@ -22,14 +25,14 @@ TERMINAL_CODE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
 class ItemLog:
-    """The log file of a running attempt."""
+    """The log file of a running attempt. The file is created by the first output, since short items often have none."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.redactor = Redactor()
         self.copy: Callable[[bytes], None] = lambda data: None
         """Gets all that is written, after redaction."""
-        self._file = path.open("w+b", buffering=0)
+        self._file: BinaryIO | None = None
         self._size = 0
 
     def __enter__(self) -> ItemLog:
@@ -52,8 +55,10 @@ class ItemLog:
         if not data:
             return
         self.copy(data)
+        if self._file is None:
+            self._file = self.path.open("w+b", buffering=0)
         if self._size + len(data) > LOG_BYTES_MAX:
-            self._drop_older_half()
+            self._file = self._drop_older_half(self._file)
         self._file.write(data)
         self._size += len(data)
 
@@ -63,6 +68,8 @@ class ItemLog:
 
     def last_line(self, chars_max: int) -> str:
         """The last non-empty line, with printable characters only."""
+        if self._file is None:
+            return ""
         self._file.seek(max(0, self._size - 4096))
         text = TERMINAL_CODE.sub("", self._file.read().decode("utf-8", "replace"))
         lines = [line.strip() for line in text.splitlines()]
@@ -70,19 +77,20 @@ class ItemLog:
         return printable(next((line for line in reversed(lines) if line), ""), chars_max)
 
     def close(self) -> None:
-        self._file.close()
+        if self._file is not None:
+            self._file.close()
 
-    def _drop_older_half(self) -> None:
+    def _drop_older_half(self, file: BinaryIO) -> BinaryIO:
         """Continue in a new file, so that a reader of the full one can still read it to its end."""
-        self._file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
-        tail = self._file.read()
+        file.seek(max(0, self._size - LOG_BYTES_MAX // 2))
+        tail = file.read()
         place = self.path.with_suffix(".next")
         following = place.open("w+b", buffering=0)
         following.write(CUT + tail)
         place.replace(self.path)
-        self._file.close()
-        self._file = following
+        file.close()
         self._size = len(CUT) + len(tail)
+        return following
 
 
 class Logs:
@@ -91,22 +99,32 @@ class Logs:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._directory = directory
+        found = sorted(directory.glob("*.log"), key=lambda path: path.stat().st_mtime_ns)
+        self._names = deque(path.name for path in found)
+        """The logs, oldest first, including those that have no file."""
 
     def open(self, work_id: str, token: int) -> ItemLog:
-        """Create an attempt's log, and delete the oldest ones beyond ``LOGS_MAX``."""
-        logs = sorted(self._directory.glob("*.log"), key=lambda path: path.stat().st_mtime_ns)
-        for path in logs[: max(0, len(logs) - LOGS_MAX + 1)]:
-            path.unlink(missing_ok=True)
-        return ItemLog(self._directory / f"{work_id}.{token}.log")
+        """Begin an attempt's log, and delete the oldest ones beyond ``LOGS_MAX``."""
+        name = f"{work_id}.{token}.log"
+        self._names.append(name)
+        while len(self._names) > LOGS_MAX:
+            with contextlib.suppress(OSError):
+                os.unlink(f"{self._directory}/{self._names.popleft()}")
+        return ItemLog(self._directory / name)
 
     def path(self, work_id: str) -> Path | None:
         """The log of the item's latest attempt on this worker. Work ids are case-insensitive."""
         found: dict[int, Path] = {}
-        for path in self._directory.glob("*.log"):
-            name = LOG_NAME.match(path.name)
-            if name is not None and name["work_id"].lower() == work_id.lower():
-                found[int(name["token"])] = path
-        return found[max(found)] if found else None
+        for name in self._names:
+            parts = LOG_NAME.match(name)
+            if parts is not None and parts["work_id"].lower() == work_id.lower():
+                found[int(parts["token"])] = self._directory / name
+        if not found:
+            return None
+        if not (path := found[max(found)]).exists():
+            with contextlib.suppress(OSError):
+                path.touch()
+        return path
 
 
 def printable(text: str, chars_max: int) -> str:

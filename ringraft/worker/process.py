@@ -12,15 +12,14 @@ import json
 import logging
 import os
 import re
-import resource
 import signal
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 import msgpack
 import psutil
@@ -30,13 +29,11 @@ from ringraft.base.payload import NotStorable, check_size, storable, storable_pr
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.data.store import NoSuchFile, open_plain
 from ringraft.telemetry.trace import passed_on, traced_request
-from ringraft.worker import launch
 from ringraft.worker.artifacts import Sources
 from ringraft.worker.cgroups import Group, Groups
 from ringraft.worker.environment import (
     REPLACEABLE,
     inherited,
-    launcher_environment,
     python_path,
     search_path,
     thread_counts,
@@ -46,8 +43,9 @@ from ringraft.worker.environment import (
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.launch import ERROR_FILE, EXIT_FILE, ITEM_FILE, RESULT_FILE, SIGNAL_FILE
+from ringraft.worker.launcher import Child, Launcher, PipeReader, is_session_alive, kill_session
 from ringraft.worker.logs import ItemLog, printable
-from ringraft.worker.scratch import make_short_link, remove_short_links, remove_tree
+from ringraft.worker.scratch import make_short_link, remove_link, remove_short_links, remove_tree
 from ringraft.worker.staging import named_files
 from ringraft.worker.task import CHECKPOINT_DIRECTORY, METRICS_FILE, PAYLOAD_BYTES_MAX, PROGRESS_FILE, SURROUNDINGS_FILE
 from ringraft.worker.user import User, owner
@@ -56,7 +54,6 @@ from ringraft.worker.workdir import Prepared
 logger = logging.getLogger(__name__)
 
 PROCESS_FILE: Final = "process.json"
-CONFIG_FILE: Final = "config.json"
 SCRATCH_DIRECTORY: Final = "work"
 COLLECTED_DIRECTORY: Final = "out"
 INPUTS_DIRECTORY: Final = "inputs"
@@ -68,10 +65,8 @@ FILE_BYTES_MAX: Final = 1_000_000
 ENDING_FIELDS: Final = ("result", "artifacts", "spawn", "then")
 UNREADABLE: Final = (OSError, NoSuchFile, ValueError, RecursionError)
 SIGNAL_NAMES: Final = {number.value: number.name for number in signal.Signals}
-OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-"""The open-file limit for programs: the worker's own at startup, before the node raises it."""
-OUTPUT_END_S: Final = 1.0
-"""How long to wait for more output after the process exits, because a stray child may hold the pipe open."""
+RECORD_AFTER_S: Final = 0.2
+"""A process is recorded in ``PROCESS_FILE`` once it has run this long. The launcher alone covers shorter ones."""
 SESSION_POLL_S: Final = 0.05
 SAME_START_S: Final = 0.05
 """Two readings of one process's start time differ only by rounding."""
@@ -103,12 +98,21 @@ class RunContext:
     """An existing directory to start the program in, instead of a new one."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The attempt's own variables: those of its gang, and its secrets."""
+    launcher: Launcher = field(default_factory=Launcher)
 
     @property
     def sources(self) -> Sources:
         """The directories that may contain the program's artifacts."""
-        collect = self.output == self.run / COLLECTED_DIRECTORY
-        return Sources(self.run, self.scratch, self.output, collect, None if self.user is None else self.user.uid)
+        return Sources(self.run, self.scratch, self.output, self.collects, self.uid)
+
+    @property
+    def collects(self) -> bool:
+        """Whether the output directory is the attempt's own."""
+        return str(self.output) == f"{self.run}/{COLLECTED_DIRECTORY}"
+
+    @property
+    def uid(self) -> int | None:
+        return None if self.user is None else self.user.uid
 
     @property
     def scratch(self) -> Path:
@@ -136,43 +140,116 @@ class Finished:
         return {name: part for name, part in parts.items() if part is not None}
 
 
-class ProcessEvents(asyncio.SubprocessProtocol):
-    """Receives a process's output and exit. The two end separately, because a child may hold the pipe open."""
+class Session:
+    """A started process with its control group and the short link to its directory. Signals go to its process group."""
 
-    def __init__(self, log: ItemLog) -> None:
-        self.exited = asyncio.Event()
-        self.output_closed = asyncio.Event()
-        self._log = log
+    def __init__(self, child: Child, directory: Path, group: Group | None, link: Path | None) -> None:
+        self.child = child
+        self._directory = directory
+        self._group = group
+        self._link = link
+        self._oom_message: str | None = None
+        self._is_terminated = False
+        self._recording = asyncio.get_running_loop().call_later(RECORD_AFTER_S, self._record)
 
-    def pipe_data_received(self, fd: int, data: bytes) -> None:
-        self._log.write(data)
+    @classmethod
+    async def start(
+        cls,
+        executor: Executor,
+        context: RunContext,
+        variables: Callable[[Path | None], Mapping[str, str]],
+        descriptors: Sequence[int],
+        module: str = "ringraft.worker.entry",
+    ) -> Session:
+        """Start the executor's command, or ``module`` for an entry point. Raises OSError.
 
-    def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        self.output_closed.set()
+        ``variables`` builds the environment from the short link to ``context.run``. ``descriptors`` become the standard
+        streams, and the caller closes them.
+        """
+        command, user = executor.command, None if context.user is None else context.user.name
+        if command is None:
+            # -P: do not import ringraft from the working directory. -s: root must not import from another user's HOME.
+            # The module switches the user itself, because that user may be unable to read the worker's Python.
+            flags = ("-P", "-s") if user else ("-P",)
+            command, user = (sys.executable, *flags, "-m", module, str(context.run), user or ""), None
+        group = context.groups.make(context.run.name) if context.groups is not None else None
+        link = make_short_link(context.run)
+        try:
+            if context.user is not None:
+                for descriptor in descriptors:  # Otherwise the program cannot open /dev/stdout.
+                    os.fchown(descriptor, context.user.uid, context.user.gid)
+            child = await context.launcher.spawn(
+                command, variables(link), context.scratch, descriptors, user=user, groups=group.paths if group else ()
+            )
+        except BaseException:
+            remove_link(link)
+            if group is not None:
+                await group.end()
+            raise
+        return cls(child, context.run, group, link)
 
-    def process_exited(self) -> None:
-        self.exited.set()
+    async def wait(self, run_dir: Path) -> int:
+        """Wait for the process to exit, kill what it leaves running, and return its exit code.
+
+        ``run_dir`` is the directory of the attempt that the process is running.
+        """
+        child = self.child
+        try:
+            await child.exited.wait()
+            if child.has_orphans and child.pid is not None:
+                if self._is_terminated and fatal_signal(run_dir, child.code) == signal.SIGTERM:
+                    # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
+                    while await asyncio.to_thread(is_session_alive, child.pid):  # noqa: ASYNC110
+                        await asyncio.sleep(SESSION_POLL_S)
+                child.kill()
+                child.has_orphans = False
+            group, self._group = self._group, None
+            if group is not None:
+                self._oom_message = group.oom_message()
+                await group.end()
+        finally:
+            self._recording.cancel()
+            remove_link(self._link)
+            self._link = None
+        assert self.child.code is not None
+        return self.child.code
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the process group."""
+        self._is_terminated = True
+        self.child.terminate()
+
+    def kill(self) -> None:
+        """Kill the process and all its descendants."""
+        self.child.kill()
+        if self._group is not None:
+            self._group.kill()
+
+    def explain(self, found: Finished | Broken) -> Finished | Broken:
+        """Add the OOM killer's part to a failure."""
+        if self._oom_message is not None and isinstance(found, Broken):
+            return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
+        return found
+
+    def _record(self) -> None:
+        if self.child.code is not None:
+            return
+        if self.child.pid is None:
+            self._recording = asyncio.get_running_loop().call_later(RECORD_AFTER_S, self._record)
+            return
+        with contextlib.suppress(psutil.NoSuchProcess, OSError):
+            born_s = psutil.Process(self.child.pid).create_time()
+            record = {"pid": self.child.pid, "born_s": born_s, "boot_s": psutil.boot_time()}
+            write_new(self._directory / PROCESS_FILE, json.dumps(record))
 
 
 class ItemProcess:
-    """A running executor process. Signals go to its whole process group."""
+    """A process that runs one item and exits."""
 
-    def __init__(
-        self,
-        process: asyncio.SubprocessTransport,
-        events: ProcessEvents,
-        directory: Path,
-        log: ItemLog,
-        group: Group | None,
-        link: Path | None,
-    ) -> None:
-        self._link = link
-        self._is_terminated = False
-        self._process = process
-        self._events = events
-        self._directory = directory
-        self._group = group
-        self._oom_message: str | None = None
+    def __init__(self, session: Session, output: PipeReader, context: RunContext, log: ItemLog) -> None:
+        self.context = context
+        self._session = session
+        self._output = output
         self._log = log
 
     @classmethod
@@ -190,118 +267,76 @@ class ItemProcess:
         ``surroundings`` holds the item's dependencies and the best model, if the executor requested them. ``gpus`` are
         the ids of the GPUs that the program may see. None means all that the worker sees.
         """
-        # Use a thread: writing the results of hundreds of dependencies is slow, and this loop may also run Raft.
-        await asyncio.to_thread(prepare, executor, item, context, surroundings)
-        directory = context.run
-        group = context.groups.make(directory.name) if context.groups is not None else None
-        arguments = [
-            str(directory),
-            str(os.getpid()),
-            context.user.name if context.user is not None else "",
-            *(map(str, group.paths) if group is not None else ()),
-        ]
-        link = make_short_link(directory)
-        cpus = (item.get("requirements") or {}).get("cpus")
-        try:
-            variables = environment(executor, context, given_gpus() if gpus is None else gpus, cpus=cpus, link=link)
-            variables |= input_variables(executor, item.get("config") or {}, context) | traced()
-            with (directory / CONFIG_FILE).open("rb") as config, launcher(executor, context, variables) as first:
-                process, events = await asyncio.get_running_loop().subprocess_exec(
-                    lambda: ProcessEvents(log),
-                    *first.command,
-                    *arguments,
-                    stdin=config,
-                    stdout=asyncio.subprocess.PIPE,
-                    stderr=asyncio.subprocess.STDOUT,
-                    cwd=context.scratch,
-                    env=first.variables,
-                    pass_fds=first.descriptors,
-                    start_new_session=True,
-                )
-        except BaseException:
-            if link is not None:
-                remove_tree(link)
-            if group is not None:
-                await group.end()
-            raise
-        started = cls(process, events, directory, log, group, link)
-        with contextlib.suppress(psutil.NoSuchProcess):  # already exited
-            born_s = psutil.Process(started.pid).create_time()
-            record = {"pid": started.pid, "born_s": born_s, "boot_s": psutil.boot_time()}
-            write_new(directory / PROCESS_FILE, json.dumps(record))
-        return started
+        config = item.get("config") or {}
+
+        def variables(link: Path | None) -> dict[str, str]:
+            found = environment(
+                executor, context, given_gpus() if gpus is None else gpus, cpus=cpus_of(item), link=link
+            )
+            return found | input_variables(executor, config, context) | traced()
+
+        prepare_process(context)
+        (context.run / ITEM_FILE).write_bytes(json.dumps(describe(executor, item, context)).encode())
+        await prepare_item(executor, item, context, surroundings)
+        with contextlib.ExitStack() as stack:
+            stdin = stack.enter_context(memory_file(json.dumps(config).encode()))
+            readable, writable = os.pipe()
+            stack.callback(os.close, writable)
+            output = PipeReader(readable, log.write)
+            try:
+                session = await Session.start(executor, context, variables, (stdin.fileno(), writable, writable))
+            except BaseException:
+                output.close()
+                raise
+        return cls(session, output, context, log)
 
     @property
-    def pid(self) -> int:
-        """The process id, which is also the id of its process group and session."""
-        return self._process.get_pid()
+    def pid(self) -> int | None:
+        """The process id, which is also the id of its process group and session. None while the process starts."""
+        return self._session.child.pid
 
     async def wait(self) -> int:
         """Wait for the process and its output to end, kill its remaining children, and return the exit code."""
         try:
-            await self._events.exited.wait()
-            if self._is_terminated and fatal_signal(self._directory, self._process.get_returncode()) == signal.SIGTERM:
-                # A shell script dies of SIGTERM at once, while the program that it started may still be saving.
-                while await asyncio.to_thread(is_session_alive, self.pid):  # noqa: ASYNC110
-                    await asyncio.sleep(SESSION_POLL_S)
-            kill_session(self.pid)
-            if self._group is not None:
-                self._oom_message = self._group.oom_message()
-                await self._group.end()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(OUTPUT_END_S):
-                    await self._events.output_closed.wait()
+            code = await self._session.wait(self.context.run)
+            await self._output.finish()
         finally:
-            self._process.close()
-            if self._link is not None:
-                remove_tree(self._link)
-        code = entry_point_code(self._directory)
-        if code is None:
-            code = self._process.get_returncode()
-        assert code is not None
-        return code
+            self._output.close()
+        recorded = entry_point_code(self.context.run)
+        return code if recorded is None else recorded
 
     def terminate(self) -> None:
         """Send SIGTERM to the process group."""
-        self._is_terminated = True
-        kill_group(self.pid, signal.SIGTERM)
+        self._session.terminate()
 
     def kill(self) -> None:
         """Kill the process and all its descendants."""
-        kill_session(self.pid)
-        if self._group is not None:
-            self._group.kill()
+        self._session.kill()
 
     def ending(self, code: int) -> Finished | Broken:
         """The attempt's outcome, from the exit code and the files that the process left."""
-        found = ending(self._directory, code, self._log)
-        if self._oom_message is not None and isinstance(found, Broken):
-            return replace(found, error=f"{self._oom_message}: {found.error}"[:ERROR_CHARS_MAX])
-        return found
+        return self._session.explain(ending(self.context.run, code, self._log))
+
+    def release(self) -> bool:
+        """Called when the artifacts are stored. Returns whether its directory is reused and must not be removed."""
+        return False
 
 
-@dataclass(frozen=True, slots=True)
-class Launcher:
-    """The command that starts an item's process, without the arguments for ``launch.enter``."""
+def memory_file(data: bytes) -> BinaryIO:
+    """An unnamed file with ``data``, positioned at its start."""
+    if hasattr(os, "memfd_create"):
+        file: BinaryIO = os.fdopen(os.memfd_create("config"), "w+b")
+    else:
+        file = tempfile.TemporaryFile()
+    file.write(data)
+    file.seek(0)
+    return file
 
-    command: tuple[str, ...]
-    variables: Mapping[str, str]
-    descriptors: tuple[int, ...] = ()
 
-
-@contextlib.contextmanager
-def launcher(executor: Executor, context: RunContext, variables: Mapping[str, str]) -> Iterator[Launcher]:
-    """The launcher for a program with these environment variables. Start it inside the block. Raises OSError."""
-    if executor.command is None:
-        # -P: do not import ringraft from the working directory. -s: root must not import from another user's HOME.
-        flags = ("-P", "-s") if context.user is not None else ("-P",)
-        yield Launcher((sys.executable, *flags, "-m", "ringraft.worker.entry"), variables)
-        return
-    with tempfile.TemporaryFile(dir=context.run) as file:
-        file.write(json.dumps(variables).encode())
-        file.seek(0)
-        command = (sys.executable, "-I", "-S", launch.__file__, launch.VARIABLES_OPTION, str(file.fileno()))
-        yield Launcher(command, launcher_environment(), (file.fileno(),))
+def cpus_of(item: Mapping[str, Any]) -> float | None:
+    """The CPUs that the item requires."""
+    cpus: float | None = (item.get("requirements") or {}).get("cpus")
+    return cpus
 
 
 def attempt_of(item: Mapping[str, Any]) -> int:
@@ -309,22 +344,50 @@ def attempt_of(item: Mapping[str, Any]) -> int:
     return int(item.get("attempt") or 0) + 1
 
 
-def prepare(
-    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
-) -> None:
-    """Create the attempt's directories and input files."""
-    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
-    context.scratch.mkdir(exist_ok=True)
+def prepare_process(context: RunContext) -> None:
+    """Create the directories that a process needs: its working directory, ``TMPDIR`` and ``HOME``."""
+    make_directories(context)
     (context.run / TEMPORARY_DIRECTORY).mkdir(mode=0o700)
-    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
-    context.output.mkdir(parents=True, exist_ok=True)
-    restore_access(context.output)
     if writable_home(context.user) is None:
         context.home.mkdir(mode=0o700, exist_ok=True)
         restore_access(context.home)
         if context.user is not None:
             os.chown(context.home, context.user.uid, context.user.gid)
             context.home.chmod(0o700)
+
+
+def make_directories(context: RunContext) -> None:
+    """Create the attempt's directory, with its scratch and checkpoint directories."""
+    context.run.mkdir(parents=True, mode=0o700, exist_ok=True)
+    context.scratch.mkdir(exist_ok=True)
+    (context.run / CHECKPOINT_DIRECTORY).mkdir(exist_ok=True)
+
+
+async def prepare_item(
+    executor: Executor, item: Mapping[str, Any], context: RunContext, surroundings: Mapping[str, Any] | None
+) -> None:
+    """Create the item's output directory and remaining files, and give the program's user access to them."""
+    try:
+        restore_access(context.output)
+    except FileNotFoundError:
+        context.output.mkdir(parents=True, exist_ok=True)
+    # Threads only for what may be slow, such as hundreds of dependencies or inputs: this loop may also run Raft.
+    if surroundings is not None:
+        await asyncio.to_thread(write_surroundings, context.run, surroundings)
+    if context.user is not None:
+        for name in (*executor.files(item.get("config") or {}), *named_files(item.get("progress"))):
+            await asyncio.to_thread(context.user.grant_read, context.files / name[:2] / name)
+        # In this order: once the user owns the run directory, it could replace the output directory by a link.
+        os.chown(context.output, context.user.uid, context.user.gid)
+        context.user.give(context.run)
+
+
+def write_surroundings(directory: Path, surroundings: Mapping[str, Any]) -> None:
+    (directory / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
+
+
+def describe(executor: Executor, item: Mapping[str, Any], context: RunContext) -> dict[str, Any]:
+    """The contents of the item file."""
     config = item.get("config") or {}
     description: dict[str, Any] = {
         "work_id": item["work_id"],
@@ -335,7 +398,6 @@ def prepare(
         "command": executor.command,
         "entry_point": executor.entry_point,
         "scratch": str(context.scratch),
-        "open_files": OPEN_FILES,
         "output_dir": str(context.output),
         "files": str(context.files),
         "inputs": {sha256: str(path) for sha256, path in context.inputs.items()},
@@ -347,15 +409,7 @@ def prepare(
     gang = item.get("gang")
     if gang is not None:
         description["gang"] = {"rank": gang["rank"], "nodes": [member["node_id"] for member in gang["members"]]}
-    (context.run / ITEM_FILE).write_text(json.dumps(description))
-    (context.run / CONFIG_FILE).write_text(json.dumps(config))
-    if surroundings is not None:
-        (context.run / SURROUNDINGS_FILE).write_text(json.dumps(surroundings))
-    if context.user is not None:
-        for name in (*executor.files(config), *named_files(item.get("progress"))):
-            context.user.grant_read(context.files / name[:2] / name)
-        context.user.give(context.run)
-        os.chown(context.output, context.user.uid, context.user.gid)
+    return description
 
 
 def restore_access(directory: Path) -> None:
@@ -394,12 +448,20 @@ def environment(
         **context.variables,
         **executor.environment,
         "PYTHONPATH": python_path(executor.environment, from_worker),
-        "RINGRAFT_ITEM_FILE": str(context.run / ITEM_FILE),
-        "RINGRAFT_RESULT_FILE": str(context.run / RESULT_FILE),
-        "RINGRAFT_ERROR_FILE": str(context.run / ERROR_FILE),
-        "RINGRAFT_PROGRESS_FILE": str(context.run / PROGRESS_FILE),
-        "RINGRAFT_METRICS_FILE": str(context.run / METRICS_FILE),
-        "RINGRAFT_CHECKPOINT_DIR": str(context.run / CHECKPOINT_DIRECTORY),
+        **file_variables(context),
+    }
+
+
+def file_variables(context: RunContext) -> dict[str, str]:
+    """The variables that name the attempt's files and directories."""
+    run = context.run
+    return {
+        "RINGRAFT_ITEM_FILE": f"{run}/{ITEM_FILE}",
+        "RINGRAFT_RESULT_FILE": f"{run}/{RESULT_FILE}",
+        "RINGRAFT_ERROR_FILE": f"{run}/{ERROR_FILE}",
+        "RINGRAFT_PROGRESS_FILE": f"{run}/{PROGRESS_FILE}",
+        "RINGRAFT_METRICS_FILE": f"{run}/{METRICS_FILE}",
+        "RINGRAFT_CHECKPOINT_DIR": f"{run}/{CHECKPOINT_DIRECTORY}",
         "RINGRAFT_OUTPUT_DIR": str(context.output),
     }
 
@@ -447,6 +509,11 @@ def read_result(path: Path) -> Finished | Broken:
         return Broken(printable(f"the result file is not {expected} ({error})", ERROR_CHARS_MAX), False)
     if not isinstance(value, dict) or not value.keys() <= set(ENDING_FIELDS):
         return Broken(f'the result file is not {expected}; write your own fields as {{"result": {{...}}}}', False)
+    return checked_result(value)
+
+
+def checked_result(value: Mapping[str, Any]) -> Finished | Broken:
+    """Validate the fields of a completion that a program has produced."""
     try:
         fields = {name: storable(field, name) for name, field in value.items()}
         for name in ("result", "artifacts"):
@@ -469,6 +536,16 @@ def read_progress(directory: Path) -> Any:
     """The process's latest progress, or None if there is none that can be sent."""
     value, _ = storable_progress(read_json(directory / PROGRESS_FILE), PAYLOAD_BYTES_MAX)
     return value if len(msgpack.packb(value)) <= PAYLOAD_BYTES_MAX else None
+
+
+def fatal_signal(directory: Path, code: int | None) -> int | None:
+    """The signal that ended an attempt's program, if any. A shell reports its child's as 128 plus the number."""
+    if not code:
+        return None
+    if code < 0:
+        return -code
+    noted = read_json(directory / SIGNAL_FILE)
+    return noted if type(noted) is int else code - 128 if code - 128 in SIGNAL_NAMES else None
 
 
 def entry_point_code(directory: Path) -> int | None:
@@ -501,47 +578,6 @@ def load_json(path: Path, uid: int | None = None) -> Any:
     if len(data) > FILE_BYTES_MAX:
         raise ValueError("the file is too large")
     return json.loads(data)
-
-
-def kill_group(pid: int, number: signal.Signals = signal.SIGKILL) -> None:
-    """Signal a process group, if it still exists."""
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.killpg(pid, number)
-
-
-def fatal_signal(directory: Path, code: int | None) -> int | None:
-    """The signal that ended an attempt's program, if any. A shell reports its child's as 128 plus the number."""
-    if not code:
-        return None
-    if code < 0:
-        return -code
-    noted = read_json(directory / SIGNAL_FILE)
-    return noted if type(noted) is int else code - 128 if code - 128 in SIGNAL_NAMES else None
-
-
-def is_session_alive(pid: int) -> bool:
-    """Whether a process still runs in the session that ``pid`` led."""
-    for other in psutil.pids():
-        with contextlib.suppress(OSError, psutil.Error):
-            if os.getsid(other) == pid and psutil.Process(other).status() != psutil.STATUS_ZOMBIE:
-                return True
-    return False
-
-
-def kill_session(pid: int) -> None:
-    """Kill the session that ``pid`` leads or led, and the descendants of its members.
-
-    The process group is not all: ``timeout`` starts its child in a new group, and ``torchrun`` in a new session.
-    """
-    found: set[psutil.Process] = set()
-    for other in psutil.pids():
-        with contextlib.suppress(OSError, psutil.Error):
-            if os.getsid(other) == pid and (member := psutil.Process(other)) not in found:
-                found |= {member, *member.children(recursive=True)}
-    kill_group(pid)
-    for process in found:
-        with contextlib.suppress(psutil.Error):
-            process.kill()
 
 
 @dataclass(frozen=True, slots=True)

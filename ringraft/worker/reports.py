@@ -23,6 +23,8 @@ RETRY_BASE_S: Final = 0.1
 RETRY_CAP_S: Final = 5.0
 DISK_RETRY_S: Final = 5.0
 """The retry interval for a report that could not be written to disk."""
+SYNC_S: Final = 0.2
+"""The reports of short items are synced after this time, unless the cluster has acknowledged them by then."""
 FORBIDDEN_RETRY_S: Final = 60.0
 SERVER_ERROR_RETRY_CAP_S: Final = 60.0
 """The longest retry interval for a report that keeps causing server errors."""
@@ -78,10 +80,13 @@ class Reports:
         self._changed = asyncio.Event()
         self._idle = asyncio.Event()
         self._failures = 0
-        self._held: dict[str, Held] = {}
-        """Reports that were rejected and will be retried, by file name."""
-        self._unreachable: Counter[str] = Counter()
-        """How often the cluster was unavailable for each report, by file name."""
+        self._held: dict[int, Held] = {}
+        """Reports that were rejected and will be retried, by number."""
+        self._unreachable: Counter[int] = Counter()
+        """How often the cluster was unavailable for each report, by number."""
+        self._batched: set[int] = set()
+        """Reports that the caller of ``put_for_batch`` is delivering, by number."""
+        self._is_unsynced = asyncio.Event()
         self.acknowledged = 0
         self.refused = 0
 
@@ -98,16 +103,62 @@ class Reports:
 
     async def put(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> None:
         """Spool a report and return once it is durable. Retries for as long as the disk is full."""
+        self._spool.end_segment()
+        await self._append(verb, work_id, token, body)
+        self._spool.end_segment()
+        self._changed.set()
+        await self._sync()
+
+    async def put_for_batch(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
+        """Spool a report without waiting for a sync. The caller sends it, and then calls ``settle``."""
+        spooled = await self._append(verb, work_id, token, body)
+        self._batched.add(spooled.number)
+        self._is_unsynced.set()
+        return spooled
+
+    def end_batch(self) -> None:
+        """Start a new segment, so that the reports sent so far can be deleted together."""
+        self._spool.end_segment()
+
+    def settle(self, spooled: Spooled, *, is_accepted: bool) -> None:
+        """Record the outcome of a batched report. One that was not accepted is sent again on its own."""
+        self._batched.remove(spooled.number)
+        if is_accepted:
+            self._acknowledge(spooled)
+        self._changed.set()
+
+    async def _append(self, verb: str, work_id: str, token: int, body: dict[str, Any]) -> Spooled:
         report = Report(verb, work_id, token, body, self._clock.wall_ms(), traced_request())
         while True:
             try:
-                await self.on_disk(self._spool.put, report)
-                break
+                spooled = self._spool.put(report)
             except OSError as error:
                 logger.error("cannot spool a report action=spool_failed work_id=%s error=%s", work_id, error)
                 await asyncio.sleep(DISK_RETRY_S)
-        self._idle.clear()
-        self._changed.set()
+            else:
+                self._idle.clear()
+                return spooled
+
+    async def _sync(self) -> None:
+        try:
+            if segments := self._spool.take_unsynced():
+                await self.on_disk(self._spool.sync, segments)
+        except OSError as error:
+            # The reports are still in memory, and are delivered from there.
+            logger.error("cannot sync the spool action=spool_failed error=%s", error)
+
+    async def sync_loop(self) -> None:
+        """Sync the reports of short items, until cancelled."""
+        while True:
+            await self._is_unsynced.wait()
+            await asyncio.sleep(SYNC_S)
+            self._is_unsynced.clear()
+            await self._sync()
+
+    async def close(self) -> None:
+        """Make the undelivered reports durable for the next start."""
+        self._spool.end_segment()
+        await self._sync()
 
     def held(self) -> list[dict[str, Any]]:
         """The reports that were rejected and will be retried, oldest first, at most ``SHOWN_MAX``."""
@@ -122,7 +173,7 @@ class Reports:
                 "error": held.error,
             }
             for spooled in self._spool.oldest_first()
-            if (held := self._held.get(spooled.path.name)) is not None
+            if (held := self._held.get(spooled.number)) is not None
         ][:SHOWN_MAX]
 
     async def run(self) -> None:
@@ -164,10 +215,10 @@ class Reports:
         now_s = self._clock.monotonic_s()
         due = []
         for spooled in self._spool.oldest_first():
-            held = self._held.get(spooled.path.name)
-            if held is None or held.not_before_s <= now_s:
+            held = self._held.get(spooled.number)
+            if spooled.number not in self._batched and (held is None or held.not_before_s <= now_s):
                 due.append(spooled)
-        return sorted(due, key=lambda spooled: self._unreachable[spooled.path.name])
+        return sorted(due, key=lambda spooled: self._unreachable[spooled.number])
 
     async def _wait_for_change(self) -> None:
         """Wait until a new report arrives or a held one is due."""
@@ -184,18 +235,22 @@ class Reports:
         try:
             await self._cluster.post(f"/work/{report.verb}", report.request())
         except ApiError as error:
-            return await self._refused(spooled, error)
+            return self._refused(spooled, error)
         except ClientError as error:
             return self._unavailable(spooled, error)
-        self.acknowledged += 1
-        logger.info(
-            "reported action=%s work_id=%s token=%d spooled=%d",
-            report.verb, report.work_id, report.token, len(self._spool) - 1,
-        )  # fmt: skip
-        await self._remove(spooled)
+        self._acknowledge(spooled)
         return True
 
-    async def _refused(self, spooled: Spooled, error: ApiError) -> bool:
+    def _acknowledge(self, spooled: Spooled) -> None:
+        report = spooled.report
+        self.acknowledged += 1
+        self._remove(spooled)
+        logger.info(
+            "reported action=%s work_id=%s token=%d spooled=%d",
+            report.verb, report.work_id, report.token, len(self._spool),
+        )  # fmt: skip
+
+    def _refused(self, spooled: Spooled, error: ApiError) -> bool:
         report = spooled.report
         if error.code in UNAVAILABLE_CODES:
             return self._unavailable(spooled, error)
@@ -205,48 +260,48 @@ class Reports:
         if error.status in CREDENTIAL:
             # Only the credential is at fault, so keep the result until an operator fixes that.
             until_s = self._clock.monotonic_s() + FORBIDDEN_RETRY_S
-            self._held[spooled.path.name] = Held(until_s, str(error), is_forbidden=True)
+            self._held[spooled.number] = Held(until_s, str(error), is_forbidden=True)
             logger.error("not allowed to report action=report_forbidden work_id=%s error=%s", report.work_id, error)
             return True
         if error.status in UNFIT and report.verb == "complete":
             logger.error("the result was refused action=result_refused work_id=%s error=%s", report.work_id, error)
             body = {"error": f"the cluster refused the result: {error}"[:2000], "retryable": False}
-            await self._replace(spooled, replace(report, verb="fail", body=body))
+            self._replace(spooled, replace(report, verb="fail", body=body))
             return True
         if error.status in UNFIT and len(report.body.get("error", "")) > ERROR_CHARS_SURE:
             body = {**report.body, "error": report.body["error"][:ERROR_CHARS_SURE]}
-            await self._replace(spooled, replace(report, body=body))
+            self._replace(spooled, replace(report, body=body))
             return True
         self.refused += 1
         logger.warning(
             "dropped a stale report action=report_refused verb=%s work_id=%s token=%d code=%s",
             report.verb, report.work_id, report.token, error.code,
         )  # fmt: skip
-        await self._remove(spooled)
+        self._remove(spooled)
         return True
 
     def _unavailable(self, spooled: Spooled, error: ClientError) -> bool:
         logger.info("cannot report yet action=report_waits work_id=%s error=%s", spooled.report.work_id, error)
-        self._unreachable[spooled.path.name] += 1
+        self._unreachable[spooled.number] += 1
         return False
 
     def _back_off(self, spooled: Spooled, error: ApiError) -> None:
         """Back off from a report that caused a server error. Other reports proceed."""
-        held = self._held.get(spooled.path.name)
+        held = self._held.get(spooled.number)
         tries = held.tries + 1 if held is not None else 1
         wait_s = min(SERVER_ERROR_RETRY_CAP_S, RETRY_BASE_S * 2 ** min(tries, 10))
-        held = self._held[spooled.path.name] = Held(self._clock.monotonic_s() + wait_s, str(error), tries)
+        held = self._held[spooled.number] = Held(self._clock.monotonic_s() + wait_s, str(error), tries)
         logger.log(
             logging.WARNING if held.is_aside else logging.INFO,
             "a report failed and will be retried action=report_held work_id=%s tries=%d next_try_in_s=%.1f error=%s",
             spooled.report.work_id, tries, wait_s, error,
         )  # fmt: skip
 
-    async def _replace(self, spooled: Spooled, report: Report) -> None:
-        self._held.pop(spooled.path.name, None)
-        await self.on_disk(self._spool.replace, spooled, report)
+    def _replace(self, spooled: Spooled, report: Report) -> None:
+        self._held.pop(spooled.number, None)
+        self._spool.replace(spooled, report)
 
-    async def _remove(self, spooled: Spooled) -> None:
-        self._held.pop(spooled.path.name, None)
-        self._unreachable.pop(spooled.path.name, None)
-        await self.on_disk(self._spool.remove, spooled)
+    def _remove(self, spooled: Spooled) -> None:
+        self._held.pop(spooled.number, None)
+        self._unreachable.pop(spooled.number, None)
+        self._spool.remove(spooled)

@@ -7,7 +7,7 @@ import contextlib
 import logging
 import signal
 from collections.abc import Coroutine, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
 from ringraft.base.bundle import BundleError
@@ -16,8 +16,9 @@ from ringraft.client import ApiError, ClientError
 from ringraft.data.store import StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.telemetry import trace
+from ringraft.worker.batches import Batches
 from ringraft.worker.bundles import Bundles, SetupFailed
-from ringraft.worker.capture import Capture
+from ringraft.worker.capture import Uploader
 from ringraft.worker.checkpoints import Checkpoints
 from ringraft.worker.executors import Executor, Resolved, SecretMissing
 from ringraft.worker.gang import gang_variables
@@ -36,11 +37,12 @@ from ringraft.worker.process import (
 )
 from ringraft.worker.redaction import Redactor
 from ringraft.worker.reports import CREDENTIAL, Cluster, Reports
-from ringraft.worker.scratch import remove_tree
+from ringraft.worker.scratch import has_entries, remove_if_small, remove_tree
 from ringraft.worker.setup_failover import SetupFailover
 from ringraft.worker.staging import TRAINING_DATA_TYPES, Staging, named_files, storage_failure
 from ringraft.worker.stopping import GRACE_S, Stopper
 from ringraft.worker.task import METRICS_FILE, ArgumentError
+from ringraft.worker.warm import WarmAttempt, WarmPool
 
 logger = logging.getLogger(__name__)
 
@@ -48,12 +50,27 @@ START_RETRY_S: Final = 0.5
 REPLICATE_RETRY_S: Final = 1.0
 REPLACED: Final = frozenset({"stale_token", "not_found", "forbidden"})
 """Errors of a renewal which mean that the item is no longer this worker's to save."""
+BATCHED_S_MAX: Final = 1.0
+"""An item that has run longer is worth a sync and a request of its own, even if its type is usually short."""
 FAULTS_SHOWN: Final = 5
 T = TypeVar("T")
 
 
 class _Stopped(Exception):
     """The run was stopped during a wait."""
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """The parts of a worker that all its runs use."""
+
+    staging: Staging
+    gpus: Gpus
+    bundles: Bundles
+    failover: SetupFailover
+    uploader: Uploader
+    processes: WarmPool
+    checkpoint_s: float
 
 
 class Run:
@@ -64,14 +81,15 @@ class Run:
         item: dict[str, Any],
         executor: Executor | None,
         context: RunContext,
-        staging: Staging,
-        gpus: Gpus,
+        services: Services,
         since_s: float,
-        bundles: Bundles,
-        failover: SetupFailover,
-        capture: Capture,
-        checkpoint_s: float,
+        batches: Batches | None,
+        lease_safe_until_s: float,
     ) -> None:
+        """``batches`` is given for an item that is expected to be short.
+
+        Until ``lease_safe_until_s``, by the loop's clock, the lease cannot have expired.
+        """
         self.work_id: str = item["work_id"]
         self.work_type: str = item["work_type"]
         self.completed_in_s: float | None = None
@@ -86,15 +104,19 @@ class Run:
         """The grace period that the item, its stage or its executor names."""
         self.is_saving = False
         """The program has ended unfinished, and its checkpoint is being stored."""
-        self._capture = capture
-        self._checkpoint_s = checkpoint_s
+        self._services = services
+        self._batches = batches
+        self._lease_safe_until_s = lease_safe_until_s
+        self._starting: asyncio.Task[None] | None = None
+        self._is_over = False
+        self._waits: dict[asyncio.Timeout, asyncio.Event] = {}
+        """The wait in progress, and the event that aborts it."""
+        self._capture = services.uploader.capture(item)
         self._checkpoints: Checkpoints | None = None
         self._redactor = Redactor()
         self._stopper = Stopper()
         self._abandoned = asyncio.Event()
         """Set when the run is killed without notice. Nothing is saved then."""
-        self._bundles = bundles
-        self._failover = failover
         self._bundle = None if executor is None else executor.bundle
         """The SHA-256 of the bundle to run. A declared executor ignores the item's bundle."""
         if item.get("game") and not (executor is not None and executor.is_declared):
@@ -102,15 +124,15 @@ class Run:
         self._item = item
         self._executor = executor
         self._context = context
-        self._staging = staging
-        self._gpus = gpus
         self._stop_event = asyncio.Event()
         """Set when the run is stopped. It aborts any wait in progress."""
         self._sending: asyncio.Task[None] | None = None
         self._sent: Any = None
         """The latest progress whose files have been replicated."""
         self._since_s = since_s
-        self._process: ItemProcess | None = None
+        self._process: ItemProcess | WarmAttempt | None = None
+        """Set while the program runs."""
+        self._spawned: ItemProcess | WarmAttempt | None = None
         self._stopped: str | None = None
         self._release = False
         self._ending = False
@@ -144,6 +166,9 @@ class Run:
             )
         if at_once:
             self._abandoned.set()
+        for wait in [wait for wait, event in self._waits.items() if event.is_set()]:
+            del self._waits[wait]
+            wait.reschedule(0)
         self._stopper.stop(0 if at_once else GRACE_S if self.grace_s is None else self.grace_s)
 
     def lose(self, code: str) -> None:
@@ -188,9 +213,10 @@ class Run:
         span = trace.tracer.begin(f"attempt {self.work_type}", "CONSUMER", facts, within=within, place=within)
         trace.serve(span.place)
         try:
-            with contextlib.nullcontext() if self._bundle is None else self._bundles.in_use(self._bundle):
+            with contextlib.nullcontext() if self._bundle is None else self._services.bundles.in_use(self._bundle):
                 await self._run(cluster, reports, logs)
-            await self._bundles.evict()
+            if self._bundle is not None:
+                await self._services.bundles.evict()
         finally:
             outcome = self._reported or self._stopped or "lost"
             span.end({"ringraft.outcome": outcome}, has_failed=outcome == "fail")
@@ -210,30 +236,50 @@ class Run:
             await self._report(reports, "fail", {"error": str(error), "retryable": True})
             return
         try:
-            with await reports.on_disk(logs.open, self.work_id, self.token) as log:
+            verb, body = await self._attempt(cluster, logs)
+        finally:
+            is_reused = self._spawned is not None and self._spawned.release()
+        await self._report(reports, verb, body)
+        # Remove the directory last: it holds the only copy of the result until the report is spooled.
+        if not is_reused and not (self._batches is not None and remove_if_small(self.directory)):
+            await reports.on_disk(remove_tree, self.directory)
+
+    async def _attempt(self, cluster: Cluster, logs: Logs) -> tuple[str | None, dict[str, Any]]:
+        """Prepare, start and execute the item. Returns the verb to report, or None, and the report's body."""
+        now_s = asyncio.get_running_loop().time
+        try:
+            with logs.open(self.work_id, self.token) as log:
                 log.redactor, log.copy = self._redactor, self._capture.write
                 # Prepare before the start, so that the setup does not count against the item's time limit.
                 ending = await self._prepare_bundle(log)
-                if ending is None and not await self._start(cluster):
+                if ending is None and not self._start_in_batch(cluster) and not await self._start(cluster):
                     ending = ("release" if self._release else None), {}
-                begun_s = asyncio.get_running_loop().time()
+                begun_s = now_s()
                 verb, body = ending or await self._execute_in_time(cluster, log)
         finally:
-            if self._sending is not None:
-                self._sending.cancel()
+            self._is_over = True
+            for task in (self._sending, self._starting):
+                if task is not None:
+                    task.cancel()
             if self._checkpoints is not None:
                 self._checkpoints.close()
-        await self._capture.close()
+        took_s = now_s() - begun_s
         if verb == "complete":
-            self.completed_in_s = asyncio.get_running_loop().time() - begun_s
-        if verb is not None:
-            await self._report(reports, verb, body)
-        # Remove the directory last: it holds the only copy of the result until the report is durable.
-        await reports.on_disk(remove_tree, self.directory)
+            self.completed_in_s = took_s
+        if took_s > BATCHED_S_MAX:
+            self._batches = None
+        return verb, body
 
-    async def _report(self, reports: Reports, verb: str, body: dict[str, Any]) -> None:
-        await reports.put(verb, self.work_id, self.token, self._redactor.report(body))
-        self._reported = verb
+    async def _report(self, reports: Reports, verb: str | None, body: dict[str, Any]) -> None:
+        """Spool the report. It is sent after the output is stored, so that a finished item's output is complete."""
+        if verb is not None and self._batches is not None:
+            after = self._capture.close if self._capture.has_content else None
+            await self._batches.report(verb, self.work_id, self.token, self._redactor.report(body), after=after)
+        else:
+            await self._capture.close()
+            if verb is not None:
+                await reports.put(verb, self.work_id, self.token, self._redactor.report(body))
+        self._reported = verb or ""
 
     async def _is_for_another_worker(self) -> bool:
         """Whether this worker allows no code, or has failed the item's setup while another worker has not tried it."""
@@ -241,8 +287,8 @@ class Run:
             return self._executor is None and bool(self._item.get("runs_code"))
         if self._executor is None or self._executor.setup is None:
             return True
-        has_failed = self._bundles.has_failed(self._bundle) and self._failover.has_tried(self._item)
-        return has_failed and await self._failover.should_release(self._item)
+        has_failed = self._services.bundles.has_failed(self._bundle) and self._services.failover.has_tried(self._item)
+        return has_failed and await self._services.failover.should_release(self._item)
 
     def _pass_on(self) -> tuple[str, dict[str, Any]]:
         logger.info("released an item to another worker action=passed_on work_id=%s", self.work_id)
@@ -255,18 +301,18 @@ class Run:
             return None
         assert self._executor is not None and self._executor.setup is not None
         try:
-            preparing = self._bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
+            preparing = self._services.bundles.prepare(self._bundle, self._executor.setup, self.work_id, log)
             self._context = replace(self._context, bundle=await self._unless_stopped(preparing))
         except _Stopped:
             return self._stopped_ending()
         except SetupFailed as error:
-            if await self._failover.should_release(self._item):
+            if await self._services.failover.should_release(self._item):
                 return self._pass_on()
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": True}
         except (TransferFailed, BundleError, ArgumentError) as error:
             log.note(str(error))
             return "fail", {"error": str(error)[:ERROR_CHARS_MAX], "retryable": isinstance(error, TransferFailed)}
-        await self._bundles.evict()
+        await self._services.bundles.evict()
         return None
 
     async def _read_secrets(self) -> None:
@@ -282,6 +328,28 @@ class Run:
             return f"this worker has no executor for work_type {self._item['work_type']!r}"
         refusal = self._executor.refusal and self._executor.refusal(self._item)
         return refusal or self._executor.fault(self._item.get("config") or {})
+
+    def _start_in_batch(self, cluster: Cluster) -> bool:
+        """Queue the start of a short item, which then runs without waiting for the answer. False if that is unsafe.
+
+        An item that has been lost before may be what kills its workers, so its start must be recorded first: only a
+        started attempt counts against ``max_attempts``.
+        """
+        is_new = all(entry["outcome"] == "released" for entry in self._item.get("history") or ())
+        is_leased = asyncio.get_running_loop().time() < self._lease_safe_until_s
+        if self._batches is None or not is_new or not is_leased or self._stopped is not None or self._ending:
+            return False
+
+        async def start_alone() -> None:
+            if not await self._start(cluster) and not self._ending:
+                self.stop("start_refused")
+
+        def on_failure() -> None:
+            if not self._is_over:
+                self._starting = asyncio.create_task(start_alone())
+
+        self._batches.start(self.work_id, self.token, on_failure)
+        return True
 
     async def _start(self, cluster: Cluster) -> bool:
         """Tell the cluster that the item is running. Returns False if the lease is lost or the run is stopped."""
@@ -307,7 +375,9 @@ class Run:
         assert self._executor is not None
         note = log.note
         config = self._item.get("config") or {}
-        missing = await self._staging.fetch(self._executor.files(config), note)
+        if not self._executor.files(config) and not self._item.get("progress"):
+            return
+        missing = await self._services.staging.fetch(self._executor.files(config), note)
         if missing and not self._executor.can_do_without(config, missing):
             raise TransferFailed("; ".join(list(missing.values())[:FAULTS_SHOWN]))
         for name in missing:
@@ -315,21 +385,24 @@ class Run:
             logger.warning(
                 "continuing without an input file action=file_lacks work_id=%s sha256=%s", self.work_id, name
             )
-        for error in (await self._staging.fetch(named_files(self._item.get("progress")), note)).values():
+        for error in (await self._services.staging.fetch(named_files(self._item.get("progress")), note)).values():
             # Without its checkpoint the item starts from the beginning.
             logger.warning("a checkpoint is lost action=checkpoint_lost work_id=%s error=%s", self.work_id, error)
         if self._executor.inline is None:
-            inputs = await self._staging.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
+            inputs = await self._services.staging.stage(self._executor.files(config), self.directory / INPUTS_DIRECTORY)
             self._context = replace(self._context, inputs=inputs)
 
     async def _store_artifacts(self, ending: Finished, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Store and replicate the artifacts, however long that takes, and return the report."""
         self._has_finished = True
-        sources = self._context.sources
-        if ending.artifacts or sources.collect:
-            await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(ending.body())))
+        assert self._spawned is not None
+        if not ending.artifacts and not (self._context.collects and has_entries(self._context.output)):
+            is_listed = self._context.collects and ending.artifacts is None
+            return "complete", (replace(ending, artifacts=[]) if is_listed else ending).body()
+        sources = self._spawned.context.sources
+        await asyncio.to_thread(note_finished, self.directory, Finished(**self._redactor.report(ending.body())))
         try:
-            kept = await self._unless_stopped(self._staging.keep(ending.artifacts, sources, log.note))
+            kept = await self._unless_stopped(self._services.staging.keep(ending.artifacts, sources, log.note))
             await self._unless_stopped(self._replicate(kept.files))
         except _Stopped:
             return self._stopped_ending()
@@ -340,7 +413,7 @@ class Run:
     async def _replicate(self, files: Sequence[str]) -> None:
         while True:
             try:
-                return await self._staging.send(files, is_training_data=self.work_type in TRAINING_DATA_TYPES)
+                return await self._services.staging.send(files, is_training_data=self.work_type in TRAINING_DATA_TYPES)
             except TransferFailed as error:
                 message = "artifacts are not replicated yet action=not_carried work_id=%s error=%s"
                 logger.warning(message, self.work_id, error)
@@ -348,16 +421,20 @@ class Run:
 
     async def _unless_stopped(self, work: Coroutine[Any, Any, T], stop: asyncio.Event | None = None) -> T:
         """Await ``work``. If the run is stopped first, cancel it and raise _Stopped."""
-        working, halted = asyncio.create_task(work), asyncio.create_task((stop or self._stop_event).wait())
+        stop = stop or self._stop_event
+        # A time-out that ``stop`` triggers costs far less than a task for each wait.
+        wait = asyncio.timeout(0 if stop.is_set() else None)
         try:
-            await asyncio.wait({working, halted}, return_when=asyncio.FIRST_COMPLETED)
-            if not working.done():
-                raise _Stopped
-            return working.result()
+            async with wait:
+                if not stop.is_set():
+                    self._waits[wait] = stop
+                return await work
+        except TimeoutError:
+            if wait.expired():
+                raise _Stopped from None
+            raise
         finally:
-            working.cancel()
-            halted.cancel()
-            await asyncio.wait({working, halted})
+            self._waits.pop(wait, None)
 
     def _stopped_ending(self) -> tuple[str | None, dict[str, Any]]:
         return ("release", {}) if self._release or self._ending else (None, {})
@@ -379,7 +456,7 @@ class Run:
 
     async def _send(self, progress: Any) -> None:
         try:
-            await self._staging.send(named_files(progress))
+            await self._services.staging.send(named_files(progress))
         except (TransferFailed, StoreError) as error:
             logger.warning(
                 "a checkpoint is not replicated yet action=not_carried work_id=%s error=%s", self.work_id, error
@@ -408,13 +485,15 @@ class Run:
     async def _execute(self, cluster: Cluster, log: ItemLog) -> tuple[str | None, dict[str, Any]]:
         """Run the program to its end. Returns the verb to report, or None, and the report's body."""
         assert self._executor is not None
-        checkpoints = Checkpoints(self._item, self.directory, self._context.user, self._staging, cluster, log.note)
+        checkpoints = Checkpoints(
+            self._item, self.directory, self._context.user, self._services.staging, cluster, log.note
+        )
         self._checkpoints = checkpoints
         try:
             resolved = await self._unless_stopped(self._resolve(cluster))
             if resolved.completion is not None:
                 return "complete", resolved.completion
-            gpus = await self._unless_stopped(self._gpus.visible(self._item, self._executor))
+            gpus = await self._unless_stopped(self._services.gpus.visible(self._item, self._executor))
             await self._unless_stopped(self._stage_inputs(log))
             if "checkpoint" in self._item:
                 await self._unless_stopped(checkpoints.restore())
@@ -426,7 +505,7 @@ class Run:
             if self._executor.inline is not None:
                 done = await self._unless_stopped(self._executor.inline(cluster, self._item.get("config") or {}))
                 return "complete", {"result": done}
-            process = await ItemProcess.spawn(
+            process = await self._services.processes.spawn(
                 self._executor, self._item, self._context, log, resolved.surroundings, gpus
             )
         except _Stopped:
@@ -448,10 +527,16 @@ class Run:
         except OSError as error:
             logger.error("cannot start a process action=spawn_failed work_id=%s error=%s", self.work_id, error)
             return "fail", {"error": f"cannot start the executor: {error}", "retryable": True}
-        self._process = process
-        metrics = MetricsReader(self.directory / METRICS_FILE, self._context.sources.uid, self._redactor)
+        return await self._follow(process, checkpoints, log)
+
+    async def _follow(
+        self, process: ItemProcess | WarmAttempt, checkpoints: Checkpoints, log: ItemLog
+    ) -> tuple[str | None, dict[str, Any]]:
+        """Wait for a started program, and store what it leaves."""
+        self._process = self._spawned = process
+        metrics = MetricsReader(self.directory / METRICS_FILE, self._context.uid, self._redactor)
         self._capture.follow_metrics(metrics, log.note)
-        checkpoints.start(process.pid, self._checkpoint_s)
+        checkpoints.start(lambda: process.pid, self._services.checkpoint_s)
         self._stopper.attach(process, checkpoints.before_sigterm)
         try:
             code = await process.wait()
@@ -462,11 +547,14 @@ class Run:
         finally:
             self._stopper.detach()
         self._process = None  # the pid may be reused
-        self._gpus.end_loan(self.token)
+        self._services.gpus.end_loan(self.token)
         checkpoints.cancel_periodic()
         log.flush()
         ending = process.ending(code)
-        logger.info("process exited action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code)
+        level = logging.INFO if self._batches is None or code else logging.DEBUG
+        logger.log(
+            level, "the program ended action=run_ended work_id=%s token=%d code=%d", self.work_id, self.token, code
+        )
         if isinstance(ending, Finished) and code == 0 and self._counts_as_done(ending, checkpoints):
             self._has_finished = True
             await self._capture.finish_metrics()

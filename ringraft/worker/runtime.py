@@ -25,17 +25,20 @@ from ringraft.data.files import Files
 from ringraft.data.store import Store, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.worker import resources
+from ringraft.worker.backlog import Backlog
+from ringraft.worker.batches import Batches, Stream
 from ringraft.worker.bundles import Bundles
 from ringraft.worker.capture import CLOSE_S, Uploader
 from ringraft.worker.cgroups import GroupConfig, Groups, NoGroups, set_up_groups
-from ringraft.worker.executors import ExecutorError, Executors
+from ringraft.worker.executors import Executor, ExecutorError, Executors
 from ringraft.worker.gpus import Gpus
 from ringraft.worker.health import Health, HealthConfig
+from ringraft.worker.launcher import Launcher
 from ringraft.worker.logs import Logs
 from ringraft.worker.output import tidy
 from ringraft.worker.process import COLLECTED_DIRECTORY, Leftover, RunContext, clear_leftovers, read_progress
 from ringraft.worker.reports import Cluster, Reports
-from ringraft.worker.run import Run
+from ringraft.worker.run import Run, Services
 from ringraft.worker.scratch import remove_tree
 from ringraft.worker.setup_failover import PAUSE_S, SetupFailover
 from ringraft.worker.speeds import Speeds
@@ -43,6 +46,7 @@ from ringraft.worker.spool import REPORTS_MAX, Spool
 from ringraft.worker.staging import Staging, storage_failure
 from ringraft.worker.stopping import GRACE_S
 from ringraft.worker.user import NoSuchUser, User
+from ringraft.worker.warm import WarmPool
 
 logger = logging.getLogger(__name__)
 
@@ -75,6 +79,8 @@ class WorkerConfig(HealthConfig, GroupConfig, Protocol):
     def orphan_s(self) -> float: ...
     @property
     def drain_s(self) -> float: ...
+    @property
+    def warm_idle_s(self) -> float: ...
     @property
     def checkpoint_s(self) -> float: ...
     @property
@@ -117,6 +123,7 @@ class Worker:
         built_in: Executors | None = None,
         admitted: Callable[[], Awaitable[None]] | None = None,
         on_registered: Callable[[Mapping[str, Any]], None] = lambda answer: None,
+        open_stream: Callable[[], Stream] | None = None,
     ) -> None:
         self._node_id = node_id
         self._incarnation = incarnation if callable(incarnation) else lambda: incarnation
@@ -137,7 +144,6 @@ class Worker:
         self._runs_dir = data_dir / "runs"
         self._runs_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._logs = Logs(data_dir / "work-logs")
-        self._uploader = Uploader(node_id, client)
         self._user = self._set_up_user(data_dir)
         try:
             self._groups = set_up_groups(config)
@@ -164,15 +170,31 @@ class Worker:
         self._admitted = admitted
         self._on_registered = on_registered
         self._speeds = Speeds()
-        self._bundles = Bundles(
+        self._backlog = Backlog(self._speeds, self._release_items)
+        self._batches = Batches(self._reports, open_stream)
+        self._releasing: set[asyncio.Task[None]] = set()
+        self._launcher = Launcher()
+        self._services = self._make_services()
+        self._has_passed_on = False
+
+    def _make_services(self) -> Services:
+        config = self._config
+        bundles = Bundles(
             self._bundles_dir,
             self._staging,
             self._context,
             bytes_max=int(config.bundle_cache_gb * 2**30),
             setup_timeout_s=config.setup_timeout_s,
         )
-        self._failover = SetupFailover(node_id, client)
-        self._has_passed_on = False
+        return Services(
+            staging=self._staging,
+            gpus=self._gpus,
+            bundles=bundles,
+            failover=SetupFailover(self._node_id, self._client),
+            uploader=Uploader(self._node_id, self._client),
+            processes=WarmPool(self._gpus, slots=self._slots, idle_s=config.warm_idle_s),
+            checkpoint_s=config.checkpoint_s,
+        )
 
     def _set_up_user(self, data_dir: Path) -> User | None:
         """Look up ``worker.user`` and give it access to the directories that programs use. Raises ExecutorError."""
@@ -213,18 +235,25 @@ class Worker:
         if self._claiming is not None:
             self._claiming.cancel()
             await asyncio.gather(self._claiming, return_exceptions=True)
+            self._backlog.release_all()
             for run in self._runs.values() if is_abrupt else ():
                 run.stop("drained", release=True, at_once=True)
             await asyncio.gather(*(self._end_run(run, drain_s, is_abrupt=is_abrupt) for run in self._runs.values()))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FINAL_REPORT_S):
+                    await asyncio.gather(*self._releasing)
+                    self._batches.flush()
                     if owns_id:
                         await self._release_unknown()
                     await self._reports.idle()
-                    await self._uploader.drain()
+                    await self._services.uploader.drain()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
+        await self._batches.close()
+        await self._services.processes.close()
+        await self._launcher.close()
+        await self._reports.close()
         self._disk.shutdown()
         self._phase = "stopped"
         logger.info("stopped action=worker_stopped spooled=%d", len(self._reports))
@@ -249,6 +278,8 @@ class Worker:
             "gpu_notes": self._health.detection.notes,
             "slots": self._slots,
             "running": [run.status(now_s) for run in self._runs.values()],
+            "claimed_ahead": len(self._backlog),
+            "idle_processes": self._services.processes.status(),
             "claimed": self._claimed,
             "acknowledged": self._reports.acknowledged,
             "refused": self._reports.refused,
@@ -279,7 +310,7 @@ class Worker:
             self._phase = "registering"
             await self._admitted()
         await self._clear_leftovers()
-        await self._reports.on_disk(self._bundles.load)
+        await self._reports.on_disk(self._services.bundles.load)
         self._phase = "handing_in"
         await self._reports.deliver()
         self._phase = "registering"
@@ -288,7 +319,8 @@ class Worker:
         self._phase = "working"
         async with asyncio.TaskGroup() as group:
             group.create_task(self._reports.run(), name="reports")
-            group.create_task(self._uploader.run(), name="output")
+            group.create_task(self._reports.sync_loop(), name="spool")
+            group.create_task(self._services.uploader.run(), name="output")
             group.create_task(self._renew_loop(), name="renew")
             group.create_task(self._watch_gpus(), name="gpus")
             group.create_task(self._tidy_loop(), name="tidy")
@@ -402,25 +434,49 @@ class Worker:
                 await asyncio.sleep(PAUSE_S)
                 self._has_passed_on = False
             self._slot_free.clear()
-            free = min(self._slots - len(self._runs), CLAIM_ITEMS_MAX)
-            if len(self._reports) + len(self._runs) + free > REPORTS_MAX:
+            if (count := self._claim_size()) <= 0:
+                continue
+            if len(self._reports) + len(self._runs) + len(self._backlog) + count > REPORTS_MAX:
                 logger.error("the spool is full; claims are paused action=spool_full spooled=%d", len(self._reports))
                 await asyncio.sleep(self._poll_s)
-                self._slot_free.set()
-            elif free > 0 and not await self._is_healthy():
+            elif not await self._is_healthy():
+                self._services.processes.end_idle()  # Their memory may be what the machine lacks.
                 await asyncio.sleep(self._poll_s)
-                self._slot_free.set()
-            elif free > 0:
+            else:
                 if self._must_reregister:
                     await self._register()
-                items = await self._claim(free)
-                self._gpus.admit([(item, self._executors.for_item(item)) for item in items])
-                for item in items:
-                    self._begin(item)
-                self._slot_free.set()
+                await self._claim(count)
+                self._dispatch()
+            self._slot_free.set()
+
+    def _claim_size(self) -> int:
+        return min(self._slots - len(self._runs) + self._backlog.wanted(), CLAIM_ITEMS_MAX)
+
+    def _dispatch(self) -> None:
+        """Start claimed items in the free slots."""
+        taken = self._backlog.take(self._slots - len(self._runs))
+        items = [(claimed.item, self._executors.for_item(claimed.item)) for claimed in taken]
+        self._gpus.admit(items)
+        for claimed, (item, executor) in zip(taken, items, strict=True):
+            self._begin(item, executor, claimed.asked_s + self._config.lease_s / RENEWALS_PER_LEASE)
+
+    def _release_items(self, items: list[dict[str, Any]]) -> None:
+        """Return items that were claimed ahead to the queue."""
+
+        async def release() -> None:
+            for item in items:
+                await self._batches.report("release", item["work_id"], item["lease"]["token"], {})
+            self._batches.flush()
+
+        logger.info("releasing items that were claimed ahead action=backlog_released items=%d", len(items))
+        task = asyncio.create_task(release(), name="release")
+        self._releasing.add(task)
+        task.add_done_callback(self._releasing.discard)
 
     async def _is_healthy(self) -> bool:
         """Run the health checks, and register again if the GPUs have changed."""
+        if self._health.is_cached and not self._health_lock.locked():
+            return True
         async with self._health_lock:
             before = self._health.detection
             is_healthy = await asyncio.to_thread(self._health.check)
@@ -436,20 +492,26 @@ class Worker:
                 await self._is_healthy()
             await asyncio.sleep(self._poll_s)
 
-    async def _claim(self, free: int) -> list[dict[str, Any]]:
-        """Claim up to ``free`` items. Returns an empty list if the long poll ends without any."""
+    async def _claim(self, count: int) -> None:
+        """Claim up to ``count`` items into the backlog.
+
+        A claim for more than the free slots does not wait, because what arrives later may be long.
+        """
         not_lent = self._gpus.not_lent()
         wait_s = CLAIM_WAIT_S if not_lent is None else LENT_CLAIM_WAIT_S
+        if count > self._slots - len(self._runs):
+            wait_s = 0.0
         body = {
             "node_id": self._node_id,
             "work_types": self._executors.work_types,
-            "max_items": free,
+            "max_items": count,
             "lease_s": self._config.lease_s,
             "wait_s": wait_s,
         }
         if not_lent is not None:
             body["capabilities"] = {**self._capabilities, "gpus": not_lent}
         key = f"{self._node_id}-{self._registered}-{self._clock.wall_ms()}-{self._claimed}"
+        first_s = asyncio.get_running_loop().time()
         while True:
             asked_s = self._clock.monotonic_s()
             started_s = asyncio.get_running_loop().time()
@@ -460,14 +522,15 @@ class Worker:
                 await asyncio.sleep(self._poll_s)
                 if error.outcome == "unknown":
                     continue  # the claim may have succeeded, so retry with the same key
-                return []
+                return
             self._note_contact(asked_s)
             items: list[dict[str, Any]] = answer["items"]
             self._note_drained("node_draining" in (answer.get("reasons") or {}))
             if not items and asyncio.get_running_loop().time() - started_s < wait_s / 2:
                 await asyncio.sleep(self._poll_s)  # the long poll ended early
             self._claimed += len(items)
-            return items
+            self._backlog.add(items, asked=count, asked_s=first_s, free=self._slots - len(self._runs))
+            return
 
     def _note_contact(self, asked_s: float) -> None:
         """Record that the cluster answered a request sent at ``asked_s``."""
@@ -481,34 +544,32 @@ class Worker:
             logger.info("%s action=%s running=%d", message, "drained" if is_drained else "undrained", len(self._runs))
         self._is_drained = is_drained
 
-    def _context(self, name: str) -> RunContext:
-        """The context for the run ``name``, with its own output directory."""
-        run, groups = self._runs_dir / name, self._groups if isinstance(self._groups, Groups) else None
-        context = RunContext(run, run / COLLECTED_DIRECTORY, self._staging.root, self._user, groups)
-        return replace(context, spare_home=self._home_dir, passed_variables=self._config.pass_environment)
-
-    def _begin(self, item: dict[str, Any]) -> None:
-        """Run an item in a new task."""
-        token = item["lease"]["token"]
-        executor = self._executors.for_item(item)
-        context = self._context(f"{item['work_id']}.{token}")
-        if executor is None or not executor.collect:
-            context = replace(context, output=self._output_dir / item["work_type"])
-        since_s = self._clock.monotonic_s()
-        run = Run(
-            item,
-            executor,
-            context,
-            self._staging,
-            self._gpus,
-            since_s,
-            self._bundles,
-            self._failover,
-            self._uploader.capture(item),
-            self._config.checkpoint_s,
+    def _context(self, name: str, output: Path | None = None) -> RunContext:
+        """The context for the run ``name``. Without ``output`` it has its own output directory."""
+        run = self._runs_dir / name
+        return RunContext(
+            run,
+            output or run / COLLECTED_DIRECTORY,
+            self._staging.root,
+            self._user,
+            self._groups if isinstance(self._groups, Groups) else None,
+            passed_variables=self._config.pass_environment,
+            spare_home=self._home_dir,
+            launcher=self._launcher,
         )
+
+    def _begin(self, item: dict[str, Any], executor: Executor | None, lease_safe_until_s: float) -> None:
+        """Run an item in a new task."""
+        token, work_type = item["lease"]["token"], item["work_type"]
+        output = None if executor is not None and executor.collect else self._output_dir / work_type
+        context = self._context(f"{item['work_id']}.{token}", output)
+        is_short = self._speeds.is_short(work_type) and self._batches.is_available and not item.get("gang")
+        since_s = self._clock.monotonic_s()
+        batches = self._batches if is_short else None
+        run = Run(item, executor, context, self._services, since_s, batches, lease_safe_until_s)
         self._runs[token] = run
-        logger.info("claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, item["work_type"])
+        level = logging.DEBUG if is_short else logging.INFO
+        logger.log(level, "claimed action=claimed work_id=%s token=%d type=%s", run.work_id, token, work_type)
         run.task = asyncio.create_task(run.run(self._client, self._reports, self._logs), name=f"run-{run.work_id}")
         run.task.add_done_callback(lambda task: self._ended(token, task))
 
@@ -520,9 +581,14 @@ class Worker:
         run = self._runs.pop(token)
         self._gpus.release(token)
         self._has_passed_on |= run.is_passed_on
-        self._slot_free.set()
         if run.completed_in_s is not None:
             self._speeds.note(run.work_type, run.completed_in_s)
+            self._backlog.note_completed(run.work_type)
+        if not self._backlog:
+            self._batches.flush()  # No further item is at hand to share the batch.
+        self._dispatch()
+        if self._claim_size() > 0:
+            self._slot_free.set()
         if not task.cancelled() and task.exception() is not None:
             logger.error(
                 "a run failed with an internal error action=run_broke work_id=%s",
@@ -550,7 +616,8 @@ class Worker:
             return
         self._note_contact(asked_s)
         for lease, result in zip(leases, results, strict=True):
-            run = runs[lease["token"]]
+            if (run := self._runs.get(lease["token"])) is None:
+                continue
             if result["ok"]:
                 if result.get("cancel"):
                     run.stop("cancelled")

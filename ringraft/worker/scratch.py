@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 import os
 import secrets
@@ -15,6 +16,8 @@ logger = logging.getLogger(__name__)
 LINK_DIRECTORIES: Final = (Path("/tmp"), Path("/var/tmp"), Path("/dev/shm"))
 """The directories to try for a short link, in order."""
 LINK_PREFIX: Final = "ringraft-run-"
+SMALL_ENTRIES_MAX: Final = 16
+SMALL_BYTES_MAX: Final = 1 << 20
 DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -31,6 +34,13 @@ def make_short_link(directory: Path) -> Path | None:
     return None
 
 
+def remove_link(link: Path | None) -> None:
+    """Remove a link that ``make_short_link`` returned."""
+    if link is not None:
+        with contextlib.suppress(OSError):
+            link.unlink()
+
+
 def remove_short_links(runs: Path) -> None:
     """Remove the links to directories in ``runs`` that a killed worker left."""
     for parent in LINK_DIRECTORIES:
@@ -38,6 +48,39 @@ def remove_short_links(runs: Path) -> None:
             with contextlib.suppress(OSError):
                 if link.readlink().parent == runs:
                     link.unlink()
+
+
+def has_entries(directory: Path) -> bool:
+    """Whether ``directory`` is anything but an empty directory."""
+    try:
+        with os.scandir(directory) as entries:
+            return next(entries, None) is not None
+    except OSError:
+        return True
+
+
+def remove_if_small(path: Path) -> bool:
+    """Remove a directory that holds only small files and empty directories. Returns whether it is gone.
+
+    This is quick enough for the event loop. After False, ``remove_tree`` removes the rest.
+    """
+    try:
+        directory = os.open(path, DIRECTORY_FLAGS)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    try:
+        with os.scandir(directory) as entries:
+            for entry in itertools.islice(entries, SMALL_ENTRIES_MAX):
+                if entry.is_dir(follow_symlinks=False):
+                    os.rmdir(entry.name, dir_fd=directory)
+                elif entry.stat(follow_symlinks=False).st_size <= SMALL_BYTES_MAX:
+                    os.unlink(entry.name, dir_fd=directory)
+        os.rmdir(path)
+    except OSError:
+        return False
+    finally:
+        os.close(directory)
+    return True
 
 
 def remove_tree(path: Path) -> bool:

@@ -8,6 +8,8 @@ from typing import Final
 TYPES_MAX: Final = 64
 WEIGHT: Final = 0.2
 """The weight of the newest sample. The mean reflects about the last ten items."""
+SHORT_S: Final = 0.05
+"""Items that run for less than this on average are claimed ahead and reported in batches."""
 
 
 class Speeds:
@@ -22,6 +24,10 @@ class Speeds:
         if len(self._mean_s) >= TYPES_MAX:
             del self._mean_s[next(iter(self._mean_s))]
         self._mean_s[work_type] = (1 - WEIGHT) * before + WEIGHT * took_s
+
+    def is_short(self, work_type: str) -> bool:
+        """Whether recent items of this type were short. False for a type that has not completed here."""
+        return self._mean_s.get(work_type, SHORT_S) < SHORT_S
 
     def per_hour(self) -> Mapping[str, float]:
         """Items per hour of one slot.

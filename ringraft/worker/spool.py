@@ -1,18 +1,27 @@
 """The spool: reports stored on disk until the cluster acknowledges them.
 
-Each report is a file named by a sequence number. It is fsynced before the attempt's directory is removed, so a kill at
-any moment loses no result.
+A segment is a file named by the sequence number of its first report, with one JSON line for each report. It is deleted
+when all its reports are acknowledged. A report survives a kill of the worker as soon as it is appended, and a power
+cut once its segment is synced. The reports of short items share segments and syncs. Any other report has a segment to
+itself, which is also the format of earlier releases.
+
+Acknowledgements are not recorded, so a crash may deliver a report twice. The fencing token makes that harmless.
 """
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import json
 import logging
+import os
+from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from ringraft.base.atomic_file import sync_directory, write_durably
+from ringraft.base.atomic_file import sync_directory
 
 logger = logging.getLogger(__name__)
 
@@ -68,19 +77,26 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Spooled:
-    """A report and its file."""
+    """A report and its place in the spool."""
 
-    path: Path
+    number: int
+    segment: Path
+    size_bytes: int
     report: Report
 
 
 class Spool:
-    """The unacknowledged reports. The methods block on the disk, so call them in a thread."""
+    """The unacknowledged reports. Only ``sync`` and the constructor wait for the disk."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._directory = directory
         self._held: dict[int, Spooled] = {}
+        self._counts: Counter[Path] = Counter()
+        """The number of unacknowledged reports in each segment."""
+        self._unsynced: set[Path] = set()
+        self._open: tuple[Path, int] | None = None
+        """The segment that reports are appended to, and its descriptor."""
         self._last = 0
         self._load()
 
@@ -92,42 +108,87 @@ class Spool:
         return any((s.report.work_id, s.report.token) == grant for s in self._held.values())
 
     def oldest_first(self) -> list[Spooled]:
-        return [self._held[number] for number in sorted(self._held)]
+        return list(self._held.values())
 
     def put(self, report: Report) -> Spooled:
-        """Store a report durably. If this raises OSError, the report is not stored."""
-        number = self._last + 1
-        path = self._directory / f"{number:016d}.json"
-        write_durably(path, json.dumps(report.to_json(), allow_nan=False).encode())
-        self._last = number
-        spooled = Spooled(path, report)
-        self._held[number] = spooled
-        return spooled
+        """Append a report. If this raises OSError, the report is not stored."""
+        line = json.dumps(report.to_json(), allow_nan=False).encode() + b"\n"
+        self._last += 1
+        if self._open is None:
+            path = self._directory / f"{self._last:016d}.json"
+            self._open = path, os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        segment, descriptor = self._open
+        written = 0
+        try:
+            while written < len(line):
+                written += os.write(descriptor, line[written:])
+        except OSError:
+            with contextlib.suppress(OSError):
+                os.ftruncate(descriptor, os.fstat(descriptor).st_size - written)
+            self.end_segment()
+            if not self._counts[segment]:
+                segment.unlink(missing_ok=True)
+            raise
+        self._unsynced.add(segment)
+        return self._add(self._last, segment, len(line), report)
 
-    def replace(self, spooled: Spooled, report: Report) -> Spooled:
-        """Replace a spooled report with ``report``."""
-        write_durably(spooled.path, json.dumps(report.to_json(), allow_nan=False).encode())
-        replaced = Spooled(spooled.path, report)
-        self._held[int(spooled.path.stem)] = replaced
-        return replaced
+    def end_segment(self) -> None:
+        """Close the open segment. The next report starts a new one."""
+        if self._open is not None:
+            descriptor, self._open = self._open[1], None
+            os.close(descriptor)
+
+    def take_unsynced(self) -> set[Path]:
+        """The segments that have changed since the last call, for ``sync``."""
+        segments, self._unsynced = self._unsynced, set()
+        return segments
+
+    def sync(self, segments: Iterable[Path]) -> None:
+        """Make segments durable. Call it in a thread. Raises OSError."""
+        for segment in segments:
+            with contextlib.suppress(FileNotFoundError), segment.open("rb") as file:
+                os.fsync(file.fileno())
+        sync_directory(self._directory)
+
+    def replace(self, spooled: Spooled, report: Report) -> None:
+        """Replace a report in memory. After a restart the original is sent, refused and replaced again."""
+        self._held[spooled.number] = dataclasses.replace(spooled, report=report)
 
     def remove(self, spooled: Spooled) -> None:
-        """Delete an acknowledged report. The deletion is not fsynced, so a crash may cause a duplicate delivery."""
-        spooled.path.unlink(missing_ok=True)
-        self._held.pop(int(spooled.path.stem), None)
+        """Forget an acknowledged report, and delete its segment if it was the last one there."""
+        segment = spooled.segment
+        del self._held[spooled.number]
+        self._counts[segment] -= 1
+        if not self._counts[segment]:
+            del self._counts[segment]
+            self._unsynced.discard(segment)
+            if self._open is not None and self._open[0] == segment:
+                self.end_segment()
+            segment.unlink(missing_ok=True)
+
+    def _add(self, number: int, segment: Path, size_bytes: int, report: Report) -> Spooled:
+        spooled = self._held[number] = Spooled(number, segment, size_bytes, report)
+        self._counts[segment] += 1
+        return spooled
 
     def _load(self) -> None:
         for leftover in self._directory.glob("*.tmp"):
             leftover.unlink()
         for path in sorted(self._directory.glob("*.json")):
-            try:
-                number = int(path.stem)
-                report = Report.from_json(json.loads(path.read_bytes()))
-            except ValueError as error:
-                # Files are written atomically, so this is corruption. Keep the file for inspection.
-                path.rename(path.with_suffix(".damaged"))
-                logger.error("a spooled report is damaged action=spool_damaged file=%s error=%s", path.name, error)
-                continue
-            self._held[number] = Spooled(path, report)
-            self._last = max(self._last, number)
-        sync_directory(self._directory)
+            data, fault = path.read_bytes(), None
+            for line in data.splitlines() or [b""]:
+                try:
+                    number = max(self._last + 1, int(path.stem))
+                    self._add(number, path, len(line), Report.from_json(json.loads(line)))
+                    self._last = number
+                except ValueError as error:
+                    fault = error
+            if fault is not None:
+                # A power cut or corruption. The intact reports are delivered, and a copy is kept for inspection.
+                logger.error("a spooled report is damaged action=spool_damaged file=%s error=%s", path.name, fault)
+                if not self._counts[path]:
+                    path.rename(path.with_suffix(".damaged"))
+                    continue
+                with contextlib.suppress(OSError):
+                    path.with_suffix(".damaged").write_bytes(data)
+        self.sync(self._counts)

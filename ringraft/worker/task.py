@@ -28,7 +28,7 @@ METRICS_FILE: Final = "metrics.jsonl"
 CHECKPOINT_DIRECTORY: Final = "checkpoint"
 SURROUNDINGS_FILE: Final = "surroundings.json"
 HASH_CHUNK_BYTES: Final = 1 << 20
-_has_warned: Final = threading.Event()
+has_warned: Final = threading.Event()
 """A training loop reports at every step, and one warning about its progress is enough."""
 
 
@@ -154,8 +154,8 @@ class Task:
 
 
 def _warn_once(errors: list[str]) -> None:
-    if errors and not _has_warned.is_set():
-        _has_warned.set()
+    if errors and not has_warned.is_set():
+        has_warned.set()
         print(f"ringraft: warning: {'; '.join(errors)}", file=sys.stderr)
 
 

@@ -43,6 +43,9 @@ class FakeCluster:
         self.capable: list[dict[str, Any]] = []
         """The workers that could run any item."""
         self.progress: dict[str, Any] = {}
+        self.streamed: list[tuple[str, dict[str, Any]]] = []
+        """The calls that came over a stream. They are in ``calls`` too."""
+        self.has_stream = True
         self._tokens = itertools.count(4096)
         self._granted: dict[str, list[dict[str, Any]]] = {}
         self._changed = asyncio.Event()
@@ -82,6 +85,8 @@ class FakeCluster:
         self.calls.append((path, {}))
         if self.away:
             raise Unreachable("nobody there", "not_applied")
+        if path == "/peers":
+            return [{"node_id": "w1", "addresses": ["127.0.0.1:1"]}]
         if path.startswith("/work/capable/"):
             return {"items": self.capable}
         if path.startswith("/work/item/"):
@@ -107,6 +112,8 @@ class FakeCluster:
                 return {"status": "registered", "freed": 0, **({"knows_games": True} if "games" in body else {})}
             case "/work/claim":
                 return await self._claim(body, options.get("key"))
+            case "/work/complete_batch":
+                return {"items": [self._complete_one(one) for one in body["items"]]}
             case "/work/start":
                 self._held(body)["state"] = "RUNNING"
                 return {"status": "running"}
@@ -120,6 +127,27 @@ class FakeCluster:
                     raise refusal(413, "too_large")
                 return {"leases": [self._renew(lease) for lease in body["leases"]]}
         return self._report(path.removeprefix("/work/"), body)
+
+    def _complete_one(self, body: dict[str, Any]) -> dict[str, Any]:
+        try:
+            self._report("complete", body)
+        except ApiError as error:
+            return {"status": "refused", "code": error.code}
+        return {"status": "completed"}
+
+    def call(self, verb: str, body: Any, *, deadline_s: float | None = None) -> asyncio.Future[Any]:
+        """As ``ringraft.client.Stream.call``."""
+
+        async def answer() -> Any:
+            if not self.has_stream:
+                raise Unreachable("no WebSockets", "not_applied")
+            self.streamed.append((verb, body))
+            return await self.post(f"/work/{verb}", body)
+
+        return asyncio.ensure_future(answer())
+
+    async def close(self) -> None:
+        pass
 
     async def _claim(self, body: dict[str, Any], key: str | None) -> dict[str, Any]:
         if key is not None and key in self._granted:

@@ -36,6 +36,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
         transfer: Transfer | None = None,
         wait_s: float = 0.0,
         built_in: Executors | None = None,
+        batches: bool = False,
     ) -> Worker:
         worker = Worker(
             node_id="w1",
@@ -45,6 +46,7 @@ async def make(tmp_path: Path, cluster: FakeCluster, monkeypatch: pytest.MonkeyP
             config=config or Config(WORKLOADS),
             poll_s=0.05,
             clock=clock,
+            open_stream=(lambda: cluster) if batches else None,
             built_in=built_in or built_in_executors(),
             staging=Staging(Files(Store(tmp_path / "data" / "files", free_bytes_min=0)), transfer, wait_s=wait_s),
         )

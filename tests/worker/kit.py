@@ -27,6 +27,7 @@ class Config:
     lease_s: float = 0.3
     orphan_s: float = 3600.0
     drain_s: float = 5.0
+    warm_idle_s: float = 60.0
     checkpoint_s: float = 60.0
     disk_free_min_gb: float | None = None
     memory_percent_max: float | None = None

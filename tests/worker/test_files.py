@@ -12,8 +12,8 @@ import pytest
 
 from ringraft.base.clock import ManualClock
 from ringraft.data.store import Store
-from ringraft.worker.executors import Executor
-from ringraft.worker.process import prepare
+from ringraft.worker.executors import Executor, Executors, Resolved
+from ringraft.worker.process import write_surroundings
 from tests.worker.cluster import FakeCluster
 from tests.worker.kit import WORKLOADS, Config, FakeTransfer, Start, until
 
@@ -197,17 +197,20 @@ async def test_an_item_whose_dependency_is_lost_fails_and_is_not_claimed_for_eve
     assert cluster.reports["release"] == []
 
 
-async def test_what_an_item_reads_is_not_written_on_the_loop(
+async def test_the_results_of_dependencies_are_not_written_on_the_loop(
     make: Start, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wrote: list[int] = []
 
     def note(*arguments: Any) -> None:
         wrote.append(threading.get_ident())
-        prepare(*arguments)
+        write_surroundings(*arguments)
 
-    monkeypatch.setattr("ringraft.worker.process.prepare", note)
-    await make().start()
+    async def resolve(cluster: Any, item: Any) -> Resolved:
+        return Resolved({}, {"dependencies": {}})
+
+    monkeypatch.setattr("ringraft.worker.process.write_surroundings", note)
+    await make(Config(), built_in=Executors({"answer": Executor("answer", ("/bin/true",), resolve=resolve)})).start()
     cluster.add("a", "answer")
     await until(lambda: cluster.state("a") == "COMPLETED")
     assert wrote and threading.get_ident() not in wrote

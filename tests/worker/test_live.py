@@ -123,7 +123,7 @@ async def test_a_cancelled_item_is_stopped(client: Client, tmp_path: Path) -> No
 async def test_work_that_made_room_for_higher_work_goes_on_from_its_checkpoint(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     async with working(client, tmp_path / "w1", Config(WORKLOADS, lease_s=0.6, slots=1)):
         await client.post("/work/add", {"work_type": "resume", "work_id": "low", "until": str(tmp_path / "go")})
         await item_when(client, "low", lambda item: item["progress"])
@@ -141,7 +141,7 @@ async def test_work_that_made_room_for_higher_work_goes_on_from_its_checkpoint(
 async def test_two_workers_make_room_for_a_gang_and_go_on_after_it(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(preempt, "PATIENCE_MS", 0)
+    monkeypatch.setattr(preempt, "PREEMPT_AFTER_MS", 0)
     config = Config(WORKLOADS, lease_s=2.0, slots=1)
     async with working(client, tmp_path / "w1", config), working(client, tmp_path / "w2", config, node_id="w2"):
         for name, node_id in (("a", "w1"), ("b", "w2")):

@@ -64,7 +64,7 @@ def test_control_characters_reach_no_log_line() -> None:
         ({"command": ["true"], "environment": {"A=1": ""}}, "'A=1' is empty or has = or NUL in it"),
         ({"entry_point": "os.system"}, "not of the form module:function"),
         ({"command": ["true"], "shell": True}, "'shell' is not a known field"),
-        ({"command": ["true"], "arguments": {"n": {"type": "int"}}}, "none of string, integer"),
+        ({"command": ["true"], "arguments": {"n": {"type": "int"}}}, "not one of string, integer"),
     ],
 )
 def test_a_wrong_declaration_is_refused_by_name(declaration: dict[str, Any], message: str) -> None:

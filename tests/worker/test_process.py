@@ -97,10 +97,3 @@ def test_what_a_program_left_half_done_is_not_a_result(tmp_path: Path) -> None:
 def test_progress_that_no_request_can_carry_is_not_sent(tmp_path: Path, text: str) -> None:
     (tmp_path / PROGRESS_FILE).write_text(text)
     assert read_progress(tmp_path) is None
-
-
-def test_a_program_gets_no_more_rights_than_the_worker_has(tmp_path: Path) -> None:
-    """What would make it another user, as sudo does, has no effect below the worker."""
-    (tmp_path / "item.json").write_text(json.dumps({"command": ["/bin/grep", "NoNewPrivs", "/proc/self/status"]}))
-    launch = [sys.executable, "-m", "ringraft.worker.launch", str(tmp_path), str(os.getpid()), ""]
-    assert subprocess.run(launch, capture_output=True, check=True).stdout.split() == [b"NoNewPrivs:", b"1"]

@@ -16,7 +16,7 @@ import pytest
 
 import ringraft
 from ringraft.config import load_settings
-from ringraft.worker import environment, process
+from ringraft.worker import environment, launcher, process
 from ringraft.worker.output import tidy
 from ringraft.worker.scratch import LINK_DIRECTORIES, make_short_link, remove_tree
 from tests.worker.kit import HERE, Config, alive, until
@@ -84,9 +84,51 @@ async def test_a_command_has_no_signal_ignored_or_blocked(run, under_nohup):
     assert [int(mask, 16) & standard_signals for mask in output.split()[1::2]] == [0, 0]
 
 
+async def test_a_program_gets_no_more_rights_than_the_worker_has(run):
+    """What would make it another user, as sudo does, has no effect below the worker."""
+    report = await run({"command": ["grep", "NoNewPrivs", "/proc/self/status"]})
+    assert report["output"].split() == ["NoNewPrivs:", "1"]
+
+
+async def test_a_command_has_the_death_signal_its_own_session_and_a_lower_priority(run):
+    code = (
+        "import ctypes, os; number = ctypes.c_int(); ctypes.CDLL(None).prctl(2, ctypes.byref(number));"
+        "print(number.value, os.getsid(0) == os.getpid(), os.nice(0))"
+    )
+    report = await run({"command": [sys.executable, "-S", "-c", code]})
+    assert report["output"].split() == ["9", "True", str(min(19, os.nice(0) + 5))]
+
+
+async def test_a_dead_launcher_fails_its_items_and_is_replaced(make, cluster, tmp_path):
+    parent = tmp_path / "parent"
+    executors = {"long": shell(f"echo $PPID $$ > {parent}.tmp; mv {parent}.tmp {parent}; exec sleep 600")}
+    await make(Config(executors | {"quick": {"command": ["true"]}})).start()
+    cluster.add("a", "long")
+    await until(parent.exists)
+    launcher_pid, pid = map(int, parent.read_text().split())
+    os.kill(launcher_pid, signal.SIGTERM)
+    cluster.add("b", "quick")
+    await until(lambda: cluster.state("b") == "COMPLETED")
+    assert alive(pid), "a service manager's SIGTERM leaves the launcher running"
+    os.kill(launcher_pid, signal.SIGKILL)
+    (report,) = await until(lambda: cluster.reports["fail"])
+    assert (report["error"], report["retryable"]) == ("ended by SIGKILL", True)
+    await until(lambda: not alive(pid))
+    cluster.add("c", "quick")
+    await until(lambda: cluster.state("c") == "COMPLETED")
+
+
+async def test_requests_larger_than_the_launchers_socket_arrive_whole(make, cluster):
+    large = {f"V{number}": "x" * 4000 for number in range(100)}
+    await make(Config({"large": shell('[ "${#V99}" = 4000 ]', environment=large)}, slots=4)).start()
+    for name in "abcd":
+        cluster.add(name, "large")
+    await until(lambda: len(cluster.reports["complete"]) == 4)
+
+
 async def test_a_command_inherits_no_file_and_the_limits_of_the_workers_start(run, monkeypatch, tmp_path):
-    assert 0 < process.OPEN_FILES <= resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    monkeypatch.setattr(process, "OPEN_FILES", 200)
+    assert 0 < launcher.OPEN_FILES <= resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    monkeypatch.setattr(launcher, "OPEN_FILES", 200)
     umask = os.umask(0o027)
     try:
         with (tmp_path / "open").open("w") as file:
@@ -114,7 +156,7 @@ async def test_a_command_gets_the_documented_variables_and_no_others(run, monkey
     assert found.keys() - given.keys() - declared.keys() - {"CUDA_VISIBLE_DEVICES"} == {
         "PATH", "PYTHONPATH", "HOME", "USER", "LOGNAME", "PWD", "TMPDIR", "PYTHONUNBUFFERED", "PYTHONHASHSEED",
         "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "RINGRAFT_ITEM_FILE", "RINGRAFT_RESULT_FILE", "RINGRAFT_ERROR_FILE",
-        "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR",
+        "RINGRAFT_PROGRESS_FILE", "RINGRAFT_OUTPUT_DIR", "RINGRAFT_METRICS_FILE", "RINGRAFT_CHECKPOINT_DIR",
     }  # fmt: skip
     page = (ROOT / "docs" / "programs.md").read_text()
     listed = {*found.keys() - given.keys() - declared.keys(), *environment.INHERITED, *environment.INHERITED_PREFIXES}

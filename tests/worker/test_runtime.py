@@ -18,6 +18,7 @@ import pytest
 from ringraft.base.clock import ManualClock
 from ringraft.client import Unreachable
 from ringraft.telemetry import trace
+from ringraft.worker.spool import Report, Spool, Spooled
 from tests.recorder import Recorder
 from tests.worker.cluster import FakeCluster, refusal
 from tests.worker.kit import WORKLOADS, Config, Start, alive, entry, until
@@ -545,17 +546,14 @@ async def test_a_full_disk_delays_a_report_and_loses_none(
 ) -> None:
     monkeypatch.setattr("ringraft.worker.reports.DISK_RETRY_S", 0.05)
     full = [OSError(28, "No space left on device")] * 2
-    from ringraft.base import atomic_file
-    from ringraft.worker import spool
+    put = Spool.put
 
-    write = atomic_file.write_durably
-
-    def failing(path: Path, data: bytes) -> None:
+    def failing(spool: Spool, report: Report) -> Spooled:
         if full:
             raise full.pop()
-        write(path, data)
+        return put(spool, report)
 
-    monkeypatch.setattr(spool, "write_durably", failing)
+    monkeypatch.setattr(Spool, "put", failing)
     await make().start()
     cluster.add("a", "answer")
     await until(lambda: cluster.state("a") == "COMPLETED")

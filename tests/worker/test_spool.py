@@ -42,6 +42,7 @@ def test_order_holds_over_removals_and_restarts(tmp_path: Path) -> None:
     spool = Spool(tmp_path)
     for i in range(3):
         spool.put(report(i))
+        spool.end_segment()
     spool.remove(spool.oldest_first()[0])
     again = Spool(tmp_path)
     again.put(report(3))
@@ -54,7 +55,7 @@ def test_a_replaced_report_keeps_its_place(tmp_path: Path) -> None:
     spool.put(report(0))
     spool.put(report(1))
     spool.replace(spool.oldest_first()[0], report(0, "fail"))
-    assert [kept.report.verb for kept in Spool(tmp_path).oldest_first()] == ["fail", "complete"]
+    assert [kept.report.verb for kept in spool.oldest_first()] == ["fail", "complete"]
 
 
 def test_a_write_that_was_cut_short_leaves_nothing(tmp_path: Path) -> None:
@@ -73,16 +74,50 @@ def test_a_damaged_file_is_kept_aside_and_said(tmp_path: Path, text: str, caplog
     assert "action=spool_damaged file=0000000000000002.json" in caplog.text
 
 
-def test_a_failing_disk_keeps_nothing_half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    spool = Spool(tmp_path)
+@pytest.mark.parametrize("before", [0, 2])
+def test_a_failing_disk_keeps_nothing_half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int) -> None:
+    spool, write = Spool(tmp_path), os.write
+    for i in range(before):
+        spool.put(report(i))
 
-    def fail(descriptor: int) -> None:
-        raise OSError(5, "Input/output error")
+    def fill_up(descriptor: int, data: bytes) -> int:
+        if not data.startswith(b"{"):
+            raise OSError(28, "No space left on device")
+        return write(descriptor, data[:5])
 
-    monkeypatch.setattr(os, "fsync", fail)
-    with pytest.raises(OSError, match="Input/output"):
-        spool.put(report(0))
+    monkeypatch.setattr(os, "write", fill_up)
+    with pytest.raises(OSError, match="No space"):
+        spool.put(report(8))
     monkeypatch.undo()
-    assert len(spool) == 0
-    spool.put(report(1))
-    assert [kept.report.work_id for kept in Spool(tmp_path).oldest_first()] == ["w1"]
+    assert len(spool) == before
+    spool.put(report(9))
+    assert [kept.report for kept in Spool(tmp_path).oldest_first()] == [*map(report, range(before)), report(9)]
+    assert not list(tmp_path.glob("*.damaged"))
+
+
+def test_reports_share_a_segment_until_the_last_is_acknowledged(tmp_path: Path) -> None:
+    spool = Spool(tmp_path)
+    first, second = spool.put(report(0)), spool.put(report(1))
+    assert spool.take_unsynced() == set(tmp_path.iterdir()) == {first.segment}
+    spool.remove(second)
+    assert first.segment.exists()
+    spool.remove(first)
+    assert list(tmp_path.iterdir()) == []
+    spool.put(report(2))
+    assert [kept.report for kept in Spool(tmp_path).oldest_first()] == [report(2)]
+
+
+def test_a_torn_segment_loses_only_its_last_report(tmp_path: Path) -> None:
+    spool = Spool(tmp_path)
+    (segment,) = {spool.put(report(i)).segment for i in range(3)}
+    os.truncate(segment, segment.stat().st_size - 10)
+    again = Spool(tmp_path)
+    again.put(report(3))
+    assert [kept.report.work_id for kept in Spool(tmp_path).oldest_first()] == ["w0", "w1", "w3"]
+
+
+def test_a_file_of_an_earlier_release_is_a_segment_of_one_report(tmp_path: Path) -> None:
+    text = '{"version": 1, "verb": "complete", "work_id": "w0", "token": 4096, "body": {"result": {"i": 0}}, '
+    (tmp_path / "0000000000000007.json").write_text(text + '"at_wall_ms": 1700000000000}')
+    Spool(tmp_path).put(report(1))
+    assert [kept.report for kept in Spool(tmp_path).oldest_first()] == [report(0), report(1)]

@@ -70,3 +70,35 @@ def shell(task: Task) -> dict[str, Any]:
     """Runs the item's script as a game's stage would."""
     done = subprocess.run(["sh", "-ec", task.config["script"]], cwd=task.bundle, stdout=subprocess.PIPE, check=True)
     return {"printed": done.stdout.decode().split()}
+
+
+def on_demand(task: Task) -> Any:
+    """Does what its config asks for, and describes its process and what it found at its start."""
+    config = task.config
+    found = {
+        "work_id": task.work_id,
+        "pid": os.getpid(),
+        "files": sorted(path.name for place in (task.directory, task.checkpoint_dir) for path in place.iterdir()),
+        "is_own": Path.cwd() == task.directory and os.environ["RINGRAFT_CHECKPOINT_DIR"] == str(task.checkpoint_dir),
+        "stdin": sys.stdin.read(),
+        "gpus": os.environ.get("CUDA_VISIBLE_DEVICES"),
+        "alive": [pid for pid in config.get("pids", ()) if Path(f"/proc/{pid}").exists()],
+    }
+    if "print" in config:
+        print(config["print"], end="")
+    if "write" in config:
+        for place in (task.directory, task.checkpoint_dir, task.output_dir):
+            (place / config["write"]).write_text(task.work_id)
+        task.metrics(step=1)
+    if "until" in config:
+        wait(task)
+    match config.get("end"):
+        case "refuse":
+            refuse(task)
+        case "raise":
+            crash(task)
+        case "exit":
+            sys.exit(3)
+        case "kill":
+            os.kill(os.getpid(), 9)
+    return found

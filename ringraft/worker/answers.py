@@ -1,0 +1,89 @@
+"""The answers of a warm program: each line of its standard output that is a JSON object answers one item."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from typing import Any, Final
+
+from ringraft.base.endings import Broken
+
+ANSWER_BYTES_MAX: Final = 1_000_000
+"""The same limit as for a result file."""
+COMPLETION_FIELDS: Final = frozenset({"result", "artifacts", "spawn", "then"})
+_LINE: Final = re.compile(rb"[^\r\n]*[\r\n]|[^\r\n]+")
+_PADDING: Final = b" \t\xef\xbb\xbf"
+"""Blanks and the bytes of a UTF-8 byte order mark."""
+
+
+class Answers:
+    """Separates the answers in a program's standard output from its other lines, which go to ``log``."""
+
+    def __init__(self, log: Callable[[bytes], None]) -> None:
+        self.found: list[dict[str, Any]] = []
+        """The answers that the caller has not removed yet."""
+        self._log = log
+        self._line = bytearray()
+        """The start of a line that may be an answer."""
+        self._is_text = False
+        """The current line is not an answer, so it is passed on as it comes."""
+        self._follows_answer = False
+
+    def feed(self, data: bytes) -> None:
+        text = bytearray()
+        for piece in _LINE.findall(data):
+            is_whole, follows_answer = piece.endswith((b"\n", b"\r")), self._follows_answer
+            self._follows_answer = False
+            if self._is_text:
+                text += piece
+            elif piece != b"\n" or not follows_answer:  # The second half of an answer's CRLF is dropped.
+                self._line += piece
+                text += self._take_line(is_whole=is_whole)
+            self._is_text &= not is_whole
+        if text:
+            self._log(bytes(text))
+
+    def finish(self) -> None:
+        """Handle a last line without a line break, after the program has exited."""
+        if self._line:
+            self.feed(b"\n")
+
+    def _take_line(self, *, is_whole: bool) -> bytes:
+        """Decide what the buffered line is, if that is possible yet. Returns it if it is text."""
+        start = self._line.lstrip(_PADDING)
+        if len(self._line) > ANSWER_BYTES_MAX:
+            if start.startswith(b"{"):
+                error = f"the answer is longer than {ANSWER_BYTES_MAX} bytes; write large data to a file"
+                self.found.append({"error": error, "retryable": False})
+            del self._line[1000:]
+        elif not start or start.startswith(b"{"):
+            if not is_whole:
+                return b""
+            try:
+                self.found.append(json.loads(start.decode(errors="replace"), parse_constant=str))
+            except (ValueError, RecursionError):
+                pass
+            else:
+                self._follows_answer = self._line.endswith(b"\r")
+                self._line.clear()
+        line, self._is_text = bytes(self._line), True
+        self._line.clear()
+        return line
+
+
+def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | Broken:
+    """The fields of the completion, or the failure, that a program's answers to one item stand for.
+
+    An object that is neither a completion nor an error is itself the result.
+    """
+    hint = "print one JSON object for each item, and other JSON to standard error"
+    if len(answers) > 1:
+        return Broken(f"the warm program answered {len(answers)} times; {hint}", False)
+    fields = {name: value for name, value in answers[0].items() if name != "work_id"}
+    is_error = isinstance(fields.get("error"), str) and fields.keys() <= {"error", "retryable"}
+    if not is_error and not fields.keys() <= COMPLETION_FIELDS:
+        return {"result": answers[0]}
+    if answers[0].get("work_id", work_id) != work_id:
+        return Broken(f"the warm program answered for another item, {answers[0]['work_id']!r:.80}; {hint}", True)
+    return Broken(fields["error"], fields.get("retryable") is not False) if is_error else fields
