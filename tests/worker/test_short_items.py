@@ -84,7 +84,7 @@ async def test_items_that_wait_behind_unexpectedly_long_ones_are_released(start,
 
 async def test_a_stopping_worker_releases_its_backlog_unstarted(start, cluster, tmp_path):
     worker = await claim_ahead_of_long_items(start, cluster, tmp_path)
-    await until(lambda: worker.status()["claimed_ahead"])
+    await until(lambda: worker.status()["claimed_ahead"] and cluster.state("s0") == cluster.state("s1") == "RUNNING")
     await worker.stop(drain_s=0.1, owns_id=False)
     assert {cluster.state(f"s{number}") for number in range(10)} == {"PENDING"}
     assert len([body for body in sent(cluster, "/work/start") if body["work_id"].startswith("s")]) == 2
