@@ -90,7 +90,8 @@ class Items:
 
     def compact(self, item: Item, spec: bytes) -> None:
         """Store the current version of an item as ``spec``, its ``pack_spec`` encoding, if that describes all of it."""
-        if item.state is PENDING and item == Item(item.spec, PENDING):
+        # A group is listed and cancelled in one step, which must not have to decode thousands of items.
+        if item.state is PENDING and item.spec.new.group is None and item == Item(item.spec, PENDING):
             # The encoder allocates up to half as much again as it uses, so keep a copy of the exact size.
             self._shards[hash(item.spec.id) & MASK][item.spec.id] = bytes(memoryview(spec))
 

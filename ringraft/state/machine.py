@@ -108,10 +108,7 @@ class StateMachine:
         return self._decide_and_install(DECIDERS[type(op)], op, at, key)
 
     def _decide_and_install(self, decider: Decider, op: Any, at: EntryContext, key: Key | None = None) -> Outcome:
-        try:
-            decision = decider(self._tables, op, at)
-        except Exception as error:  # noqa: BLE001
-            return self._contain(decider, error)
+        decision: Decision | Rejected = self._guarded(decider, op, at)
         if isinstance(decision, Rejected):
             return decision
         if key is not None and decision.remembered is not None:
@@ -127,16 +124,13 @@ class StateMachine:
         """Call a decider. Unless ``strict``, an exception rejects only this command."""
         try:
             return decider(self._tables, *args)
-        except Exception as error:  # noqa: BLE001
-            return self._contain(decider, error)
-
-    def _contain(self, decider: Callable[..., Any], error: Exception) -> Rejected:
-        # A MemoryError affects only this replica, which must stop instead of diverging.
-        if self._strict or isinstance(error, MemoryError):
-            raise error
-        self.alarms += 1
-        log.error("decider failed action=decider_failed decider=%s", decider.__name__, exc_info=error)
-        return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
+        except Exception as error:
+            # A MemoryError affects only this replica, which must stop instead of diverging.
+            if self._strict or isinstance(error, MemoryError):
+                raise
+            self.alarms += 1
+            log.exception("decider failed action=decider_failed decider=%s", decider.__name__)
+            return Rejected("internal", "a fault in the state machine: the command was refused and changed nothing")
 
     def _complete_batch(self, op: ops.CompleteBatch, at: EntryContext) -> Outcome:
         limit = self._tables.limits.batch_items_max

@@ -9,13 +9,16 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ringraft.state.encoding.codec import unpack_untouched
 from ringraft.state.indexes import NOT_BEFORE, READY, RETRY_BACKOFF
-from ringraft.state.model import FINAL, LEASED, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
+from ringraft.state.model import FINAL, LEASED, PENDING, RUN_TYPE, RUNNING, STATE_NAMES, HistoryEntry, WorkState
 from ringraft.state.records import Item, member_on, needs_code
 from ringraft.state.tables import Tables
 
 PAGE_LOOKS_MAX = 10_000
 """The most items examined for one page."""
+DECODE_LOOKS = 4
+"""The extra cost of examining an item that has to be decoded."""
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -182,10 +185,16 @@ def page(tables: Tables, wanted: Filter, cursor: str | None, limit: int) -> tupl
             raise ValueError(f"{cursor!r} is not a valid cursor: use next_cursor from the previous page")
         after = int(cursor)
     found: list[Item] = []
-    for looks, one in enumerate(_candidates(tables, wanted, after)):
+    looks = 0
+    for seq, one in _candidates(tables, wanted, after):
         if len(found) >= limit or looks >= PAGE_LOOKS_MAX:
             return found, str(after)
-        after = one.spec.seq
+        after, looks = seq, looks + 1
+        if isinstance(one, bytes):
+            # An encoded item is PENDING and in no group (see ``items``).
+            if wanted.state not in (None, PENDING) or wanted.grouped or wanted.arrays:
+                continue
+            one, looks = unpack_untouched(one), looks + DECODE_LOOKS
         if wanted.takes(one) and (wanted.arrays is None or wanted.arrays == _is_in_array(tables, one)):
             found.append(one)
     return found, None
@@ -196,7 +205,7 @@ def _is_in_array(tables: Tables, one: Item) -> bool:
     return group is not None and tables.indexes.group_counts.by_name[group].is_array
 
 
-def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[Item]:
+def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[tuple[int, Item | bytes]]:
     """The items to examine, oldest first, narrowed by an index where possible."""
     indexes = tables.indexes
     names: dict[str, None] | None = None
@@ -205,9 +214,9 @@ def _candidates(tables: Tables, wanted: Filter, after: int) -> Iterator[Item]:
     elif wanted.group is not None:
         names = indexes.groups.get(wanted.group, {})
     if names is None:
-        return tables.items.after(after)
+        return tables.items.stored_after(after)
     found = sorted((tables.items[name] for name in names), key=lambda one: one.spec.seq)
-    return (one for one in found if one.spec.seq > after)
+    return ((one.spec.seq, one) for one in found if one.spec.seq > after)
 
 
 QUEUE_OF = {

@@ -6,6 +6,7 @@ import msgpack
 import pytest
 
 from ringraft.state import commands as ops
+from ringraft.state import view
 from ringraft.state.encoding.codec import pack_item, pack_untouched
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import PENDING, NewItem
@@ -19,7 +20,6 @@ DETAILED = new_item(
     requirements=msgpack.packb({"cpus": 1}),
     excluded_nodes=("N7", "n8"),
     unique_key="ü",
-    group="g",
     class_key="hex8_2p",
     grace_ms=3_000,
 )
@@ -32,7 +32,7 @@ def encoded(machine: StateMachine) -> int:
 def filled() -> Queue:
     queue = Queue()
     blocked, delayed = new_item("b", depends_on=("a",)), new_item("d", not_before_wall_ms=1 << 50)
-    queue.done(ops.AddBatch((new_item("a"), DETAILED, blocked, delayed), "ann", "1-2-3"))
+    queue.done(ops.AddBatch((new_item("a"), DETAILED, blocked, delayed, new_item("g", group="g")), "ann", "1-2-3"))
     return queue
 
 
@@ -61,8 +61,8 @@ def test_encoded_items_change_like_the_others_even_during_a_snapshot() -> None:
     slices = compacted.machine.snapshot()
     for queue in (plain, compacted):
         queue.done(ops.SetPriority(90, "a"))
-        queue.done(ops.Cancel(group="g"))
-        assert [item["work_id"] for item in queue.claim(max_items=5)] == ["a"]
+        queue.done(ops.Cancel("mixed-case"))
+        assert [item["work_id"] for item in queue.claim(max_items=5)] == ["a", "g"]
     assert b"".join(slices) == expected
     assert compacted.events == plain.events
     assert compacted.machine.digest() == plain.machine.digest()
@@ -73,3 +73,18 @@ def test_an_unchanged_item_has_one_encoding(seq: int) -> None:
     item = Item(ItemSpec("a", seq, NewItem("t", b"\x80"), None, 0), PENDING)
     reference = msgpack.packb(["item", seq, "PENDING", 0, None, None, None, None, None, [], None])
     assert pack_untouched(seq) == pack_item(item) == reference
+
+
+def test_a_page_decodes_only_candidates_and_a_bounded_number_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    queue = Queue()
+    queue.done(ops.AddBatch(tuple(new_item(f"i{number}") for number in range(30))))
+    queue.machine.digest()
+    decoded: list[bytes] = []
+    unpack = view.unpack_untouched
+    monkeypatch.setattr(view, "unpack_untouched", lambda spec: decoded.append(spec) or unpack(spec))
+    monkeypatch.setattr(view, "PAGE_LOOKS_MAX", 50)
+    assert queue.machine.items(state="FAILED", cursor=None, limit=100) == ([], None)
+    assert decoded == []
+    page, cursor = queue.machine.items(state="PENDING", cursor=None, limit=100)
+    assert len(page) == len(decoded) == 10
+    assert queue.machine.items(cursor=cursor, limit=1)[0][0]["work_id"] == "i10"

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import msgpack
+from msgspec import structs
 
 from ringraft.state import commands as ops
 from ringraft.state.decide.add import Fault, NewItems, refusal
@@ -23,7 +24,7 @@ from ringraft.state.decide.item import (
 from ringraft.state.decide.preempt import PREEMPTED
 from ringraft.state.decide.quarantine import after_failure, after_success
 from ringraft.state.model import COMPLETED, PENDING, Done, Limits, NewItem, Rejected, WorkState
-from ringraft.state.records import End, Grant, Item
+from ringraft.state.records import End, Item
 from ringraft.state.scheduling.games import GAMES_SINCE, game_name, has_own_executor
 from ringraft.state.tables import Decision, EntryContext, PendingEvent, RecordId, Tables
 from ringraft.state.training import PLAN_ATTEMPTS, PLAN_PRIORITY, judgement, unpacked
@@ -66,29 +67,12 @@ def complete(tables: Tables, op: ops.Complete, at: EntryContext) -> Decision | R
     then = names.pop() if op.then is not None else None
     retire_log_ms = at.log_ms + tables.limits.retention_ms
     end = End(at.wall_ms, retire_log_ms, "complete", op.token, op.result, op.artifacts, tuple(names), then)
+    grant = structs.replace(grant, verdict="completed", verdict_wall_ms=None)
+    history = history_with(item, at, tables.limits, "completed")
     done = Item(
-        item.spec,
-        COMPLETED,
-        item.attempt,
-        None,
-        None,
-        Grant(
-            grant.node_id,
-            grant.token,
-            grant.lease_ms,
-            grant.expires_log_ms,
-            grant.expires_wall_ms,
-            grant.started_log_ms,
-            grant.started_wall_ms,
-            "completed",
-        ),
-        item.progress,
-        None,
-        history_with(item, at, tables.limits, "completed"),
-        end,
-        item.set_priority,
+        item.spec, COMPLETED, item.attempt, None, None, grant, item.progress, None, history, end, item.set_priority,
         item.members,
-    )
+    )  # fmt: skip
     data = lease_event_data(item.spec, grant)
     events: list[PendingEvent] = [("WORK_COMPLETED", data)]
     if item.spec.new.work_type in COMPLETION_EVENTS:
