@@ -19,7 +19,8 @@ selfplay:
 
 train:
   command: [sh, python.sh, train.py, --init, "{model}", --seed, "{seed}", --epochs, "{params.epochs}",
-            --channels, "{params.channels}", --blocks, "{params.blocks}", --out, "{out}/model.pt", "{files}"]
+            --channels, "{params.channels}", --blocks, "{params.blocks}", --metrics, "{metrics}",
+            --out, "{out}/model.pt", "{files}"]
   # requirements: {gpu: {count: 1}}
 
 match:

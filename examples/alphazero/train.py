@@ -34,9 +34,9 @@ def read_positions(paths: list[str]) -> tuple[Tensor, Tensor, Tensor]:
     return encode(boards), counts / counts.sum(1, keepdim=True), torch.tensor(values, device=DEVICE)
 
 
-def write_metrics(**point: float) -> None:
-    """Add a point to the curves that `ringraft work metrics` plots."""
-    with open(os.environ.get("RINGRAFT_METRICS_FILE", os.devnull), "a") as file:
+def write_metrics(path: str, **point: float) -> None:
+    """Add a point to the loss curves, as one line of JSON."""
+    with open(path, "a") as file:
         print(json.dumps(point), file=file)
 
 
@@ -48,6 +48,7 @@ def main() -> None:
     parser.add_argument("--channels", type=int, default=32)
     parser.add_argument("--blocks", type=int, default=2)
     parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--metrics", default=os.devnull, help="a file to append the losses to")
     parser.add_argument("--out", required=True)
     args = parser.parse_args()
 
@@ -74,7 +75,8 @@ def main() -> None:
             sums += losses.detach()
             if (step := schedule.last_epoch) % METRICS_STEPS == 1:
                 policy_loss, value_loss = losses.tolist()
-                write_metrics(step=step, loss=policy_loss + value_loss, policy_loss=policy_loss, value_loss=value_loss)
+                total = policy_loss + value_loss
+                write_metrics(args.metrics, step=step, loss=total, policy_loss=policy_loss, value_loss=value_loss)
         policy_loss, value_loss = (round(total / batches, 4) for total in sums.tolist())
         report = {"epoch": epoch, "positions": len(values), "policy_loss": policy_loss, "value_loss": value_loss}
         print(json.dumps(report | {"device": DEVICE.type}))

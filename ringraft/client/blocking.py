@@ -91,9 +91,9 @@ class SyncQueue:
             raise
         self.wait_for(work.__aexit__(None, None, None))
 
-    def wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def wait_for(self, asked: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine, such as ``queue.client.get("/status")``, on the client's loop and return its result."""
-        answer = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        answer = asyncio.run_coroutine_threadsafe(asked, self._loop)
         try:
             return answer.result()
         except BaseException:

@@ -40,7 +40,7 @@ VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 PARAMETER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*")
 NUMBER: Final = re.compile(r"[+-]?([0-9]{1,30}\.?[0-9]{0,30}|\.[0-9]{1,30})([eE][+-]?[0-9]{1,3})?")
 
-_EVERYWHERE: Final = ("num_players", "seed", "out")
+_EVERYWHERE: Final = ("num_players", "seed", "out", "metrics")
 PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
     "selfplay": ("model", "num_games", *_EVERYWHERE),
     "train": ("model", "files", "files_dir", *_EVERYWHERE),

@@ -23,7 +23,7 @@ from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
 from ringraft.games.results import COUNTS, Run, storable_keys, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Setup
-from ringraft.worker.task import ArgumentError, FileMissing, Outcome, Task
+from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Outcome, Task
 
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
@@ -126,6 +126,7 @@ class _Item:
         out = (out or self.task.output_dir).absolute()
         params = {**self.game.params, **self.config.get("params", {})}
         common = {"num_games": self.num_games, "num_players": self.players, "seed": self.seed, "out": str(out)}
+        common["metrics"] = str(((self.task.run_dir or self.task.directory) / METRICS_FILE).absolute())
         common |= {f"params.{name}": value for name, value in params.items()}
         arguments = command.fill(self.stage.command, {**{key: _text(each) for key, each in common.items()}, **values})
         if any("\0" in argument for argument in arguments):

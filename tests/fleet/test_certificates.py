@@ -90,7 +90,7 @@ async def test_no_node_is_given_what_the_others_would_not_believe(tmp_path: Path
     Certificates(tmp_path / "other").files(N1)
     with pytest.raises(HostFailed, match="trusts a different certificate authority"):
         await machine.deploy(plan(tmp_path / "other").for_scheme("https"))
-    with pytest.raises(HostFailed, match=r"others speak without.*remove /opt/ringraft/etc/ca\.pem"):
+    with pytest.raises(HostFailed, match=r"rest of the cluster does not.*remove /opt/ringraft/etc/ca\.pem"):
         await machine.deploy(plan(tmp_path / "tls").for_scheme("http"))
 
 

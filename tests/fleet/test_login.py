@@ -134,7 +134,7 @@ async def test_jump_hosts_skip_unusable_key_files_too(enter):
 async def test_a_shell_that_runs_no_command_is_quoted(enter):
     failed = await failure(enter(bashrc="echo 'Please login as the user ubuntu'; exit 142\n"))
     assert failed.kind is Kind.FAILED
-    assert "ended with 142 before it ran the command: Please login as the user ubuntu" in failed.detail
+    assert "exited with 142 before it ran the command: Please login as the user ubuntu" in failed.detail
 
 
 @pytest.mark.parametrize(

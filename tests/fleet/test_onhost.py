@@ -139,8 +139,8 @@ def test_a_node_is_started_once_and_ended_in_order(host: Host) -> None:
 def test_a_unit_that_waits_for_its_restart_is_stopped_too(tmp_path, monkeypatch):
     """Otherwise the crashed release starts again while a rollback replaces its files."""
     calls = []
-    monkeypatch.setattr(verbs.Here, "has_unit", lambda _: True)
-    monkeypatch.setattr(verbs.Here, "pid", lambda _: None)
+    monkeypatch.setattr(verbs.Prefix, "has_unit", lambda _: True)
+    monkeypatch.setattr(verbs.Prefix, "pid", lambda _: None)
     monkeypatch.setattr(verbs, "systemctl", lambda *words: calls.append(words))
     assert verbs.do("stop", {"prefix": str(tmp_path), "wait_s": 1}) == {"ok": True, "stopped": False, "killed": False}
     assert calls == [("stop", "ringraft-node")]
@@ -181,7 +181,7 @@ def test_a_node_that_does_not_answer_is_unhealthy_in_time(host: Host) -> None:
     host.ok("start")
     code, detail = host.refused("health", url=NOWHERE, wait_s=0.2, version=None)
     assert code == "unhealthy"
-    assert "not well after 0.2 s: it does not answer" in detail
+    assert "not healthy after 0.2 s: the node does not answer" in detail
 
 
 def test_settings_are_written_whole_and_only_when_they_differ(host: Host) -> None:

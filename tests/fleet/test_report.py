@@ -87,14 +87,14 @@ def test_differences_are_sentences() -> None:
     }
     assert differences(listed, told) == [
         "nodes name different leaders: n1, n2",
-        "nodes are of different clusters: c, d",
+        "nodes belong to different clusters: c, d",
         "n2 is listed as a voter and does not vote",
         "n9 votes and is not listed as a voter; if it is gone for good: ringraft node members remove n9",
         "w7 is in the cluster and not in the list",
-        "w1 is in the list and the cluster does not hear it",
+        "w1 is in the list, but sends the cluster no heartbeats",
     ]
     assert differences(listed, {}) == ["no node answers"]
-    assert differences([host("n1")], {"n1": status(None, ("n1",), ("n1",))}) == ["nobody leads"]
+    assert differences([host("n1")], {"n1": status(None, ("n1",), ("n1",))}) == ["there is no leader"]
 
 
 def test_a_file_is_not_cut(capsys: pytest.CaptureFixture[str]) -> None:

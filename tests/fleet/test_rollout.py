@@ -52,16 +52,16 @@ def seen(leader: str | None, **voters: int | None) -> View:
     [
         (seen("n1", n1=0, n2=3, n3=0), "n2", None),
         (seen("n1", n1=0, n2=0, n3=0), "n1", None),
-        (seen(None, n1=0, n2=0, n3=0), "n1", "nobody leads"),
-        (seen("n1", n1=0, n2=0, n3=None), "n2", "n3 is away or behind"),
-        (seen("n1", n1=0, n2=0, n3=5000), "n2", "n3 is away or behind"),
+        (seen(None, n1=0, n2=0, n3=0), "n1", "there is no leader"),
+        (seen("n1", n1=0, n2=0, n3=None), "n2", "n3 is down or behind"),
+        (seen("n1", n1=0, n2=0, n3=5000), "n2", "n3 is down or behind"),
         (seen("n1", n1=0, n2=0, n3=None), "n3", None),
         (seen("n1", n1=0, n2=0, n3=0, n4=0, n5=None), "n2", None),
-        (seen("n1", n1=0, n2=0, n3=0, n4=None, n5=None), "n2", "n4, n5 are away or behind"),
+        (seen("n1", n1=0, n2=0, n3=0, n4=None, n5=None), "n2", "n4, n5 are down or behind"),
         (seen("n1", n1=0, n2=0), "n2", None),
-        (seen("n1", n1=0, n2=500), "n1", "1 of 2 voters must stay, and without n1 only 0 would; n2 is away or behind"),
+        (seen("n1", n1=0, n2=500), "n1", "1 of 2 voters must stay, and without n1 only 0 would; n2 is down or behind"),
         (seen("n1", n1=0), "n1", None),
-        (seen(None, n1=0), "n1", "nobody leads"),
+        (seen(None, n1=0), "n1", "there is no leader"),
     ],
 )
 def test_a_voter_is_stopped_only_when_a_majority_with_the_log_is_left(

@@ -77,7 +77,7 @@ async def test_a_node_that_was_stopped_is_not_left_lying(stage: Stage, verb: str
 async def test_one_that_is_sick_on_both_says_so(stage: Stage) -> None:
     stage.sick |= {("w1", NEW), ("w1", OLD)}
     results = await stage.update(pace={"batch_size": 1})
-    assert "going back to 1.0-old failed too" in results["w1"].detail
+    assert "rolling back to 1.0-old failed too" in results["w1"].detail
     assert stage.restarts == ["w1", "w1"]
 
 
@@ -86,7 +86,7 @@ async def test_no_voter_is_stopped_while_another_is_away(stage: Stage) -> None:
     results = await stage.update()
     # n2 comes first, and without n3 the majority would go with it.
     assert results["n2"].kind == "quorum"
-    assert "n3 is away or behind" in results["n2"].detail
+    assert "n3 is down or behind" in results["n2"].detail
     assert stage.running["n2"] == OLD
 
 

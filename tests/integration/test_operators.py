@@ -51,7 +51,7 @@ def test_status_says_what_is_wrong_while_voters_die(cluster: Cluster) -> None:
 
     victim = cluster.followers()[0]
     cluster.nodes[victim].kill()
-    eventually(lambda: f"degraded: {victim} does not answer" in ringraft(cluster, "status").stdout, 40)
+    eventually(lambda: f"degraded: no answer from {victim}" in ringraft(cluster, "status").stdout, 40)
     cluster.nodes[cluster.leader()].kill()
     alone = eventually(lambda: (said := ringraft(cluster, "status")).stdout.startswith("no ") and said, 40)
     assert alone.returncode == 5
@@ -143,7 +143,7 @@ def test_doctor_finds_what_is_broken_on_a_machine(shared: Cluster, tmp_path: Pat
     assert f"ports 127.0.0.1:{port}" in better["warn"], "nothing listens"
     assert {f"secrets {secret}", f"disk {data}"} <= set(better["ok"])
     own = shared.nodes["n1"].url.removeprefix("http://")
-    assert "node n1 listens" in doctor(shared, "--set", f"node.bind={own}")["ok"][f"ports {own}"]["saw"]
+    assert "node n1 is listening" in doctor(shared, "--set", f"node.bind={own}")["ok"][f"ports {own}"]["saw"]
 
     patch = tmp_path / "patch"
     patch.mkdir()

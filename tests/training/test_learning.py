@@ -154,7 +154,7 @@ def test_what_is_missing_or_of_another_game_is_said(bench: Bench, tmp_path: Path
     with pytest.raises(FileMissing, match="abababab"):
         bench.run("training", board_type="hex5", files=["ab" * 32])
     four = games(bench, "connect_four", 1)
-    with pytest.raises(FileDamaged, match="is not of hex5"):
+    with pytest.raises(FileDamaged, match="is not from hex5"):
         bench.run("training", board_type="hex5", files=[four])
     (tmp_path / "noise").write_bytes(b"PK\x03\x04 not really")
     noise = bench.store.keep(tmp_path / "noise").sha256

@@ -148,7 +148,7 @@ def test_the_largest_result_fits_into_the_log() -> None:
     [
         ({"board_type": "hex8", "num_players": 3}, "board_type hex8 is for 2 players, not 3"),
         ({"board_type": "maedn", "num_players": 5}, "board_type maedn is for 2 or 3 or 4 players, not 5"),
-        ({"board_type": "hex9"}, "'hex9' is no built-in game; did you mean"),
+        ({"board_type": "hex9"}, "'hex9' is not a built-in game; did you mean"),
         ({"board_type": "maedn4", "num_players": 3}, "board_type maedn4 is for 4 players, not 3"),
     ],
 )

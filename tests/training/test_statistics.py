@@ -34,7 +34,7 @@ def test_elo_and_score_are_inverse(difference: float) -> None:
 
 def test_a_tally_counts_games() -> None:
     assert Tally(1, 2, 3) + Tally(1, 0, 0) == Tally(2, 2, 3)
-    with pytest.raises(ValueError, match="none of -1"):
+    with pytest.raises(ValueError, match="below 0: -1"):
         Tally(-1, 0, 0)
 
 

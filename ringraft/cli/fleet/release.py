@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringraft.base.extras import missing_extra
 from ringraft.cli.support.exits import CommandFailed, ExitCode, require_path
 from ringraft.cli.support.output import echo_err, options
 
@@ -83,6 +84,8 @@ def build(key_file: Path, out: Path, **source: Any) -> int:
     """
     from ringraft.fleet.signing import NotSigned, sign, write_note
 
+    if source["wheel"] is None and (hint := missing_extra("fleet", "hatchling")):
+        raise CommandFailed(ExitCode.ERROR, f"building a wheel needs {hint}")
     require_path(key_file, option="--key")
     with tempfile.TemporaryDirectory(prefix="ringraft-fleet-") as workspace:
         try:

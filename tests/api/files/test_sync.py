@@ -233,7 +233,7 @@ async def test_no_older_removal_is_handed_out_while_a_plan_is_made(
     await replicator.carry_out(collect_garbage=True)
     assert (await replicator.take(said))["remove"] == [name]
 
-    async def plan(*, looks: bool) -> Plan:
+    async def plan(*, collect_garbage: bool) -> Plan:
         assert (await replicator.take(said))["remove"] == []
         return Plan()
 

@@ -60,7 +60,7 @@ async def test_a_claim_that_waits_gets_what_is_resumed() -> None:
             asyncio.create_task(asker.post("/work/claim", {"node_id": name, "work_types": types, "wait_s": 20}))
             for name, types in (("w1", ["training"]), ("w2", ["selfplay"]))
         ]
-        while len(node.replica._parked) < 2:  # noqa: ASYNC110 - what is waited for has no event
+        while len(node.replica._waiting_claims) < 2:  # noqa: ASYNC110 - what is waited for has no event
             await asyncio.sleep(0.005)
         await asker.post("/work/types/selfplay/resume")
         _, body, _ = await asyncio.wait_for(waiting[1], 10)
