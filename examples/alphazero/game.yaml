@@ -13,8 +13,8 @@ params:
 # A stage that asks for no GPU sees none. To use GPUs, uncomment the three "requirements" lines;
 # the items then wait for a worker that has one. A count of 0.25 lets four items share a card.
 selfplay:
-  command: [sh, python.sh, selfplay.py, --model, "{model}", --games, "{num_games}", --seed, "{seed}",
-            --simulations, "{params.simulations}", --out, "{out}/games.jsonl"]
+  command: [sh, python.sh, worker.py, selfplay]
+  warm: true  # stays running and reads one line for each item, so PyTorch is imported once
   # requirements: {gpu: {count: 0.25}}
 
 train:
@@ -24,8 +24,8 @@ train:
   # requirements: {gpu: {count: 1}}
 
 match:
-  command: [sh, python.sh, match.py, "{candidate}", "{opponent}", --games, "{num_games}", --seed, "{seed}",
-            --simulations, "{params.match_simulations}"]
+  command: [sh, python.sh, worker.py, match]
+  warm: true
   # requirements: {gpu: {count: 0.25}}
 
 agents: [random, rollouts]

@@ -27,19 +27,12 @@ def opening(rng: random.Random) -> Board:
     return board
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("players", nargs=2, metavar="PLAYER", help="a model's file, 'random' or 'rollouts'")
-    parser.add_argument("--games", type=int, default=20)
-    parser.add_argument("--simulations", type=int, default=16)
-    parser.add_argument("--seed", type=int, default=0)
-    args = parser.parse_args()
-
-    rng = random.Random(args.seed)
-    players = [load_player(name, args.simulations, rng) for name in args.players]
-    openings = [opening(rng) for _ in range((args.games + 1) // 2)]
+def play(names: list[str], games: int, simulations: int, seed: int) -> dict[str, int]:
+    rng = random.Random(seed)
+    players = [load_player(name, simulations, rng) for name in names]
+    openings = [opening(rng) for _ in range((games + 1) // 2)]
     # The games in which it is each player's turn. A player moves in all of them in one batch.
-    waiting = [openings, openings[: args.games // 2]]
+    waiting = [openings, openings[: games // 2]]
     wins, mover = [0, 0], 0
     while any(waiting):
         boards, waiting[mover] = waiting[mover], []
@@ -50,7 +43,17 @@ def main() -> None:
             elif after.outcome() == -1:
                 wins[mover] += 1
         mover = 1 - mover
-    print(json.dumps({"wins": wins[0], "draws": args.games - sum(wins), "losses": wins[1]}))
+    return {"wins": wins[0], "draws": games - sum(wins), "losses": wins[1]}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("players", nargs=2, metavar="PLAYER", help="a model's file, 'random' or 'rollouts'")
+    parser.add_argument("--games", type=int, default=20)
+    parser.add_argument("--simulations", type=int, default=16)
+    parser.add_argument("--seed", type=int, default=0)
+    args = parser.parse_args()
+    print(json.dumps(play(args.players, args.games, args.simulations, args.seed)))
 
 
 if __name__ == "__main__":

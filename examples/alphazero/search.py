@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import random
 from collections.abc import Callable, Sequence
@@ -103,6 +104,11 @@ def load_evaluator(model: str, rng: random.Random) -> Evaluator:
     """The network in the file ``model``, or random rollouts if that is empty."""
     if not model:
         return rollouts(rng)
+    return load_network(model)
+
+
+@functools.lru_cache(maxsize=4)
+def load_network(path: str) -> Evaluator:
     from network import Network  # Importing PyTorch takes seconds.
 
-    return Network.load(model).evaluate
+    return Network.load(path).evaluate

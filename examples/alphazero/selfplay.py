@@ -3,6 +3,7 @@
 import argparse
 import json
 import random
+import time
 
 from board import COLUMNS, Board
 from search import load_evaluator, search
@@ -11,21 +12,14 @@ SAMPLED_MOVES = 10
 """The first moves are drawn in proportion to their visits, so that games differ."""
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--model", default="", help="without one, the search uses random rollouts")
-    parser.add_argument("--games", type=int, default=20)
-    parser.add_argument("--simulations", type=int, default=48)
-    parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--out", required=True)
-    args = parser.parse_args()
-
-    rng = random.Random(args.seed)
-    evaluate = load_evaluator(args.model, rng)
-    games = [{"moves": [], "visits": [], "values": []} for _ in range(args.games)]
-    playing = dict.fromkeys(range(args.games), Board())
+def play(model: str, count: int, simulations: int, seed: int, out: str) -> None:
+    rng = random.Random(seed)
+    evaluate = load_evaluator(model, rng)
+    begun = time.perf_counter()
+    games = [{"moves": [], "visits": [], "values": []} for _ in range(count)]
+    playing = dict.fromkeys(range(count), Board())
     while playing:
-        roots = search(list(playing.values()), evaluate, args.simulations, noise=rng)
+        roots = search(list(playing.values()), evaluate, simulations, noise=rng)
         for number, root in zip(list(playing), roots, strict=True):
             game, visits = games[number], root.visit_counts()
             move = rng.choices(range(COLUMNS), visits)[0] if len(game["moves"]) < SAMPLED_MOVES else root.best_move()
@@ -37,9 +31,21 @@ def main() -> None:
             if outcome is not None:
                 game["outcome"] = outcome * (-1) ** len(game["moves"])  # For the first player.
                 del playing[number]
-                print(f"game {args.games - len(playing)} of {args.games}: {len(game['moves'])} moves")
-    with open(args.out, "w") as file:
+                print(f"game {count - len(playing)} of {count}: {len(game['moves'])} moves")
+    print(f"played {count} games in {time.perf_counter() - begun:.2f} s")
+    with open(out, "w") as file:
         file.writelines(json.dumps(game) + "\n" for game in games)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--model", default="", help="without one, the search uses random rollouts")
+    parser.add_argument("--games", type=int, default=20)
+    parser.add_argument("--simulations", type=int, default=48)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--out", required=True)
+    args = parser.parse_args()
+    play(args.model, args.games, args.simulations, args.seed, args.out)
 
 
 if __name__ == "__main__":

@@ -99,21 +99,8 @@ def parse_json(data: bytes) -> Any:
 
 def run(name: str, command: Sequence[str], directory: Path, variables: Mapping[str, str], host: Host) -> Output:
     """Run ``command`` in ``directory`` to its end. ``name`` starts each error message. Raises ProgramFailed."""
-    with _deferred_sigterm(host.is_supervised) as signals:
-        try:
-            process = subprocess.Popen(
-                command,
-                cwd=directory,
-                env={**host.environment, **variables},
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                start_new_session=not host.is_supervised,
-                preexec_fn=partial(bind_to_worker, os.getpid()),
-            )
-        except OSError as error:
-            why = _why_not_started(error, command[0], directory)
-            raise ProgramFailed(f"{name}: cannot start {command[0]!r}: {why}") from None
+    with deferred_sigterm(host.is_supervised) as signals:
+        process = start(name, command, directory, {**host.environment, **variables}, host, subprocess.DEVNULL)
         with process:
             try:
                 if signals:  # It came before there was a child to get it.
@@ -124,7 +111,32 @@ def run(name: str, command: Sequence[str], directory: Path, variables: Mapping[s
                 if not host.is_supervised:
                     with contextlib.suppress(ProcessLookupError, PermissionError):
                         os.killpg(process.pid, signal.SIGKILL)
-    code = process.returncode
+    check_exit(name, process.returncode, signals, output.last_line, host)
+    return output
+
+
+def start(
+    name: str, command: Sequence[str], directory: Path, environment: Mapping[str, str], host: Host, stdin: int
+) -> subprocess.Popen[bytes]:
+    """Start ``command`` with pipes for its output. Raises ProgramFailed."""
+    try:
+        return subprocess.Popen(
+            command,
+            cwd=directory,
+            env=environment,
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            start_new_session=not host.is_supervised,
+            preexec_fn=partial(bind_to_worker, os.getpid()),
+        )
+    except OSError as error:
+        why = _why_not_started(error, command[0], directory)
+        raise ProgramFailed(f"{name}: cannot start {command[0]!r}: {why}") from None
+
+
+def check_exit(name: str, code: int, signals: Sequence[int], last_line: str, host: Host) -> None:
+    """Raise ProgramFailed unless a command has exited with 0 and was not stopped."""
     number = -code if code < 0 else code - 128
     if host.is_supervised and 0 < number < signal.NSIG and (error_file := host.environment.get("RINGRAFT_ERROR_FILE")):
         # The worker stores no checkpoint that a signal may have cut off.
@@ -137,12 +149,12 @@ def run(name: str, command: Sequence[str], directory: Path, variables: Mapping[s
     elif code > 0:
         how = f"failed with exit code {code}"
     else:
-        return output
-    raise ProgramFailed(f"{name} {how}: {output.last_line}" if output.last_line else f"{name} {how}, without output")
+        return
+    raise ProgramFailed(f"{name} {how}: {last_line}" if last_line else f"{name} {how}, without output")
 
 
 @contextlib.contextmanager
-def _deferred_sigterm(is_active: bool) -> Iterator[list[int]]:
+def deferred_sigterm(is_active: bool) -> Iterator[list[int]]:
     """Outlive SIGTERM, so that the child has its grace period, and record it.
 
     The child is in the process group that the worker signals. Forwarding the signal would deliver it twice, which

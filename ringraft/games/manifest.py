@@ -50,9 +50,11 @@ PLACEHOLDERS: Final[Mapping[str, tuple[str, ...]]] = {
 """The stages, and the placeholders that each has besides ``params.NAME``."""
 LISTS: Final = ("files", "agents")
 """Placeholders that become several arguments."""
+PER_ITEM: Final = ("seed", "out", "files", "files_dir", "weights")
+"""Placeholders that would restart a warm command for every item."""
 
 _KEYS: Final = ("name", "players", "setup", "env", "params", "agents", *PLACEHOLDERS)
-_STAGE_KEYS: Final = ("command", "env", "requirements", "timeout_s", "grace_s", "max_attempts")
+_STAGE_KEYS: Final = ("command", "env", "requirements", "timeout_s", "grace_s", "max_attempts", "warm")
 
 
 class ManifestError(Exception):
@@ -78,6 +80,8 @@ class Stage:
     """The names that ``command`` uses, without braces."""
     weights: tuple[float, ...] | None = None
     """For ``tune``: the vector that the search starts from."""
+    warm: bool = False
+    """The command stays running and reads its items as lines. ``placeholders`` then has the fields of a line too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +191,7 @@ class _Reader:
             if not PARAMETER.fullmatch(key):
                 self.fault("params", f"{shown(key)} is not a name; use letters, digits, _, . and -")
         agents = self.agents(fields.get("agents", "random"))
-        stages = {stage: self.stage(stage, fields[stage], params) for stage in PLACEHOLDERS if stage in fields}
+        stages = {stage: self.stage(stage, fields[stage], params, players) for stage in PLACEHOLDERS if stage in fields}
         if not stages:
             self.fault("stages", f"there is none; add one of {', '.join(PLACEHOLDERS)} with a command under it")
         return Manifest(str(name), players, setup, env, params, agents, stages)
@@ -275,7 +279,7 @@ class _Reader:
             self.fault(field, "names no program; write a list such as [python3, play.py]")
         return tuple(arguments)
 
-    def stage(self, name: str, value: Value, params: Collection[str]) -> Stage:
+    def stage(self, name: str, value: Value, params: Collection[str], players: Sequence[int]) -> Stage:
         if not isinstance(value, dict):
             self.fault(name, f"is {shown(value)}; put the command on an indented line below it, after 'command:'")
             return Stage((), {}, None, None, None, None, frozenset())
@@ -283,9 +287,18 @@ class _Reader:
         if "command" not in fields:
             self.fault(f"{name}.command", f"is missing; add one such as 'command: [python3, {name}.py]'")
         command = self.command(f"{name}.command", fields["command"]) if "command" in fields else ()
+        placeholders, warm = self.placeholders(name, command, params), fields.get("warm", "false")
+        if str(warm).lower() not in ("true", "false", "yes", "no"):
+            self.fault(f"{name}.warm", f"is {shown(warm)}; write true or false")
+        if is_warm := str(warm).lower() in ("true", "yes"):
+            for each in sorted(placeholders.intersection(PER_ITEM)):
+                fix = f'a warm command reads "{each}" from the JSON line on its standard input'
+                self.fault(f"{name}.command", f"{{{each}}} differs for each item; {fix}")
+            placeholders |= {each for each in PLACEHOLDERS[name] if each != "agents" or max(players, default=0) > 2}
         return Stage(
             command=command,
-            placeholders=self.placeholders(name, command, params),
+            placeholders=placeholders,
+            warm=is_warm,
             env=self.env(f"{name}.env", fields.get("env")),
             requirements=self.requirements(f"{name}.requirements", fields.get("requirements")) or None,
             timeout_s=self.number(f"{name}.timeout_s", fields.get("timeout_s"), 0, TIMEOUT_S_MAX, above=True),

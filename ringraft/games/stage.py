@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import functools
 import hashlib
 import json
 import os
@@ -20,6 +22,7 @@ from ringraft.base.filenames import OVERFLOW_NAME, FileName
 from ringraft.games import child, command, manifest
 from ringraft.games.child import Host
 from ringraft.games.manifest import FILE_NAME, Manifest, ManifestError, Stage
+from ringraft.games.resident import Resident
 from ringraft.games.results import COUNTS, Run, storable_keys, winners_share
 from ringraft.games.work_types import DEFAULT_GAMES, STAGE_NAMES
 from ringraft.worker.executors import Setup
@@ -27,8 +30,24 @@ from ringraft.worker.task import METRICS_FILE, ArgumentError, FileMissing, Outco
 
 SEED_LIMIT: Final = 2**31
 """Seeds are below this, so that they fit a C ``int``."""
+NUMERIC: Final = ("num_games", "seed", "weights")
+"""Placeholders that a warm command receives as numbers."""
 MISSING_SHOWN: Final = 100
 MODEL: Final = re.compile(r"([0-9a-fA-F]{64})(@[0-9]+)?")
+
+_resident = Resident()
+"""The command of a warm stage. On a worker this process is then warm too, and runs only that stage."""
+atexit.register(_resident.close)
+
+
+@functools.lru_cache(maxsize=256)
+def is_warm(work_type: str, directory: Path) -> bool:
+    """Whether the game in a worker's cache at ``directory`` has a warm stage for ``work_type``."""
+    try:
+        stage = manifest.load(directory).stages.get(STAGE_NAMES[work_type])
+    except ManifestError:
+        return False
+    return stage is not None and stage.warm
 
 
 def setup_of(directory: Path) -> Setup | None:
@@ -57,8 +76,11 @@ def run(task: Task, host: Host | None = None) -> Outcome:
     players = config.get("num_players", game.players[0])
     if players not in game.players:
         raise ArgumentError(f"/config/num_players: is {players}, but {game.name} has players: {list(game.players)}")
-    with tempfile.TemporaryDirectory(dir=task.run_dir or task.directory, ignore_cleanup_errors=True) as scratch:
-        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host())
+    with (
+        tempfile.TemporaryDirectory(dir=task.run_dir or task.directory, ignore_cleanup_errors=True) as scratch,
+        contextlib.nullcontext(_resident) if host is None else contextlib.closing(Resident()) as resident,
+    ):
+        item = _Item(task, task.bundle, config, game, name, players, Path(scratch), host or Host(), resident)
         for unknown in sorted(config.get("params", {}).keys() - game.params.keys()):
             item.host.stderr(f"warning: {FILE_NAME} has no parameter {unknown!r}; it is ignored\n".encode())
         result = _RUNNERS[task.work_type](item)
@@ -81,6 +103,7 @@ class _Item:
     players: int
     scratch: Path
     host: Host
+    resident: Resident
 
     @property
     def stage(self) -> Stage:
@@ -106,7 +129,7 @@ class _Item:
         """The path of an input file. Raises FileMissing."""
         if (path := self.task.inputs.get(sha256.lower())) is None:
             raise FileMissing(f"file {sha256} is not on this node")
-        return str(path)
+        return str(self.resident.model(sha256.lower(), path) if self.stage.warm else path)
 
     def model(self) -> str:
         return self.file(self.config["model"]) if "model" in self.config else ""
@@ -134,6 +157,12 @@ class _Item:
         result_file = self.scratch / "result.json"
         result_file.unlink(missing_ok=True)
         variables = {**self.game.env, **self.stage.env}
+        if self.stage.warm:
+            request = {key: value for key, value in common.items() if "." not in key}
+            request |= {key: json.loads(str(each)) if key in NUMERIC else each for key, each in values.items()}
+            request |= {"work_id": self.task.work_id, "params": params}
+            output = self.resident.call(self.name, arguments, self.directory, variables, self.host, request)
+            return Run(self.name, self.directory, out, result_file, output)
         variables |= {"RINGRAFT_RESULT_FILE": str(result_file), "RINGRAFT_OUTPUT_DIR": str(out)}
         output = child.run(self.name, arguments, self.directory, variables, self.host)
         return Run(self.name, self.directory, out, result_file, output)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ringraft.base import approval
 from ringraft.base.extras import missing_extra
 from ringraft.base.schema import Checker
-from ringraft.games.stage import setup_of
+from ringraft.games.stage import is_warm, setup_of
 from ringraft.state.scheduling.games import OPEN_SPIEL
 from ringraft.training import openspiel, resolve
 from ringraft.training.boards import BOARDS
@@ -36,7 +36,9 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
     """Return the executors that need no declaration. With ``approved_dir``, only the bundles approved there run."""
     absent = missing_extra("selfplay", "pyspiel", "numpy", "cmaes")
     games = (*BOARDS, "maedn", *(OPEN_SPIEL + name for name in openspiel.playable()))
-    plan = Executor(WORK_TYPE, entry_point="ringraft.training.planning:run", inputs=(CARRIED,), resolve=resolve.plan)
+    plan = Executor(
+        WORK_TYPE, entry_point="ringraft.training.planning:run", inputs=(CARRIED,), resolve=resolve.plan, warm=True
+    )
     offered, missing, bundled = {WORK_TYPE: plan}, {}, {}
     for work_type, stage in STAGES.items():
         built_in = Executor(
@@ -48,6 +50,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
             resolve=RESOLVERS.get(work_type),
             games=(BUILT_IN_GAME,) if work_type == "cmaes" else games,
             isolates_gpus=True,
+            warm=work_type != "training",  # A training is long, and its memory is better returned at once.
             borrows_gpu=work_type == "training" and importlib.util.find_spec("torch") is not None,
         )
         if absent is None:
@@ -63,6 +66,7 @@ def built_in_executors(approved_dir: Path | None = None) -> Executors:
             games=None,
             collect=True,
             setup=setup_of,
+            warm=partial(is_warm, work_type),
         )
     return Executors(offered, missing, bundled)
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import array
+import contextlib
+import fcntl
 import json
 import re
+import termios
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -70,6 +74,14 @@ class Answers:
         line, self._is_text = bytes(self._line), True
         self._line.clear()
         return line
+
+
+def unread_bytes(pipe: int) -> int:
+    """The bytes written to a pipe that its reader has not taken. Where the system does not tell, 0."""
+    count = array.array("i", [0])
+    with contextlib.suppress(OSError):
+        fcntl.ioctl(pipe, termios.FIONREAD, count)
+    return count[0]
 
 
 def interpret(answers: list[dict[str, Any]], work_id: str) -> dict[str, Any] | Broken:

@@ -10,23 +10,20 @@ bundle, GPUs, thread count and variables. It is never reused after a signal or a
 
 from __future__ import annotations
 
-import array
 import asyncio
 import contextlib
-import fcntl
 import json
 import logging
 import os
 import secrets
 import stat
-import termios
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from ringraft.base.endings import ERROR_CHARS_MAX, Broken
-from ringraft.worker.answers import Answers, interpret
+from ringraft.worker.answers import Answers, interpret, unread_bytes
 from ringraft.worker.executors import Executor
 from ringraft.worker.gpu_detection import given_gpus
 from ringraft.worker.gpus import Gpus
@@ -139,10 +136,7 @@ class _Process:
 
     def has_unread(self, size_bytes: int) -> bool:
         """Whether the process has read nothing of the last ``size_bytes`` that were sent to it."""
-        count = array.array("i", [0])
-        with contextlib.suppress(OSError):
-            fcntl.ioctl(self._requests, termios.FIONREAD, count)
-        return count[0] + len(self._unsent) >= size_bytes
+        return unread_bytes(self._requests) + len(self._unsent) >= size_bytes
 
     def drain_log(self) -> None:
         """Read the output that was written before the answer."""
