@@ -183,10 +183,13 @@ class Checkpoints:
             self._holding = asyncio.create_task(self._hold())
 
     async def _hold(self) -> None:
+        # Repeated soon: at a time-out the first request may arrive just before the lease ends, and then has no effect.
+        pause_s = 0.2
         while True:
             with contextlib.suppress(ClientError):
                 await self._post({"hold_s": HOLD_S})
-            await asyncio.sleep(HOLD_S / 3)
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, HOLD_S / 3)
 
     def close(self) -> None:
         self.cancel_periodic()

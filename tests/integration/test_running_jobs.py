@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -334,3 +335,30 @@ def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(
     assert queue.logs(work_id, 1) == "0\n"
     for worker in workers:
         worker.kill()
+
+
+@pytest.mark.long
+def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
+    if subprocess.run(["python3", "-c", "import torch"], capture_output=True, check=False).returncode:
+        pytest.skip("the python3 on PATH has no torch")
+    settings = {"allow_code": True, "work_types": ["ringraft.run"], "checkpoint_s": 0.5}
+    stopped = jobs.hire({}, **settings)
+    command = ["python3", "resumable.py", "--steps", "150", "--save-every", "25", "--out", "{out}"]
+    added = jobs.cli("run", "--workdir", "examples/sweep", "--grace-s", "30", "--", *command)
+    work_id = added.stdout.strip()
+    eventually(lambda: queue.metrics(work_id), 120)
+    assert stopped.terminate() == 0
+    first = jobs.item(work_id)["checkpoint"]
+    killed = jobs.hire({}, **settings)
+    eventually(lambda: jobs.item(work_id)["checkpoint"] != first, 120)
+    killed.kill()
+    shutil.rmtree(killed.data_dir)
+    last = jobs.hire({}, **settings)
+    assert [artifact["name"] for artifact in jobs.final(work_id, 120)["artifacts"]] == ["model.pt"]
+    last.kill()
+    starts = [int(queue.logs(work_id, number).splitlines()[0].split()[-1]) for number in (1, 2, 3)]
+    assert 0 == starts[0] < starts[1] < starts[2]
+    points = queue.metrics(work_id)
+    assert [point["step"] for point in points] == list(range(1, 151))
+    assert points[-1]["loss"] < points[0]["loss"] / 2
+    print(jobs.cli("work", "metrics", work_id).stdout, jobs.cli("work", "show", work_id).stdout)
