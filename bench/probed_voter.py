@@ -21,6 +21,7 @@ from collections import Counter
 from pathlib import Path
 
 import psutil
+import uvloop
 
 from ringraft.config import load_settings
 from ringraft.node.app import Node
@@ -155,7 +156,7 @@ def main() -> int:
     for name in ("--node-id", "--data-dir", "--bind", "--peers"):
         parser.add_argument(name, required=True)
     parser.add_argument("--end-with-parent", type=int, help="taken from the local cluster's command line")
-    return asyncio.run(run(parser.parse_args()))
+    return uvloop.run(run(parser.parse_args()))
 
 
 if __name__ == "__main__":

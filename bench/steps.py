@@ -45,7 +45,6 @@ class Run:
         self.seconds: defaultdict[str, float] = defaultdict(float)
         self._submission = submission
         self._machine = StateMachine()
-        self._pack = msgpack.Packer().pack
 
     def timed(self, step: str, work: Callable[[], T]) -> T:
         began = time.perf_counter()
@@ -57,21 +56,22 @@ class Run:
         """One call from its frame to its answer's frame."""
         timed, machine = self.timed, self._machine
         frame = msgpack.packb([[1, name, sent]])
-        body = timed("unpack", lambda: msgpack.unpackb(frame))[0][2]
+        calls, is_strict = timed("unpack", lambda: strictjson.unpack_frame(frame, depth_max=DEPTH_MAX))
+        assert is_strict
+        body = calls[0][2]
         key = body.pop("idempotency_key", None)
         verb = self._submission.verbs[name]
         timed("check", lambda: verb.check(body))
-        ordered = timed("order", lambda: strictjson.ordered(body, depth_max=DEPTH_MAX))
-        op = timed("build", lambda: verb.build(ordered, WHO))
-        command = Command(op, timed("key", lambda: verb.key(WHO, key, ordered)))
+        op = timed("build", lambda: verb.build(body, WHO))
+        command = Command(op, timed("key", lambda: verb.key(WHO, key, body)))
         index = machine.index + 1
         entry = Entry(index, index, Epoch(0, 1), (command,))
         encoded = timed("encode", lambda: encode_entry(entry))
         timed("decode (follower)", lambda: decode_entry(encoded))
         [outcome] = timed(f"apply {name}", lambda: machine.apply(index, entry)).outcomes
         assert isinstance(outcome, Done), outcome
-        answer = timed("answer", lambda: verb.answer(outcome.value, machine, ordered))
-        timed("pack", lambda: self._pack([(1, 200, answer)]))
+        answer = timed("answer", lambda: verb.answer(outcome.value, machine, body))
+        timed("pack", lambda: strictjson.pack([(1, 200, answer)]))
         return answer
 
     def lifecycles(self, items: int) -> None:

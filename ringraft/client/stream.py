@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol
 
 import aiohttp
 import msgpack
+import msgspec
 
 from ringraft.client.errors import ApiError, Unreachable
 
@@ -32,6 +33,8 @@ SWEEP_S: Final = 0.25
 """How often a stream checks for calls past their deadline."""
 KEYED_VERBS: Final = frozenset({"add", "add_batch", "claim", "cancel"})
 """Verbs that need an idempotency key to be retried. The others are idempotent by fencing token."""
+
+_decode = msgspec.msgpack.Decoder().decode
 
 
 class Cluster(Protocol):
@@ -205,7 +208,7 @@ class Stream:
 
     def _receive(self, data: bytes) -> None:
         """Resolve the calls that an answer frame answers."""
-        for seq, status, body in msgpack.unpackb(data, raw=False):
+        for seq, status, body in _decode(data):
             call = self._calls.get(seq)
             if call is None:
                 self._in_flight -= 1  # The call has already timed out.

@@ -6,6 +6,8 @@ import asyncio
 import logging
 import sys
 
+import uvloop
+
 from ringraft.base.datadir import StartRefused
 from ringraft.base.extras import install_hint
 from ringraft.node.app import Node
@@ -34,7 +36,9 @@ def run(settings: Settings) -> int:
     node = Node(settings)
     try:
         begin_tracing(settings)
-        code = asyncio.run(_run(node))
+        # uvloop saves a voter about a tenth of its CPU time. A worker's time goes to its items.
+        with asyncio.Runner(loop_factory=None if settings.node.is_worker else uvloop.new_event_loop) as runner:
+            code = runner.run(_run(node))
     except StartRefused as refusal:
         print(f"ringraft: {refusal}", file=sys.stderr)
         code = EXIT_REFUSED

@@ -6,7 +6,6 @@ else, so that a port conflict changes nothing on disk.
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import socket
 import stat
@@ -14,7 +13,7 @@ import stat
 from aiohttp import http_parser, web
 
 from ringraft.api.app import SERVICE
-from ringraft.api.server.connection import ConnectionLimiter, listen
+from ringraft.api.server.connection import ConnectionLimiter, Listener
 from ringraft.base.address import ANY_HOSTS, is_loopback
 from ringraft.base.datadir import StartRefused
 from ringraft.node.process import connections_allowed
@@ -88,7 +87,7 @@ LINGER_S = 2.0
 class HttpServer:
     """Serves the aiohttp application on the node's socket."""
 
-    def __init__(self, runner: web.AppRunner, listener: asyncio.Server, limiter: ConnectionLimiter) -> None:
+    def __init__(self, runner: web.AppRunner, listener: Listener, limiter: ConnectionLimiter) -> None:
         self._runner = runner
         self._listener = listener
         self.limiter = limiter
@@ -110,7 +109,7 @@ class HttpServer:
         assert runner.server is not None
         allowed = connections_allowed(http.connections_max + http.connections_reserve)
         limiter = ConnectionLimiter(http, app[SERVICE], connections_max=max(1, allowed - http.connections_reserve))
-        listener = await listen(
+        listener = Listener(
             runner.server,
             bound,
             limiter,

@@ -361,4 +361,3 @@ def test_the_pytorch_example_has_one_loss_curve_over_three_workers(jobs, queue):
     points = queue.metrics(work_id)
     assert [point["step"] for point in points] == list(range(1, 151))
     assert points[-1]["loss"] < points[0]["loss"] / 2
-    print(jobs.cli("work", "metrics", work_id).stdout, jobs.cli("work", "show", work_id).stdout)

@@ -18,6 +18,8 @@ import socket
 import ssl
 from collections import Counter
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
@@ -31,65 +33,8 @@ from ringraft.tls.contexts import Contexts
 
 TLS_SHUTDOWN_S: Final = 1.0
 """How long to wait for the peer's TLS close_notify before closing anyway."""
-
-
-class _EarlyData(asyncio.Protocol):
-    """Buffers data that arrives with the end of the handshake, until the HTTP protocol is attached."""
-
-    def __init__(self) -> None:
-        self.pieces: list[bytes] = []
-
-    def data_received(self, data: bytes) -> None:
-        self.pieces.append(data)
-
-
-class Handshake(asyncio.Protocol):
-    """Runs the TLS handshake and hands the connection to the protocol from ``make``, or closes it on failure."""
-
-    def __init__(self, make: Callable[[], asyncio.Protocol], limiter: ConnectionLimiter, contexts: Contexts) -> None:
-        self._make = make
-        self._limiter = limiter
-        self._contexts = contexts
-        self._task: asyncio.Task[None] | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        transport.pause_reading()
-        peer = transport.get_extra_info("peername")
-        address = peer[0] if isinstance(peer, tuple) else ""
-        is_reserved = self._limiter.acquire(address)
-        if is_reserved is None:
-            self._limiter.count("full")
-            transport.abort()
-            return
-        self._task = asyncio.get_running_loop().create_task(self._handshake(transport, address, is_reserved))
-
-    async def _handshake(self, transport: asyncio.Transport, address: str, is_reserved: bool) -> None:
-        early = _EarlyData()
-        try:
-            secured = await asyncio.get_running_loop().start_tls(
-                transport,
-                early,
-                self._contexts.server,
-                server_side=True,
-                ssl_handshake_timeout=self._limiter.header_timeout_s,
-                ssl_shutdown_timeout=TLS_SHUTDOWN_S,
-            )
-        except OSError as fault:
-            self._limiter.count("handshake")
-            # A plain disconnect usually comes from a load balancer or a port scanner.
-            level = logging.INFO if isinstance(fault, ssl.SSLError) else logging.DEBUG
-            log.log(level, "connection refused action=tls_refused from=%s: %s", address, fault or type(fault).__name__)
-            return
-        finally:
-            self._limiter.release(address, reserved=is_reserved)
-        if secured is None:  # The connection closed as the handshake ended.
-            return
-        connection = self._make()
-        secured.set_protocol(connection)
-        connection.connection_made(secured)
-        for piece in early.pieces:
-            connection.data_received(piece)
+ACCEPT_PAUSE_S: Final = 1.0
+"""The pause after ``accept`` fails, usually at the limit of open files."""
 
 
 log = logging.getLogger(__name__)
@@ -172,10 +117,14 @@ class ConnectionLimiter:
 
 
 class Connection(web.RequestHandler):
-    __slots__ = ("_address", "_deadline", "_is_reserved", "_left_bytes", "_limiter", "_serving")
+    __slots__ = ("_address", "_deadline", "_is_reserved", "_left_bytes", "_limiter", "_on_connect", "_serving")
 
-    def __init__(self, server: web.Server, limiter: ConnectionLimiter, **options: Any) -> None:
+    def __init__(
+        self, server: web.Server, limiter: ConnectionLimiter, on_connect: Callable[[], None] | None, **options: Any
+    ) -> None:
+        """``on_connect`` is called just before the connection takes its slot."""
         super().__init__(server, **options)
+        self._on_connect = on_connect
         self._limiter = limiter
         self._address = ""
         self._is_reserved: bool | None = None
@@ -195,6 +144,8 @@ class Connection(web.RequestHandler):
             self._serving.add_done_callback(self._served)
         peer = transport.get_extra_info("peername")
         self._address = peer[0] if isinstance(peer, tuple) else ""
+        if self._on_connect is not None:
+            self._on_connect()
         self._is_reserved = self._limiter.acquire(self._address)
         if self._is_reserved is None:
             self._reject()
@@ -263,7 +214,8 @@ class Connection(web.RequestHandler):
     @property
     def _is_between_requests(self) -> bool:
         """Whether no request is being served, so that buffered data is at most an incomplete header."""
-        return self._waiter is not None and not self._waiter.done()
+        # Data can arrive before aiohttp's request loop has started and created its waiter.
+        return self._request_count == 0 or (self._waiter is not None and not self._waiter.done())
 
     def _served(self, _serving: asyncio.Task[None]) -> None:
         self._serving = None
@@ -281,7 +233,7 @@ class Connection(web.RequestHandler):
     def _reject(self) -> None:
         self._forget_deadline()
         self._limiter.count("full")
-        if isinstance(self.transport, asyncio.WriteTransport) and not self.transport.is_closing():
+        if self.transport is not None and not self.transport.is_closing():
             self.transport.write(self._limiter.full())
         self.force_close()
 
@@ -291,20 +243,91 @@ class Connection(web.RequestHandler):
             self._deadline = None
 
 
-async def listen(
-    server: web.Server,
-    bound: socket.socket,
-    limiter: ConnectionLimiter,
-    contexts: Contexts | None,
-    *,
-    backlog: int,
-    **options: Any,
-) -> asyncio.Server:
-    """Serve on ``bound``, with TLS if ``contexts`` is given. ``options`` go to aiohttp's ``RequestHandler``."""
-    loop = asyncio.get_running_loop()
+class Listener:
+    """Accepts connections and runs their TLS handshakes.
 
-    def make() -> Connection:
-        return Connection(server, limiter, loop=loop, **options)
+    ``loop.create_server`` is not used because of two properties of uvloop. It accepts one connection per iteration of
+    the event loop, which is too few on a busy node. It also starts reading even if ``connection_made`` has paused the
+    transport, so ``start_tls`` would miss the client's first message.
+    """
 
-    first: Callable[[], asyncio.Protocol] = make if contexts is None else lambda: Handshake(make, limiter, contexts)
-    return await loop.create_server(first, sock=bound, backlog=backlog)
+    def __init__(
+        self,
+        server: web.Server,
+        bound: socket.socket,
+        limiter: ConnectionLimiter,
+        contexts: Contexts | None,
+        *,
+        backlog: int,
+        **options: Any,
+    ) -> None:
+        """Serve on ``bound``, with TLS if ``contexts`` is given. ``options`` go to aiohttp's ``RequestHandler``."""
+        self._loop = asyncio.get_running_loop()
+        self._make = partial(Connection, server, limiter, loop=self._loop, **options)
+        self._bound = bound
+        self._limiter = limiter
+        self._contexts = contexts
+        self._backlog = backlog
+        self._opening: set[asyncio.Task[None]] = set()
+        bound.setblocking(False)
+        bound.listen(backlog)
+        self._resume()
+
+    def close(self) -> None:
+        """Stop listening and abort the handshakes in progress."""
+        if self._bound.fileno() >= 0:
+            self._loop.remove_reader(self._bound.fileno())
+            self._bound.close()
+        for task in self._opening:
+            task.cancel()
+
+    def _resume(self) -> None:
+        if self._bound.fileno() >= 0:
+            self._loop.add_reader(self._bound.fileno(), self._accept)
+
+    def _accept(self) -> None:
+        for _ in range(self._backlog):
+            try:
+                accepted, (address, *_) = self._bound.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as fault:
+                log.warning("cannot accept connections action=accept_failed: %s", fault)
+                self._loop.remove_reader(self._bound.fileno())
+                self._loop.call_later(ACCEPT_PAUSE_S, self._resume)
+                return
+            accepted.setblocking(False)
+            tls = self._contexts
+            task = self._loop.create_task(self._open_tls(accepted, address, tls) if tls else self._open(accepted))
+            self._opening.add(task)
+            task.add_done_callback(self._opening.discard)
+
+    async def _open(self, accepted: socket.socket) -> None:
+        try:
+            await self._loop.connect_accepted_socket(lambda: self._make(on_connect=None), accepted)
+        except OSError:  # The client has already disconnected.
+            accepted.close()
+
+    async def _open_tls(self, accepted: socket.socket, address: str, contexts: Contexts) -> None:
+        is_reserved = self._limiter.acquire(address)
+        if is_reserved is None:
+            self._limiter.count("full")
+            accepted.close()
+            return
+        # The slot is released once: when the HTTP connection takes its own, or else when the handshake fails.
+        with ExitStack() as slot:
+            slot.callback(self._limiter.release, address, reserved=is_reserved)
+            try:
+                await self._loop.connect_accepted_socket(
+                    lambda: self._make(on_connect=slot.close),
+                    accepted,
+                    ssl=contexts.server,
+                    ssl_handshake_timeout=self._limiter.header_timeout_s,
+                    ssl_shutdown_timeout=TLS_SHUTDOWN_S,
+                )
+            except OSError as fault:
+                self._limiter.count("handshake")
+                # A plain disconnect usually comes from a load balancer or a port scanner.
+                level = logging.INFO if isinstance(fault, ssl.SSLError) else logging.DEBUG
+                reason = str(fault) or type(fault).__name__
+                log.log(level, "connection refused action=tls_refused from=%s: %s", address, reason)

@@ -14,8 +14,11 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from typing import TypeVar
 
 from ringraft.auth.problems import Problem
+
+K = TypeVar("K")
 
 OWN_SLOTS = 2
 """Slots that each submitter always has. While a larger request is in flight, the share grows to that request's size."""
@@ -75,8 +78,12 @@ class FairQueue:
         granted = asyncio.get_running_loop().create_future()
         ticket = Ticket(self, account, 1 + body_bytes // SLOT_BYTES, calls, granted)
         self._asked_s[account] = self._now_s()
-        self._waiting.setdefault(account, deque()).append(ticket)
-        self._grant()
+        if self._waiting or account in self._held:
+            self._waiting.setdefault(account, deque()).append(ticket)
+            self._grant()
+        else:
+            self._forget_inactive()
+            self._admit(ticket)
         return ticket
 
     def end(self, ticket: Ticket) -> None:
@@ -84,9 +91,8 @@ class FairQueue:
         if ticket.granted.cancel():
             self._forget(ticket.account)
         elif not ticket.granted.cancelled():
-            # Counter subtraction drops zero counts.
-            self._held -= Counter({ticket.account: ticket.slots})
-            self._sizes -= Counter({ticket.slots: 1})
+            _subtract(self._held, ticket.account, ticket.slots)
+            _subtract(self._sizes, ticket.slots, 1)
         self._grant()
 
     @asynccontextmanager
@@ -120,16 +126,22 @@ class FairQueue:
                 return
             self._waiting[account].popleft()
             self._forget(account)
-            self._held[account] += ticket.slots
-            self._sizes[ticket.slots] += 1
-            ticket.granted.set_result(None)
+            self._admit(ticket)
+
+    def _admit(self, ticket: Ticket) -> None:
+        self._held[ticket.account] += ticket.slots
+        self._sizes[ticket.slots] += 1
+        ticket.granted.set_result(None)
 
     def _bound(self) -> int:
         """The number of shared slots: zero while an active account has no waiting ticket."""
+        self._forget_inactive()
+        return SHARED_SLOTS if self._asked_s.keys() <= self._waiting.keys() else 0
+
+    def _forget_inactive(self) -> None:
         since_s = self._now_s() - ACTIVE_S
         for account in [one for one, asked_s in self._asked_s.items() if asked_s < since_s]:
             del self._asked_s[account]
-        return SHARED_SLOTS if self._asked_s.keys() <= self._waiting.keys() else 0
 
     def _forget(self, account: str) -> None:
         """Drop cancelled tickets from the head of the account's queue, and the queue if it is empty."""
@@ -138,3 +150,9 @@ class FairQueue:
             waiting.popleft()
         if not waiting:
             del self._waiting[account]
+
+
+def _subtract(counts: Counter[K], key: K, amount: int) -> None:
+    counts[key] -= amount
+    if not counts[key]:
+        del counts[key]

@@ -2,13 +2,24 @@
 
 ``parse`` reads 3.0 as the integer 3. ``parse`` and ``ordered`` return objects with sorted keys, so two values are equal
 exactly when their encodings are.
+
+Both formats have a fast path in msgspec. It only ever accepts: input for which it cannot prove every rule goes to the
+Python code, which also words the errors. msgspec keeps the last of duplicate keys, so the fast paths encode the value
+again and compare it with the input.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from typing import Any, NoReturn
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from typing import Annotated, Any, NoReturn
+
+import msgpack
+import msgspec
 
 from ringraft.base.schema import INTEGER_MAX, shown
 
@@ -17,6 +28,8 @@ NAMES_MAX = 1000
 
 INTEGER_DIGITS_MAX = 16
 FLOAT_CHARS_MAX = 400
+FAST_DEPTH = 8
+"""The deepest body on the fast paths. The size of their schema doubles with each level."""
 
 
 class NotStrict(ValueError):
@@ -25,6 +38,24 @@ class NotStrict(ValueError):
 
 def parse(raw: bytes, *, depth_max: int) -> Any:
     """Parse JSON. Raises NotStrict."""
+    value = _parse_fast(raw) if depth_max >= FAST_DEPTH else None
+    return _parse_slowly(raw, depth_max) if value is None else value
+
+
+def _parse_fast(raw: bytes) -> Any:
+    # Without \u escapes there is no surrogate, and each colon survives decoding unless a duplicate key was dropped.
+    if b"\\u" in raw:
+        return None
+    try:
+        value = _decode_json(raw)
+        if dump(value).count(b":") != raw.count(b":"):
+            return None
+        return _decode_frame()(_pack_sorted([[value]]))[0][0]
+    except (ValueError, OverflowError, RecursionError, msgspec.MsgspecError):
+        return None
+
+
+def _parse_slowly(raw: bytes, depth_max: int) -> Any:
     try:
         text = raw.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -52,26 +83,40 @@ def canonical(value: Any) -> str:
         raise NotStrict(f"the body contains a value that JSON cannot represent: {error}") from None
 
 
-def is_plain(packed: bytes) -> bool:
-    """Whether the msgpack data certainly has no binary, extension, float or 64-bit integer.
+def unpack_frame(data: bytes, *, depth_max: int) -> tuple[Any, bool]:
+    """Decode a msgpack frame of the stream. Raises NotStrict if it is malformed or has a duplicate key.
 
-    This only scans for type bytes, so a length or a character can cause a false negative.
+    Also returns whether all bodies are known to be strict and sorted. If not, each must go through ``ordered``.
     """
-    return len(packed.translate(None, _NOT_PLAIN)) == len(packed)
+    if depth_max >= FAST_DEPTH:
+        with suppress(ValueError, msgspec.MsgspecError):
+            calls = _decode_frame()(data)
+            if (in_order := _pack_sorted(calls)) == data:
+                return calls, True
+            if pack(calls) == data:
+                return _unpack(in_order), True
+    try:
+        return msgpack.unpackb(data, raw=False, strict_map_key=True, object_pairs_hook=_unique_keys), False
+    except (ValueError, msgpack.UnpackException) as error:
+        raise NotStrict(f"the frame is malformed: {error}") from None
 
 
-def check_unpacked(value: Any) -> None:
-    """Apply the same rules to a value that was decoded from msgpack. Raises NotStrict."""
-    if _LONG_NUMBER.search(canonical(value)):
-        _check_integers(value)
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    out = dict(pairs)
+    if len(out) != len(pairs):
+        raise ValueError("duplicate key in a map")
+    return out
 
 
 def ordered(value: Any, *, depth_max: int) -> Any:
-    """A copy of the value with sorted keys. Raises NotStrict if it nests deeper than ``depth_max``."""
+    """A copy of a value from msgpack, with sorted keys. Raises NotStrict unless it is strict JSON."""
     try:
-        return _ordered(value, depth_max, depth_max) if type(value) in _NESTING else value
+        value = _ordered(value, depth_max, depth_max) if type(value) in _NESTING else value
     except TypeError:
         raise NotStrict("an object key is not a string") from None
+    if _LONG_NUMBER.search(canonical(value)):
+        _check_integers(value)
+    return value
 
 
 def _ordered(value: Any, left: int, depth_max: int) -> Any:
@@ -84,11 +129,6 @@ def _ordered(value: Any, left: int, depth_max: int) -> Any:
             for name, item in sorted(value.items())
         }  # fmt: skip
     return [_ordered(item, left, depth_max) if type(item) in _NESTING else item for item in value]
-
-
-def dump(value: Any) -> bytes:
-    """Encode a response as JSON. The state holds only values that ``parse`` accepted."""
-    return _PLAIN.encode(value).encode()
 
 
 def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -125,15 +165,40 @@ def _constant(text: str) -> NoReturn:
     raise NotStrict(f"{text} is not a JSON number")
 
 
+@cache
+def _decode_frame() -> Callable[[bytes], list[list[Any]]]:
+    """A msgpack decoder for arrays of arrays of JSON values that nest at most ``FAST_DEPTH`` levels."""
+    largest = sys.float_info.max
+    integer: Any = Annotated[int, msgspec.Meta(ge=-INTEGER_MAX, le=INTEGER_MAX)]
+    scalar = integer | Annotated[float, msgspec.Meta(ge=-largest, le=largest)] | str | bool | None
+    value: Any = scalar
+    for _ in range(FAST_DEPTH):
+        value = scalar | list[value] | Annotated[dict[str, value], msgspec.Meta(max_length=NAMES_MAX)]
+    return msgspec.msgpack.Decoder(list[list[value]]).decode
+
+
+def _builtin(value: object) -> object:
+    """Convert a subclass of a JSON type, such as a NumPy float, which msgspec does not encode by itself."""
+    for kind in (str, int, float):
+        if isinstance(value, kind):
+            return kind(value)
+    raise TypeError(f"cannot encode {type(value).__name__}")
+
+
+dump: Callable[[Any], bytes] = msgspec.json.Encoder(enc_hook=_builtin).encode
+"""Encode a response as JSON."""
+pack: Callable[[Any], bytes] = msgspec.msgpack.Encoder(enc_hook=_builtin).encode
+"""Encode a value as msgpack, with the same bytes as ``msgpack.packb``."""
+
+_pack_sorted = msgspec.msgpack.Encoder(order="sorted").encode
+_unpack = msgspec.msgpack.Decoder().decode
+_decode_json = msgspec.json.Decoder(float_hook=_float).decode
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_members, parse_int=_integer, parse_float=_float, parse_constant=_constant, strict=True
 )
 # json.dumps would create a new encoder for each call with options.
 _CANONICAL = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-_PLAIN = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
 _NESTING = frozenset({dict, list})
-_NOT_PLAIN = bytes([*range(0xC4, 0xCC), 0xCF, *range(0xD3, 0xD9)])
-"""The msgpack type bytes of binaries, extensions, floats and 64-bit integers."""
 _LONG_NUMBER = re.compile(r"[0-9]{16}")
 
 

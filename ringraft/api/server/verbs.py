@@ -11,13 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-import msgpack
-
 from ringraft.api.server import game_catalog, item_warnings, run_items, strictjson
 from ringraft.api.server.bodies import GANG_TIMEOUT_S, SET_BY_CLUSTER, WORK_TYPE_ALIASES, bodies
 from ringraft.api.server.rfc3339 import wall_ms
 from ringraft.auth.principals import Principal, Role
-from ringraft.auth.problems import Problem, of_faults
+from ringraft.auth.problems import of_faults
 from ringraft.base.gpu_models import with_memory
 from ringraft.base.run_config import RUN_TYPE
 from ringraft.base.schema import Checker, Fault, nearest
@@ -50,6 +48,9 @@ NOT_IN_DIGEST = ("wait_s", "idempotency_key")
 
 TYPO_LIKENESS = 0.8
 """How similar a key must be to an item field to be reported as a probable typo."""
+
+_COMMON_FIELDS = frozenset({"work_type", "config", "work_id", "priority", "group"})
+"""Most items have only these fields, and are built without looking up the others."""
 
 Body = dict[str, Any]
 
@@ -96,7 +97,7 @@ class Verb:
             return None
         if not body.keys().isdisjoint(NOT_IN_DIGEST):
             body = {name: body[name] for name in body if name not in NOT_IN_DIGEST}
-        return Key(principal.name, key, hashlib.sha256(_packed((self.name, body))).digest())
+        return Key(principal.name, key, hashlib.sha256(strictjson.pack((self.name, body))).digest())
 
 
 class Submission:
@@ -160,7 +161,7 @@ class Submission:
             max_items=find("max_items") or 1,
             lease_ms=None if lease_s is None else round(lease_s * 1000),
             capabilities=None if offered is None else capabilities(offered),
-            paces=_paces(find("unit_s") or {}),
+            paces=_paces(unit_s) if (unit_s := find("unit_s")) else (),
             games=None if games is None else games_offer({name: list(games) for name in STAGE_TYPES}),
         )
 
@@ -246,6 +247,17 @@ class Submission:
         if find("strict"):
             found = self._warning_faults(body, config, later=later)
             faults += [fault._replace(pointer=pointer + fault.pointer) for fault in found]
+        work_type = body["work_type"]
+        if body.keys() <= _COMMON_FIELDS and work_type != RUN_TYPE:
+            priority = find("priority")
+            return NewItem(
+                WORK_TYPE_ALIASES.get(work_type, work_type),
+                self._payload(config, f"{pointer}/config", faults) or b"\x80",
+                find("work_id"),
+                50 if priority is None else priority,
+                group=find("group"),
+                class_key=key,
+            )
         timeout_s = find("timeout_s")
         not_before = find("not_before")
         needs = find("requirements")
@@ -253,7 +265,6 @@ class Submission:
         depends_on = find("depends_on")
         priority = find("priority")
         gang = find("gang")
-        work_type = body["work_type"]
         packed_needs = b"" if needs is None else requirements(needs)
         if work_type == RUN_TYPE:
             packed_needs = run_items.admit(
@@ -300,6 +311,8 @@ class Submission:
         if value["status"] != "added":
             return value
         value = self._with_warnings(value, body)
+        if "warnings" in value and body.keys() <= self._item_fields:
+            return value
         return {**value, "warnings": [*value.get("warnings", ()), *_typo_warnings(body), *_clash_warnings(body)]}
 
     def _added_batch(self, value: dict[str, Any], items: Items, body: Body) -> dict[str, Any]:
@@ -332,13 +345,7 @@ class Submission:
     def _payload(self, value: Any, pointer: str, faults: list[Fault]) -> bytes | None:
         if value is None:
             return None
-        packed = _packed(value)
-        # The schema checks typed fields, but a free-form value from msgpack may contain non-JSON types.
-        if not strictjson.is_plain(packed):
-            try:
-                strictjson.check_unpacked(value)
-            except strictjson.NotStrict as error:
-                raise Problem("bad_json", str(error)) from None
+        packed = strictjson.pack(value)
         if len(packed) > self._payload_bytes_max:
             faults.append(
                 Fault(
@@ -357,9 +364,6 @@ def _paces(unit_s: Body) -> tuple[tuple[str, str, int], ...]:
     return tuple((WORK_TYPE_ALIASES.get(kind, kind), config, max(1, round(s * 1e6))) for kind, config, s in named)
 
 
-_packed: Callable[[Any], bytes] = msgpack.Packer().pack
-
-
 def requirements(needs: Body) -> bytes:
     """Encode requirements canonically: no nulls, one form for each requirement, empty if there are none.
 
@@ -373,7 +377,7 @@ def requirements(needs: Body) -> bytes:
         out["gpu"] = {name: _amount(value) for name, value in gpu.items() if value is not None}
     if needs.get("labels"):
         out["labels"] = needs["labels"]
-    return _packed(dict(sorted(out.items()))) if out else b""
+    return strictjson.pack(dict(sorted(out.items()))) if out else b""
 
 
 def capabilities(offered: Body) -> bytes:
@@ -389,7 +393,7 @@ def capabilities(offered: Body) -> bytes:
         ]
     if offered.get("labels"):
         out["labels"] = offered["labels"]
-    return _packed(dict(sorted(out.items())))
+    return strictjson.pack(dict(sorted(out.items())))
 
 
 def games_offer(
@@ -400,7 +404,7 @@ def games_offer(
         return b""
     types = {WORK_TYPE_ALIASES.get(name, name): sorted(set(games)) for name, games in (by_type or {}).items()}
     names = {"secrets": sorted(set(secrets))} if secrets else {}
-    return _packed({"code": allow_code, **names, "types": dict(sorted(types.items()))})
+    return strictjson.pack({"code": allow_code, **names, "types": dict(sorted(types.items()))})
 
 
 def _amount(value: Any) -> Any:

@@ -13,12 +13,14 @@ import itertools
 import logging
 from collections.abc import Set
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 import aiohttp
-import msgpack
+import msgspec
 from aiohttp import web
 
+from ringraft.api.server import strictjson
 from ringraft.api.server.fair_queue import Ticket
 from ringraft.api.server.forward import CONNECT_S_MAX, LEADERLESS_CODES
 from ringraft.api.server.leader import RETRY_ERRORS, RETRY_OUTCOMES
@@ -140,12 +142,13 @@ class Dispatcher:
         # No leader check is needed first: on a follower the proposal fails at once.
         left_s = call.end_s - call.wait_s - asyncio.get_running_loop().time()
         future = self._service.node.consensus.propose(call.command, deadline_s=max(_DEADLINE_FLOOR_S, left_s))
-        trace.tracer.follow("propose", future, within=call.span.place)
-        future.add_done_callback(lambda done: self._on_first_outcome(call, done))
+        if call.span.place:
+            trace.tracer.follow("propose", future, within=call.span.place)
+        future.add_done_callback(partial(self._on_first_outcome if call.wait_s > 0 else self._on_outcome, call))
 
     def _on_first_outcome(self, call: StreamCall, done: asyncio.Future[Outcome]) -> None:
         """Handle the first outcome. A claim that found nothing and may wait continues in its own task."""
-        if call.wait_s <= 0 or done.cancelled() or done.exception() is not None or not may_wait(done.result()):
+        if done.cancelled() or done.exception() is not None or not may_wait(done.result()):
             self._on_outcome(call, done)
         elif not call.is_forgotten:
             left_s = call.end_s - asyncio.get_running_loop().time()
@@ -304,12 +307,11 @@ class Dispatcher:
         log.info("stream to the leader closed action=upstream_end leader=%s waiting=%d", leader, len(self._calls))
 
     async def _send(self, socket: aiohttp.ClientWebSocketResponse, leader: str) -> None:
-        pack = msgpack.Packer(use_bin_type=True).pack
         try:
             while self._service.status().leader_id in (leader, None):
                 if self._unsent or self._forgotten:
                     if batch := self._next_batch():
-                        await socket.send_bytes(pack(batch))
+                        await socket.send_bytes(strictjson.pack(batch))
                     continue
                 self._wanted.clear()
                 with contextlib.suppress(TimeoutError):
@@ -338,7 +340,7 @@ class Dispatcher:
         return batch
 
     def _receive(self, data: bytes) -> None:
-        for number, status, body in msgpack.unpackb(data, raw=False):
+        for number, status, body in msgspec.msgpack.decode(data):
             call = self._calls.get(number)
             if call is None:
                 continue

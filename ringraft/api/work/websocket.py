@@ -12,18 +12,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import nullcontext
+from collections.abc import Iterable
 from itertools import groupby, islice
 from typing import Any
 
-import msgpack
 from aiohttp import WSMsgType, web
 
 from ringraft.api.server import strictjson
 from ringraft.api.server.fair_queue import OWN_SLOTS, SLOT_BYTES, Ticket
 from ringraft.api.server.read_your_writes import STREAM_INDEX_HEADER
 from ringraft.api.server.route import Call
-from ringraft.api.server.verbs import Verb
 from ringraft.api.work.dispatch import DISPATCHER, FORGET, FRAME_BYTES_MAX, PROTOCOL, StreamCall, problem_answer
 from ringraft.api.work.websocket_proxy import proxy_to_cluster
 from ringraft.auth.principals import Principal, Role
@@ -91,7 +89,10 @@ class Connection:
         self._window *= PEER_WINDOW_FACTOR if call.is_forwarded else 1
         self._depth_max: int = call.node.settings.http.json_depth_max
         self._timeout_s: float = call.left_s()
-        self._traceparent = call.request.headers.get(trace.TRACE_HEADER)
+        self._trace_context = trace.span_context_of(call.request.headers.get(trace.TRACE_HEADER))
+        self._is_forwarded = call.is_forwarded
+        self._account_name = call.principal.account
+        self._loop = asyncio.get_running_loop()
         self._in_flight = 0
         self._outbox: list[tuple[int, int, dict[str, Any]]] = []
         self._filled = asyncio.Event()
@@ -125,7 +126,6 @@ class Connection:
         await self._socket.close(code=CLOSE_GOING_AWAY, message=b"shutting down")
 
     async def _write(self) -> None:
-        pack = msgpack.Packer(use_bin_type=True).pack
         sends_index = STREAM_INDEX_HEADER in self._call.request.headers
         try:
             while True:
@@ -136,7 +136,7 @@ class Connection:
                 if sends_index:
                     index = max(self._call.node.replica.machine.index, self._service.acknowledged.index)
                     await self._socket.send_str(str(index))
-                await self._socket.send_bytes(pack(batch))
+                await self._socket.send_bytes(strictjson.pack(batch))
         except ConnectionResetError:
             log.debug("stream connection was reset action=stream_reset")
 
@@ -145,14 +145,15 @@ class Connection:
         if self._call.is_revoked():
             return False
         try:
-            calls = msgpack.unpackb(data, raw=False, strict_map_key=True, object_pairs_hook=_unique_keys)
-        except (ValueError, msgpack.UnpackException, UnicodeDecodeError):
+            calls, is_strict = strictjson.unpack_frame(data, depth_max=self._depth_max)
+        except strictjson.NotStrict:
             return False
         if type(calls) is not list or len(calls) > CALLS_PER_FRAME_MAX or not all(map(_is_call, calls)):
             return False
         if len(data) > LONG_BYTES:
             await yield_to_others()
-        await self._service.has_limits.wait()
+        if not self._service.has_limits.is_set():
+            await self._service.has_limits.wait()
         clock = self._call.node.clock
         until_s = clock.monotonic_s() + SLICE_S
         call_bytes = 1 + len(data) // max(1, len(calls))
@@ -160,10 +161,9 @@ class Connection:
         for account, theirs in groupby(calls, self._account):
             while some := list(islice(theirs, group_size)):
                 if account is None:
-                    for one in some:
-                        self._start_unqueued(one)
+                    self._start_unqueued(some, is_strict)
                 else:
-                    self._submit(account, some, call_bytes * len(some))
+                    self._submit(account, some, is_strict, call_bytes * len(some))
                 if clock.monotonic_s() >= until_s:
                     await yield_to_others()
                     until_s = clock.monotonic_s() + SLICE_S
@@ -174,35 +174,36 @@ class Connection:
         verb = self._service.submission.verbs.get(one[1]) if type(one[1]) is str else None
         if verb is None or verb.role is not Role.SUBMITTER:
             return None
-        return (_principal(one[3]) if self._call.is_forwarded and len(one) == 5 else self._call.principal).account
+        return _principal(one[3]).account if self._is_forwarded and len(one) == 5 else self._account_name
 
-    def _start_unqueued(self, one: list[Any]) -> None:
-        if self._call.is_forwarded and one[1] == FORGET:
-            self._forget(one[0])
-        elif self._is_admitted(one[0]):
-            self._begin([one], asyncio.get_running_loop().time())
+    def _start_unqueued(self, calls: list[list[Any]], is_strict: bool) -> None:
+        arrived_s = self._loop.time()
+        for one in calls:
+            if self._is_forwarded and one[1] == FORGET:
+                self._forget(one[0])
+            elif self._is_admitted(one[0]):
+                self._begin((one,), is_strict, arrived_s)
 
-    def _submit(self, account: str, calls: list[list[Any]], size_bytes: int) -> None:
+    def _submit(self, account: str, calls: list[list[Any]], is_strict: bool, size_bytes: int) -> None:
         """Start a submitter's calls when the fair queue admits them, or reject them at the timeout."""
         calls = [one for one in calls if self._is_admitted(one[0])]
         if not calls:
             return
-        loop = asyncio.get_running_loop()
-        arrived_s = loop.time()
+        arrived_s = self._loop.time()
         ticket = self._service.fair_queue.ask(account, size_bytes, len(calls))
         if ticket.granted.done() and not self._tickets:
-            self._begin(calls, arrived_s, ticket)
+            self._begin(calls, is_strict, arrived_s, ticket)
             return
         # Even a granted ticket waits behind earlier ones, because a call may refer to an item that an earlier call
         # adds.
         self._tickets.add(ticket)
-        late = loop.call_at(arrived_s + self._timeout_s, ticket.cancel)
+        late = self._loop.call_at(arrived_s + self._timeout_s, ticket.cancel)
 
         def decided(granted: asyncio.Future[None]) -> None:
             late.cancel()
             self._tickets.discard(ticket)
             if not granted.cancelled():
-                self._begin(calls, arrived_s, ticket)
+                self._begin(calls, is_strict, arrived_s, ticket)
                 return
             for one in calls:
                 self._answer(one[0], ticket.refusal())
@@ -218,10 +219,12 @@ class Connection:
         self._answer(seq, Problem("window_full", f"{self._window} calls are already in flight (stream.window)"))
         return False
 
-    def _begin(self, calls: list[list[Any]], arrived_s: float, ticket: Ticket | None = None) -> None:
+    def _begin(
+        self, calls: Iterable[list[Any]], is_strict: bool, arrived_s: float, ticket: Ticket | None = None
+    ) -> None:
         for one in calls:
             try:
-                begun = self._read(one, arrived_s)
+                begun = self._read(one, is_strict, arrived_s)
             except Problem as problem:
                 self._answer(one[0], problem)
                 if ticket is not None:
@@ -236,15 +239,18 @@ class Connection:
         for claim in [claim for claim in self.claims if claim.seq == seq]:
             claim.forget()
 
-    def _read(self, one: list[Any], arrived_s: float) -> StreamCall:
+    def _read(self, one: list[Any], is_strict: bool, arrived_s: float) -> StreamCall:
+        """Authorise and validate a call, and build its command. Raises Problem."""
         seq, name, body = one[:3]
-        principal, timeout_s, within = self._call.principal, self._timeout_s, self._within(body)
+        principal, timeout_s, within = self._call.principal, self._timeout_s, self._trace_context
+        if type(body) is dict and type(traceparent := body.pop(trace.TRACE_HEADER, None)) is str:
+            within = trace.span_context_of(traceparent)
         if len(one) == 5:
-            if not self._call.is_forwarded:
+            if not self._is_forwarded:
                 raise Problem("forbidden", "only a node of the cluster may call on behalf of another principal")
             principal, timeout_s = _principal(one[3]), float(one[4])
             within = str(one[3][3]) if len(one[3]) > 3 else ""
-        if not self._call.is_forwarded:
+        if not self._is_forwarded:
             self._service.rate_limiter.take(principal)
         verb = self._service.submission.verbs.get(name) if type(name) is str and name in VERBS else None
         if verb is None:
@@ -259,39 +265,25 @@ class Connection:
             if key is not None and not _NAME_FITS(key):
                 raise Problem("invalid_field", "idempotency_key must be 1 to 128 printable characters",
                               faults=[Fault("/idempotency_key", "must be 1 to 128 printable characters")])  # fmt: skip
-        body = self._ordered(verb, body)
+        verb.check(body)
+        if not is_strict:
+            try:
+                body = strictjson.ordered(body, depth_max=self._depth_max)
+            except strictjson.NotStrict as error:
+                raise Problem("bad_json", str(error)) from None
         span = trace.NO_SPAN
         if within:
             span = trace.tracer.begin(f"stream {name}", "SERVER", {}, within=within, place=within)
-        with trace.serving(span.place) if span.place else nullcontext():
+        if span.place:
+            with trace.serving(span.place):
+                op = verb.build(body, principal)
+        else:
             op = verb.build(body, principal)
         wait_s = float(body.get("wait_s") or 0) if name == "claim" else 0.0
-        return StreamCall(
-            connection=self,
-            seq=seq,
-            verb=verb,
-            body=body,
-            command=Command(op, verb.key(principal, key, body)),
-            principal=principal,
-            key=key,
-            wait_s=wait_s,
-            end_s=arrived_s + timeout_s + wait_s,
-            is_forwarded=self._call.is_forwarded,
-            span=span,
-        )
-
-    def _within(self, body: Any) -> str:
-        """The trace context of the call, else of its connection; empty if there is none."""
-        reported = body.pop(trace.TRACE_HEADER, None) if type(body) is dict else None
-        return trace.span_context_of(reported if type(reported) is str else self._traceparent)
-
-    def _ordered(self, verb: Verb, body: Any) -> dict[str, Any]:
-        """Validate the body and sort its keys. Raises Problem."""
-        try:
-            found: dict[str, Any] = strictjson.ordered(verb.check(body), depth_max=self._depth_max)
-        except strictjson.NotStrict as error:
-            raise Problem("bad_json", str(error)) from None
-        return found
+        command, end_s = Command(op, verb.key(principal, key, body)), arrived_s + timeout_s + wait_s
+        call = StreamCall(self, seq, verb, body, command, principal, key, wait_s, end_s, self._is_forwarded)
+        call.span = span
+        return call
 
     def _answer(self, seq: int, problem: Problem) -> None:
         self.put(seq, *problem_answer(self._service, problem))
@@ -310,10 +302,3 @@ def _principal(asked_by: list[Any]) -> Principal:
     """The principal of a forwarded call."""
     name, role, node_id = asked_by[:3]
     return Principal(name, Role(role), node_id)
-
-
-def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    out = dict(pairs)
-    if len(out) != len(pairs):
-        raise ValueError("duplicate key in a map")
-    return out

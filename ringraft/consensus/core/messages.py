@@ -275,9 +275,9 @@ def _message(fields: Any) -> Message:
     for name, value, wanted in zip(kind._fields, values, types, strict=True):
         if type(value) is not wanted:
             raise WireError(f"{kind.__name__}.{name} is {type(value).__name__}, not {wanted.__name__}")
-        if wanted is int and not 0 <= value <= INTEGER_MAX:
+        if type(value) is int and not 0 <= value <= INTEGER_MAX:
             raise WireError(f"{kind.__name__}.{name} is {value}, not in 0..{INTEGER_MAX}")
-        if wanted is str and len(value) > TEXT_MAX:
+        if type(value) is str and len(value) > TEXT_MAX:
             raise WireError(f"{kind.__name__}.{name} has {len(value)} characters, more than {TEXT_MAX}")
     if kind is Append:
         values[4] = tuple(map(_entry, values[4]))

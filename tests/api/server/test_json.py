@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import io
+import json
 from collections.abc import AsyncIterator
 
 import msgpack
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ringraft.api.server import rfc3339, strictjson
@@ -151,14 +152,110 @@ ANY_MSGPACK = st.recursive(
 )
 
 
-@settings(max_examples=examples(1000), deadline=None, derandomize=True)
-@given(ANY_MSGPACK)
-def test_plain_msgpack_holds_nothing_that_json_cannot_say(value: object) -> None:
-    if strictjson.is_plain(msgpack.packb(value)):
-        strictjson.check_unpacked(value)
+def outcome(function, *arguments, **options):
+    """The result as text, which tells 1 from 1.0 and True and shows the order of keys, or else the error."""
+    try:
+        return repr(function(*arguments, **options))
+    except strictjson.NotStrict as error:
+        return f"refused: {error}"
 
 
-@pytest.mark.parametrize("value", [float("nan"), 0.5, b"", 2**53, -(2**53), msgpack.ExtType(1, b"abc"), {b"a": 1}])
-def test_what_needs_a_look_is_not_plain(value: object) -> None:
-    assert strictjson.is_plain(msgpack.packb({"work_type": "selfplay", "config": {"a": [1, None, "é"], "b": 2**31}}))
-    assert not strictjson.is_plain(msgpack.packb([value]))
+JSON_LEAVES = st.sampled_from([
+    "null", "true", "0", "-0", "-0.0", "3.0", "1e2", "1E+400", "0.5", "1e16", "01", "1.", "+1", "NaN", "-Infinity",
+    "9007199254740991", "9007199254740992", "-9007199254740992", "9007199254740992.0", "1" * 25, "1" * 5000,
+    "0." + "1" * 400, '"a"', '"b"', '":"', '"é"', '"\uffff"', '"😀"', r'"\u003a"', r'"\u0061"', r'"\ud800"', r'"\/"',
+    r'"\x"', '"\t"', '"\x7f"', "", " \n1", "\f1",
+])  # fmt: skip
+JSON_KEYS = st.sampled_from(['"a"', '"b"', '"a:"', '"é"', '"\uffff"', '"😀"', r'"\u0061"', '"/"', r'"\/"', "1"])
+JSON_TEXTS = st.recursive(
+    JSON_LEAVES,
+    lambda inner: (
+        st.lists(inner, max_size=3).map(lambda items: "[" + ", ".join(items) + "]")
+        | st.lists(st.tuples(JSON_KEYS, inner), max_size=3).map(
+            lambda pairs: "{" + ",".join(f"{key}: {value}" for key, value in pairs) + "}"
+        )
+    ),
+    max_leaves=5,
+)
+
+
+@settings(max_examples=examples(5000), deadline=None, derandomize=True)
+@given(JSON_TEXTS, st.integers(0, 10), st.sampled_from([4, 8, 32]), st.sampled_from([b"", b"", b"", b"\xff", b","]))
+def test_the_fast_path_of_json_decides_like_the_slow_one(text: str, depth: int, depth_max: int, tail: bytes) -> None:
+    raw = ("[" * depth + text + "]" * depth).encode() + tail
+    assert outcome(strictjson.parse, raw, depth_max=depth_max) == outcome(strictjson._parse_slowly, raw, depth_max)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        b'{"a":1,"a":1}',
+        b'{"a":":","a":1}',
+        rb'{"a":1,"a":"\u003a"}',
+        rb'{"/":1,"\/":2}',
+        b'"\xed\xa0\x80"',
+        b"[" * 100000,
+        b"{" + b",".join(b'"%d":0' % n for n in range(strictjson.NAMES_MAX + 1)) + b"}",
+    ],
+    ids=lambda raw: repr(raw[:24]),
+)
+def test_the_fast_path_of_json_accepts_no_ambiguous_text(raw: bytes) -> None:
+    with pytest.raises(strictjson.NotStrict):
+        strictjson.parse(raw, depth_max=32)
+
+
+def test_ordinary_bodies_take_the_fast_paths() -> None:
+    body = {"items": [{"work_type": "a", "config": {"rate": 0.001, "layers": [{"é": 2**40}], "url": "a:b"}}]}
+    expected = repr(strictjson.ordered(body, depth_max=32))
+    assert repr(strictjson._parse_fast(json.dumps(body, ensure_ascii=False).encode())) == expected
+    calls, is_strict = strictjson.unpack_frame(msgpack.packb([[1, "add_batch", body]]), depth_max=32)
+    assert (repr(calls[0][2]), is_strict) == (expected, True)
+
+
+@settings(max_examples=examples(2000), deadline=None, derandomize=True)
+@given(ANY_MSGPACK, st.integers(0, 10), st.sampled_from([4, 8, 32]), st.booleans())
+def test_the_fast_path_of_msgpack_accepts_only_strict_values(value, depth: int, depth_max: int, single: bool) -> None:
+    for _ in range(depth):
+        value = {"z": value, "a": 1}
+    try:
+        data = msgpack.packb([[1, "add", value]], use_single_float=single)
+    except OverflowError:
+        return
+    calls, is_strict = strictjson.unpack_frame(data, depth_max=depth_max)
+    if is_strict:
+        assert repr(calls[0][2]) == repr(strictjson.ordered(msgpack.unpackb(data)[0][2], depth_max=depth_max))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [float("nan"), float("inf"), b"", 2**53, -(2**53), msgpack.ExtType(1, b"a"), msgpack.Timestamp(1), {b"a": 1}],
+)
+def test_msgpack_that_json_cannot_represent_is_refused(value: object) -> None:
+    calls, is_strict = strictjson.unpack_frame(msgpack.packb([[1, "add", {"a": value}]]), depth_max=32)
+    assert not is_strict
+    with pytest.raises(strictjson.NotStrict):
+        strictjson.ordered(calls[0][2], depth_max=32)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"\x82\xa1a\x01\xa1a\x01",
+        b"\x82\xa1a\x01\xd9\x01a\x01",
+        # Without the duplicate, and with the float widened to 64 bits, the map has the same length.
+        b"\x82\xa1a\xcc\x80\xa1a\xca\x3f\x00\x00\x00",
+        b"\xa3\xed\xa0\x80",
+        b"\x91" * 100_000,
+    ],
+    ids=["duplicate", "duplicate in another form", "duplicate of equal length", "surrogate", "endless"],
+)
+def test_an_ambiguous_frame_is_refused(body: bytes) -> None:
+    with pytest.raises(strictjson.NotStrict):
+        strictjson.unpack_frame(b"\x91\x93\x01\xa3add" + body, depth_max=32)
+
+
+@given(VALUES)
+@example([0.5, -1, -33, -129, 128, 256, 2**16, 2**32, -(2**31) - 1, *("x" * n for n in (31, 32, 256, 65_536))])
+@example([[0] * 16, [0] * 65_536, {str(n): n for n in range(16)}])
+def test_payloads_are_stored_with_the_bytes_of_the_msgpack_library(value: object) -> None:
+    assert strictjson.pack(value) == msgpack.packb(value)
