@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import msgpack
 
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.state import commands as ops
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import COMMAND_VERSION, Command, Done, Entry, Epoch, NewItem

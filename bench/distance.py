@@ -32,10 +32,10 @@ from rich.progress import track
 
 from bench.failover import REQUEST_TIMEOUT_S, Contender, Writer, add, unknown
 from bench.hosts import Hosts
-from bench.machine import machine_line
 from bench.membership import quantile
 from chaos.live.environment import CannotDo
 from chaos.live.switch import Weather
+from chaos.machine import machine_line
 from ringraft.consensus.config import RaftConfig
 
 READERS = 64

@@ -44,8 +44,8 @@ import aiohttp
 from bench import etcd
 from bench.cluster import FAULTS, POLL_S, Cluster
 from bench.hosts import HOST_FAULTS, Hosts
-from bench.machine import commit, machine_line
 from bench.membership import quantile
+from chaos.machine import commit, machine_line
 
 RESULTS = Path(__file__).parent / "results" / "failover.jsonl"
 WRITES_PER_S = 50

@@ -27,8 +27,8 @@ from typing import Any
 
 from bench.cluster import Cluster
 from bench.lifecycle import CONFIG
-from bench.machine import machine_line
 from bench.membership import quantile
+from chaos.machine import machine_line
 from ringraft.client import Client
 
 EVERY_S = 0.02

@@ -24,7 +24,7 @@ from typing import Any
 import aiohttp
 from aiohttp import web
 
-from bench.machine import commit, machine_line
+from chaos.machine import commit, machine_line
 from ringraft.base.clock import SystemClock
 from ringraft.config import load_settings
 from ringraft.gossip.core import Gossip

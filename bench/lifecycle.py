@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from bench.cluster import Cluster
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.client import Client
 
 CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}

@@ -29,7 +29,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from bench.machine import commit, machine_line
+from chaos.machine import commit, machine_line
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

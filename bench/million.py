@@ -22,7 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.cli.demo import local_cluster
 from ringraft.cli.demo.local_cluster import LOCALHOST, LocalNode, free_ports
 from ringraft.client import Client, ClientError, Stream

@@ -1,10 +1,9 @@
-"""Who leads, who is alive, what is whispered: every mode in one table.
+"""Failover, failure detection and gossip in every mode, as one table.
 
     python -m bench.modes run                        every cell that has no row yet, one after the other (about 2.5 h)
     python -m bench.modes run --again                every cell
     python -m bench.modes run --only failover        one part: failover, membership, gossip
     python -m bench.modes table                      the table of what was recorded last
-    python -m bench.modes page                       the same, put into README.md between its marks
 
 Each cell is one run of ``bench.failover``, ``bench.membership`` or ``bench.gossip``, which append their rows
 to ``bench/results``. Nothing else should run beside; the load before each run stands in its row.
@@ -27,8 +26,6 @@ FAULTS = {"kill": "kill -9", "stop": "SIGSTOP", "isolate": "isolation", "gracefu
 SIZES = (5, 20)
 TIMES = 30
 MINUTES = 10
-PAGE = Path(__file__).parent.parent / "README.md"
-BEGIN, END = "<!-- modes table: begin -->", "<!-- modes table: end -->"
 
 Row = dict[str, Any]
 Cell = tuple[str, ...]
@@ -120,26 +117,15 @@ def _origin(measured: list[Row]) -> str:
     return f"At least {TIMES} faults a cell, `python -m bench.modes run`; {measured_on}."
 
 
-def put_into_page(text: str) -> None:
-    before, _, rest = PAGE.read_text("utf-8").partition(BEGIN)
-    _, mark, after = rest.partition(END)
-    if not mark:
-        raise SystemExit(f"{PAGE.name} has no {BEGIN} … {END}")
-    PAGE.write_text(f"{before}{BEGIN}\n{text}\n{END}{after}", "utf-8")
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", choices=("run", "table", "page"))
+    parser.add_argument("what", choices=("run", "table"))
     parser.add_argument("--only", choices=("failover", "membership", "gossip"), help="one part")
     parser.add_argument("--again", action="store_true", help="cells that have a row, too")
     options = parser.parse_args()
     if options.what == "run":
         return run(options.only, options.again)
-    if options.what == "table":
-        print(table(newest()))
-    else:
-        put_into_page(table(newest()))
+    print(table(newest()))
     return 0
 
 

@@ -32,7 +32,7 @@ import psutil
 
 from bench.cluster import Cluster
 from bench.lifecycle import CONFIG, batch_lifecycle, one_lifecycle
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft import __version__
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 from ringraft.client import Client

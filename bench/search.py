@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.claims import BATCH_ITEMS, LEASE_MS, Pending
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.archive import derived
 from ringraft.archive.failures import failure_groups
 from ringraft.archive.row import seal, unseal

@@ -25,7 +25,7 @@ from typing import Any
 import yaml
 from rich.console import Console
 
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client, Queue
 

@@ -24,7 +24,7 @@ from typing import Any, TypeVar
 import msgpack
 import psutil
 
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.archive.row import seal
 from ringraft.node.gc import NEVER, PORTIONS, YOUNG
 from ringraft.state import commands as ops

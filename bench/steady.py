@@ -22,7 +22,7 @@ from typing import Any
 
 from bench.cluster import Cluster
 from bench.lifecycle import Scenario, measure, one_lifecycle
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.client import Client
 
 RESULTS = Path(__file__).parent / "results" / "steady.jsonl"

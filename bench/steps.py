@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import msgpack
 
 from bench.lifecycle import CONFIG
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.api.server import strictjson
 from ringraft.api.server.verbs import Submission
 from ringraft.archive.row import seal

@@ -27,8 +27,8 @@ import psutil
 from rich.console import Console
 
 from bench import task_peers
-from bench.machine import machine_line
 from bench.task_peers import KINDS, PAUSE_S, PROGRAM, WARM_UP_ITEMS
+from chaos.machine import machine_line
 from ringraft.cli.demo.local_cluster import LocalCluster
 from ringraft.client import Client
 

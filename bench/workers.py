@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from bench.claims import CONFIGS
 from bench.cluster import Cluster
-from bench.machine import machine_line
+from chaos.machine import machine_line
 from ringraft.client import ApiError, Client, ClientError
 
 RENEWALS_PER_LEASE: Final = 3

@@ -20,13 +20,13 @@ from pathlib import Path
 
 from rich.progress import BarColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
 
-from bench.machine import machine_line
 from bench.week.formula import Formula
 from bench.week.ours import Ours
 from bench.week.page import html
 from bench.week.plan import DAY_S, HOUR_S, Week, draw
 from bench.week.summary import KINDS, Report
 from bench.week.world import World
+from chaos.machine import machine_line
 from ringraft.cli.support.output import stderr_console
 
 

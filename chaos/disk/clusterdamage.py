@@ -22,8 +22,8 @@ from pathlib import Path
 
 from chaos.disk.cluster import POLL_S, SETTLE_S, Cluster
 from chaos.disk.trials import copied, seen
+from chaos.live.datadir import wipe
 from chaos.live.processes import NodeProcess, NotReady
-from chaos.nemesis.damage import wipe
 from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.disk import LOCAL_DISK
 from ringraft.consensus.storage.hard_state import MARK_NAME, VOTE_NAME

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from bench.machine import commit
+from chaos.machine import commit
 
 VIOLATIONS_KEPT = 3
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import atheris
 import click
 
-from bench.machine import commit
+from chaos.machine import commit
 
 CORPUS = 200
 """Inputs to begin with, as the unguided run makes them."""

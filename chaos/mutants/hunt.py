@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from types import FrameType
 
-from bench.machine import commit
+from chaos.machine import commit
 from chaos.mutants.catalogue import MUTANTS
 from chaos.sim.batch import Asked, play
 

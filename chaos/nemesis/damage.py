@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-import shutil
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal, Self
 
 from chaos.live.cores import Patience
+from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
 
@@ -152,18 +152,3 @@ def damage(directory: Path, how: How, rng: random.Random) -> str:
         del data[place:]
     path.write_bytes(data)
     return f"{path.name} {how} at {place} of {used}"
-
-
-def wipe(directory: Path) -> bool:
-    """Take away all that a node kept; False when there was nothing."""
-    try:
-        found = list(directory.iterdir())
-        for path in found:
-            if path.is_dir():
-                shutil.rmtree(path)
-            else:
-                path.unlink()
-    except OSError:
-        # Its disk has no power.
-        return False
-    return bool(found)

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
 from chaos.live.cores import Patience
+from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.live.processes import NodeProcess
 from chaos.nemesis.base import FOLLOWER, Arena, Effect, Family, Harm, Scene, now_s
-from chaos.nemesis.damage import wipe
 
 CHANGE_S = 3.0
 """How long a change of the voters may take to be answered."""

@@ -21,10 +21,10 @@ from click.core import ParameterSource
 from rich.console import Console
 from rich.table import Table
 
-from bench.machine import commit
 from chaos.live.environment import Environment
 from chaos.live.loopback import Loopback
 from chaos.live.netns import Netns
+from chaos.machine import commit
 from chaos.mutants.catalogue import MUTANTS
 from chaos.nemesis.base import Family
 from chaos.nemesis.catalogue import ALL, CATALOGUE, possible

@@ -10,15 +10,13 @@ import asyncio
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from chaos.checkers.history import Ending, Op
 from chaos.sim.clock import NodeClock
+from chaos.sim.context import WorldContext
 from chaos.sim.door import NOT_APPLIED, UNKNOWN, Answer, Request
 from chaos.sim.loop import NodeLoop
-
-if TYPE_CHECKING:
-    from chaos.sim.world import World
 
 WORK_TYPES = ("selfplay", "training", "evaluation")
 DEADLINE_S = (0.5, 5.0)
@@ -36,7 +34,7 @@ LOCK_EVERY_S = 1.0
 class Client(ABC):
     """One caller: one operation at a time, and a new name after an answer that never came."""
 
-    def __init__(self, world: World, name: str, rng: random.Random) -> None:
+    def __init__(self, world: WorldContext, name: str, rng: random.Random) -> None:
         self.world = world
         self.rng = rng
         self.loop = NodeLoop(world.queue, NodeClock(world.queue, began_s=0.0), name)
@@ -112,7 +110,7 @@ class Client(ABC):
 class Submitter(Client):
     """Adds work, looks at it, takes it back."""
 
-    def __init__(self, world: World, name: str, rng: random.Random, rate: float) -> None:
+    def __init__(self, world: WorldContext, name: str, rng: random.Random, rate: float) -> None:
         super().__init__(world, name, rng)
         self._rate = rate
         self._items = 0
@@ -193,7 +191,7 @@ class Submitter(Client):
 class Worker(Client):
     """Claims, works, renews, reports; at times it sleeps past its lease and reports all the same."""
 
-    def __init__(self, world: World, name: str, rng: random.Random, work_s: float) -> None:
+    def __init__(self, world: WorldContext, name: str, rng: random.Random, work_s: float) -> None:
         super().__init__(world, name, rng)
         self._work_s = work_s
 

@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from chaos.sim.loop import EventQueue, NodeLoop
+from typing import Any, Protocol
 
 WALL_EPOCH_MS = 1_700_000_000_000
+
+
+class TimeSource(Protocol):
+    """The simulation's event queue, which holds the true time."""
+
+    now_s: float
+
+    def shift(self, owner: Any) -> None: ...
+
+
+class BlockingLoop(Protocol):
+    ahead_s: float
+    """How long the loop's current callback has blocked."""
 
 
 class NodeClock:
     """``Clock`` on true time. ``loop`` is the process that reads it, whose blocking it counts."""
 
     def __init__(
-        self, queue: EventQueue, *, rate: float = 1.0, began_s: float = 1000.0, wall_ahead_ms: int = 0
+        self, queue: TimeSource, *, rate: float = 1.0, began_s: float = 1000.0, wall_ahead_ms: int = 0
     ) -> None:
         self._queue = queue
         self._rate = rate
@@ -22,7 +32,7 @@ class NodeClock:
         self._local_s = began_s
         self.wall_ahead_ms = wall_ahead_ms
         """How far the wall clock is off; jumps are added to it."""
-        self.loop: NodeLoop | None = None
+        self.loop: BlockingLoop | None = None
 
     @property
     def rate(self) -> float:

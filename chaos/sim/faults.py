@@ -10,20 +10,17 @@ import itertools
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from chaos.sim.context import WorldContext
 from chaos.sim.damage import damage, damage_last_batch
 from chaos.sim.disk import KEPT_MS
 from chaos.sim.net import Weather
+from chaos.sim.node import Machine, Process
 from chaos.sim.oldwords import refuse, speak
 from chaos.sim.orders import DEADLINE_S, give_order
 from chaos.sim.plan import LEADER, Fault
 from ringraft.state.commands import SetMode
 from ringraft.state.model import Command
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Machine, Process
-    from chaos.sim.world import World
 
 Undo = Callable[[], None]
 Direction = tuple[str, str]
@@ -34,7 +31,7 @@ STRIKES = ("kill", "power_cut", "pause", "isolate")
 class Faults:
     """The plan's faults on their way."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: WorldContext) -> None:
         self._world = world
         self.rng = random.Random(f"{world.plan.seed} faults")
         self._undo: dict[int, tuple[Fault, Undo]] = {}

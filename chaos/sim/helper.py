@@ -10,12 +10,15 @@ from __future__ import annotations
 import threading
 from _thread import allocate_lock
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from chaos.sim.died import Died
 
-if TYPE_CHECKING:
-    from chaos.sim.loop import NodeLoop
+
+class HelperOwner(Protocol):
+    """The event loop that started a helper."""
+
+    def finish_helper(self) -> None: ...
 
 
 class Thread:
@@ -109,7 +112,7 @@ class HelperLock:
 
     def __init__(self) -> None:
         self._is_held = False
-        self._holder: NodeLoop | None = None
+        self._holder: HelperOwner | None = None
 
     def __enter__(self) -> None:
         if self._is_held:
@@ -124,5 +127,5 @@ class HelperLock:
         self._holder = None
 
 
-RUNNING: list[NodeLoop | None] = [None]
+RUNNING: list[HelperOwner | None] = [None]
 """The loop whose helper runs now."""

@@ -10,15 +10,15 @@ import random
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from chaos.sim.clock import NodeClock
 from chaos.sim.disk import DiskHandle, Inode, SimDisk
 from chaos.sim.door import Door
 from chaos.sim.helper import HelperLock
-from chaos.sim.loop import NodeLoop
-from chaos.sim.monitors import Monitors
-from chaos.sim.net import SimLinks
+from chaos.sim.loop import EventQueue, NodeLoop
+from chaos.sim.monitors import Monitors, VoteWatch
+from chaos.sim.net import Calls, Network, SimLinks
 from chaos.sim.plan import DRIFT_MAX, Plan
 from ringraft.consensus import node
 from ringraft.consensus.config import RaftConfig
@@ -44,9 +44,6 @@ from ringraft.state.encoding.codec import decode_entry
 from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Limits
 
-if TYPE_CHECKING:
-    from chaos.sim.world import World
-
 DIRECTORY = Path("/data")
 EVENTS_KEPT = 1000
 WAITERS_MAX = 1000
@@ -58,6 +55,39 @@ ENTRIES_READ_MAX = 4096
 setattr(wal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
 # What cannot change is read once for all nodes, and for those that start again.
 setattr(node, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
+
+
+class NodeContext(Protocol):
+    """What a simulated machine uses of the world, and reports to it."""
+
+    plan: Plan
+    queue: EventQueue
+    limits: Limits
+    monitors: Monitors
+    watch: VoteWatch
+    network: Network
+    calls: Calls
+    node_ids: list[str]
+    machines: dict[str, Machine]
+    graveyard: list[Process]
+    final_items: dict[str, dict[str, Any]]
+    shelved: tuple[int, Process | None]
+
+    def tell(self, who: str, kind: str, text: str) -> None: ...
+
+    def count(self, what: str) -> None: ...
+
+    def role_changed(self, process: Process) -> None: ...
+
+    def members_changed(self) -> None: ...
+
+    def process_failed(self, process: Process, error: BaseException) -> None: ...
+
+    def refused(self, machine: Machine, error: Exception, *, is_explained: bool) -> None: ...
+
+    def removed(self, machine: Machine) -> None: ...
+
+    def died_in_disk(self, machine: Machine) -> None: ...
 
 
 class StrictMachine(StateMachine):
@@ -130,7 +160,7 @@ class WatchedRebuilding(Rebuilding):
 class Shelf:
     """``FinalItems``: keeps for the checkers what becomes final, as whoever applies it first sees it."""
 
-    def __init__(self, world: World, process: Process) -> None:
+    def __init__(self, world: NodeContext, process: Process) -> None:
         self._world = world
         self._process = process
 
@@ -161,7 +191,7 @@ class Shelf:
 class Membership:
     """Verdicts from whoever knows the truth; advice, as the real ones are."""
 
-    def __init__(self, world: World, loop: NodeLoop) -> None:
+    def __init__(self, world: NodeContext, loop: NodeLoop) -> None:
         self._world = world
         self._changed = asyncio.Event()
         self._loop = loop
@@ -196,7 +226,7 @@ class Membership:
 class Machine:
     """A host: what outlives its processes."""
 
-    def __init__(self, world: World, number: int, rng: random.Random) -> None:
+    def __init__(self, world: NodeContext, number: int, rng: random.Random) -> None:
         plan = world.plan
         self.world = world
         self.number = number

@@ -9,16 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
 
+from chaos.sim.context import WorldContext
+from chaos.sim.node import Machine, Process
 from ringraft.consensus.base import ProposalError, Role
 from ringraft.consensus.core.messages import Appended
 from ringraft.state.commands import Tick
 from ringraft.state.model import Command, Entry, Epoch
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Machine, Process
-    from chaos.sim.world import World
 
 REFUSED_S = 0.002
 """A dial into a port that refuses is over so soon."""
@@ -50,7 +47,7 @@ def _speak(process: Process) -> None:
     node.log.replicate()
 
 
-def refuse(world: World, machine: Machine) -> None:
+def refuse(world: WorldContext, machine: Machine) -> None:
     """As a firewall that answers with resets: to the others the port refuses, so they elect at once if it led."""
     for other in world.machines.values():
         if other is machine:
@@ -61,7 +58,7 @@ def refuse(world: World, machine: Machine) -> None:
             other.process.loop.deliver(world.queue.now_s + REFUSED_S, listener.on_refused, machine.node_id)
 
 
-def ask_the_replaced(world: World, leader_id: str) -> None:
+def ask_the_replaced(world: WorldContext, leader_id: str) -> None:
     """``leader_id`` leads a newer term: whoever takes itself for the leader still is asked for a read at once."""
     for machine in world.machines.values():
         process = machine.process

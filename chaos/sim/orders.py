@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
+from chaos.sim.node import Machine, Process
 from ringraft.consensus.base import ProposalError
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Machine, Process
 
 DEADLINE_S = 2.0
 

@@ -7,13 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import combinations, permutations
-from typing import TYPE_CHECKING
 
+from chaos.sim.context import WorldContext
+from chaos.sim.node import Process
 from chaos.sim.plan import APART
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Process
-    from chaos.sim.world import World
 
 RESENT_S = 2.0
 """What several lost packets in a row may add."""
@@ -24,7 +21,7 @@ ELECTIONS_MAX = 6
 class Outages:
     """Since when each such majority has been without a leader."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: WorldContext) -> None:
         self._world = world
         self._since_s: dict[object, float] = {}
 

@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import TYPE_CHECKING
 
+from chaos.sim.context import WorldContext
+from chaos.sim.node import Machine, Process
 from chaos.sim.plan import Fault
 from ringraft.consensus.base import ProposalError
 from ringraft.state.commands import AddLearner, RemoveVoter
 from ringraft.state.model import Command
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Machine, Process
-    from chaos.sim.world import World
 
 ASK_EVERY_S = 0.25
 DEADLINE_S = 2.0
@@ -29,7 +26,7 @@ BLOW_S = (0.1, 2.0)
 class Replacements:
     """All of one world."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: WorldContext) -> None:
         self._world = world
         self._rng = random.Random(f"{world.plan.seed} replacements")
         self._struck = 0.0
@@ -73,7 +70,7 @@ class Replacements:
 class Replacement:
     """One machine's way out of the cluster and back."""
 
-    def __init__(self, world: World, machine: Machine, away_s: float, lingers_s: float) -> None:
+    def __init__(self, world: WorldContext, machine: Machine, away_s: float, lingers_s: float) -> None:
         """After its removal it is left alone for ``lingers_s``, then emptied, and started ``away_s`` later."""
         self._world = world
         self.machine = machine

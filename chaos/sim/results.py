@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from bench.machine import commit
+from chaos.machine import commit
 from chaos.sim.batch import Total
 
 Row = Mapping[str, Any]

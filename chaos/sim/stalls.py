@@ -6,11 +6,8 @@ until then the cluster has one copy less than it seems to.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from chaos.sim.node import Process
-    from chaos.sim.world import World
+from chaos.sim.context import WorldContext
+from chaos.sim.node import Process
 
 STALL_S = 3.0
 """Several lost packets in a row take less, and the time-outs that begin a transfer anew take more."""
@@ -19,7 +16,7 @@ STALL_S = 3.0
 class Stalls:
     """Since when nothing has moved between each leader and follower."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: WorldContext) -> None:
         self._world = world
         self._since_s: dict[object, float] = {}
 

@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 from math import prod
-from typing import TYPE_CHECKING
 
 from chaos.checkers import locks
 from chaos.checkers.history import LOCK_VERBS, VERBS, History
 from chaos.checkers.report import Report, report
 from chaos.checkers.run import Run
+from chaos.sim.context import WorldContext
 from chaos.sim.plan import Plan
-
-if TYPE_CHECKING:
-    from chaos.sim.world import World
 
 ROUNDING = 1.01
 """Leases are of whole milliseconds and of a few hundred at least."""
@@ -29,7 +26,7 @@ def fastest_clock(plan: Plan) -> float:
     return max([1.0, *plan.clock_rates]) * max([1.0, *map(prod, of_faults.values())]) * ROUNDING
 
 
-def judge(world: World) -> Report:
+def judge(world: WorldContext) -> Report:
     """Every rule over the whole history; the world has come to rest."""
     rate_max = fastest_clock(world.plan)
     run = Run(

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from zlib import crc32
 
 from chaos.checkers.history import FinalState, History, Op, Violation
@@ -30,10 +30,8 @@ from ringraft.consensus.base import Role
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.storage.disk import DiskFailed
 from ringraft.state.commands import LiftQuarantine
+from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
-
-if TYPE_CHECKING:
-    from ringraft.state.machine import StateMachine
 
 REST_S = 60.0
 """After healing the queue must run dry and all nodes agree within this long."""

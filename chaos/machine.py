@@ -1,4 +1,4 @@
-"""One line that says what a figure was measured on."""
+"""The machine and commit on which a run is recorded."""
 
 from __future__ import annotations
 

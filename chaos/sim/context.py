@@ -1,0 +1,47 @@
+"""What clients, faults and watchers may use of the simulated world. ``world.World`` implements it."""
+
+from __future__ import annotations
+
+from typing import Any, Protocol
+
+from chaos.checkers.history import FinalState, Op
+from chaos.sim.node import Machine, NodeContext
+from chaos.sim.plan import Fault
+
+
+class FaultInjector(Protocol):
+    @property
+    def is_stormy(self) -> bool: ...
+
+    def begin(self, fault: Fault) -> None: ...
+
+
+class VoterChanges(Protocol):
+    under_way: dict[Machine, Any]
+
+    def replace(self, machine: Machine, fault: Fault) -> None: ...
+
+    def resize(self, machines: list[Machine], fault: Fault) -> None: ...
+
+
+class WorldContext(NodeContext, Protocol):
+    known: list[str]
+    ops: list[Op]
+    is_submitting: bool
+    is_over: bool
+
+    @property
+    def faults(self) -> FaultInjector: ...
+
+    @property
+    def replacements(self) -> VoterChanges: ...
+
+    def after(self, delay_s: float, callback: Any, *args: Any) -> None: ...
+
+    def finals(self) -> list[FinalState]: ...
+
+    def leader(self) -> Machine | None: ...
+
+    def may_harm(self, machine: Machine) -> bool: ...
+
+    def record(self, op: Op) -> None: ...
