@@ -1,4 +1,4 @@
-"""The tables of ``chaos/README.md`` from results files: ``python -m chaos.disk.table chaos/results/power.jsonl``."""
+"""Summarise recorded disk runs: ``python -m chaos.disk.table chaos/results/power.jsonl``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of ``chaos/README.md`` from the results of guided runs: ``python -m chaos.fuzz.table``."""
+"""Summarise recorded coverage-guided runs: ``python -m chaos.fuzz.table``."""
 
 from __future__ import annotations
 

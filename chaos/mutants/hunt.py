@@ -138,7 +138,7 @@ def recorded(path: Path) -> dict[str, list[Catch]]:
 
 
 def render(catches: dict[str, list[Catch]]) -> str:
-    """The table of ``chaos/README.md``."""
+    """Summarise recorded hunts as a Markdown table."""
     lines = ["| planted bug | caught | seeds, median | worst | by |", "|---|--:|--:|--:|---|"]
     for one in (row(name, of_one) for name, of_one in catches.items()):
         seeds = f"{one.seeds_median:g} | {one.seeds_worst}"

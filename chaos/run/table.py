@@ -1,4 +1,4 @@
-"""The tables of ``chaos/README.md``: from a results file, and from the scenarios that are kept."""
+"""Summarise recorded runs, or the saved scenarios."""
 
 from __future__ import annotations
 

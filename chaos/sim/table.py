@@ -1,4 +1,4 @@
-"""The tables of ``chaos/README.md`` from a results file, to which runs are added in parts."""
+"""Summarise a file of recorded simulator runs."""
 
 from __future__ import annotations
 
