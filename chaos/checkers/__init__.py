@@ -1,1 +1,1 @@
-"""Judges of what happened: pure functions from a history to the rules it breaks."""
+"""History checkers: pure functions that take a recorded history and return its violations."""

@@ -1,4 +1,4 @@
-"""What goes in comes out: nothing acknowledged is lost, nothing counts twice, nothing comes from nowhere."""
+"""Checks that no acknowledged item is lost, no operation takes effect twice, and no item appears without an add."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from chaos.checkers.life import canonical
 from chaos.checkers.run import WHOLE, Run
 
 TOKENS_PER_ENTRY = 4096
-"""A token is its log entry's index times this, plus the position in the entry: the REST contract says so."""
+"""The REST contract defines a token as the log entry's index times this, plus the position in the entry."""
 
 
 @dataclass(slots=True)
 class Totals:
-    """A queue's books, as of a total-queue check."""
+    """The counts of a total-queue check."""
 
     acknowledged: int = 0
-    """Items whose add was answered."""
+    """Items whose add was acknowledged."""
     lost: list[str] = field(default_factory=list)
-    """Acknowledged, and nowhere at the end."""
+    """Acknowledged items that are missing at the end."""
     unexpected: list[str] = field(default_factory=list)
-    """There at the end, and asked for by nobody."""
+    """Items present at the end that no client added."""
     recovered: list[str] = field(default_factory=list)
-    """There at the end although their add was never answered: allowed, and worth counting."""
+    """Items present at the end although their add was never acknowledged. This is allowed."""
     violations: list[Violation] = field(default_factory=list)
 
 
 def judge(history: History, finals: Sequence[FinalState], run: Run = WHOLE) -> Totals:
-    """Settle the books. With no final reads only what the history alone shows is judged."""
+    """Run the conservation checks. Without final reads, only the history is checked."""
     totals = Totals()
     totals.violations += one_completion(history, finals, run)
     totals.violations += tokens_rise(history)
@@ -91,11 +91,11 @@ def _adds(history: History, finals: Sequence[FinalState], totals: Totals) -> Non
 
 
 def one_completion(history: History, finals: Iterable[FinalState], run: Run = WHOLE) -> list[Violation]:
-    """At most one token of an item completes it; it was granted; and the item ends as the answer says."""
+    """Check that each item is completed by at most one granted token, and ends with the acknowledged result."""
     violations = []
     accepted: dict[str, tuple[int, Op]] = {}
     results: dict[str, set[str | None]] = {}
-    # An id that was given to a second item is judged by its linearizability alone.
+    # An id that was reused for a second item is checked only for linearizability.
     other_life = _reused(history, run) | {
         op.args["work_id"].lower() for op in history.of("retry") if op.args.get("work_id") is not None
     }
@@ -139,7 +139,7 @@ def one_completion(history: History, finals: Iterable[FinalState], run: Run = WH
 
 
 def _reused(history: History, run: Run) -> set[str]:
-    """Ids that a second item may have got: another add named them, or the same one when the first was gone."""
+    """Return the ids that may have been reused, by another add or by a retry after the first item was retired."""
     keys: dict[str, set[str]] = {}
     first_s: dict[str, float] = {}
     for op in history:
@@ -160,7 +160,7 @@ def _completed(op: Op) -> list[dict[str, Any]]:
 
 
 def tokens_rise(history: History) -> list[Violation]:
-    """A grant that was asked for after another one was answered has a higher token."""
+    """Check that a claim invoked after another claim returned gets a higher token for the same item."""
     violations = []
     newest: dict[str, list[tuple[int, Op]]] = {}
     repeated: set[tuple[str | None, str, int]] = set()
@@ -179,7 +179,7 @@ def tokens_rise(history: History) -> list[Violation]:
 
 
 def one_grant_a_token(history: History) -> list[Violation]:
-    """No two claims (repeats with one key are one claim) are handed the same token of an item."""
+    """Check that no two claims get the same token of an item. Retries with one idempotency key count as one claim."""
     violations = []
     holders: dict[tuple[str, int], Op] = {}
     for op in history.of("claim"):
@@ -192,26 +192,26 @@ def one_grant_a_token(history: History) -> list[Violation]:
 
 
 def one_effect_a_key(history: History, run: Run = WHOLE) -> list[Violation]:
-    """Whatever was sent with one key and answered, was answered with the same effect."""
+    """Check that all acknowledged requests with one idempotency key report the same effect."""
     violations = []
     first: dict[str, Op] = {}
     for op in history:
         if op.key is None or not op.is_done or op.answer is None:
             continue
         if op.verb == "claim" and not granted(op):
-            continue  # An empty claim leaves no key.
+            continue  # An empty claim does not store its key.
         before = first.setdefault(op.key, op)
         if before is op or before.verb != op.verb or op.returned_s is None:
             continue
         life_s = run.key_grace_s if op.verb == "claim" else run.retention_s
         if op.returned_s >= before.invoked_s + life_s:
-            continue  # The key may have ended.
+            continue  # The key may have expired.
         names, names_before = ([name for name, _, _ in born(one)] for one in (op, before))
         if op.verb in ("add", "add_batch") and names != names_before:
             told = f"the key {op.key} added {', '.join(names_before)} and then {', '.join(names)}: one key, two effects"
             violations.append(Violation("key_forgotten", told, (before, op)))
         if op.verb == "claim":
-            # A repeat hands out what is left of the first grant, which was one entry.
+            # A retry returns the remaining leases of the first grant, which was one log entry.
             entries = {token // TOKENS_PER_ENTRY for one in (before, op) for _, token in granted(one)}
             if len(entries) > 1:
                 told = f"the key {op.key} was granted {granted(before)} and {granted(op)}: one key, two effects"
@@ -220,7 +220,7 @@ def one_effect_a_key(history: History, run: Run = WHOLE) -> list[Violation]:
 
 
 def histories_in_order(finals: Iterable[FinalState]) -> list[Violation]:
-    """Within an item's own record tokens rise, and one grant at most completed it."""
+    """Check that tokens increase within an item's own history, and that at most one attempt completed it."""
     violations = []
     for state in finals:
         for name, item in (*state.items.items(), *state.archived.items()):
@@ -236,7 +236,7 @@ def histories_in_order(finals: Iterable[FinalState]) -> list[Violation]:
 
 
 def unfinished(finals: Iterable[FinalState]) -> list[Violation]:
-    """After the drain every item is final."""
+    """Check that every item is final after the drain."""
     violations = []
     for state in finals:
         left = {name: item["state"] for name, item in state.items.items() if item["state"] not in FINAL}

@@ -1,4 +1,4 @@
-"""All nodes end in the same state, and every item in a final one."""
+"""Checks that all nodes end in the same state and that every item is final."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from chaos.checkers.history import FinalState, History, Violation
 
 
 def check(history: History, finals: Sequence[FinalState]) -> list[Violation]:
-    """After healing: equal indexes, equal digests, nothing left to do."""
+    """Check for equal indexes, equal digests and no unfinished items after healing."""
     return [*same_index(finals), *same_digest(finals), *unfinished(finals)]
 
 
@@ -29,7 +29,7 @@ def same_digest(finals: Sequence[FinalState]) -> list[Violation]:
 
 
 def same_index(finals: Sequence[FinalState]) -> list[Violation]:
-    """Nobody is left behind."""
+    """Check that every node has applied the newest entry."""
     indexes = {state.node: state.index for state in finals}
     newest = max(indexes.values(), default=0)
     behind = {node: index for node, index in indexes.items() if index < newest}

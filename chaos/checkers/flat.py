@@ -1,5 +1,7 @@
-"""What a process holds does not grow with what it did: open files, threads and tasks come back to where they
-were, and memory stays within what the items weigh that it keeps."""
+"""Checks for resource leaks.
+
+Open files, threads and tasks must return to their initial counts. Memory may grow only with the retained items.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +11,20 @@ from dataclasses import dataclass
 from chaos.checkers.history import Violation
 
 FDS_MORE = 64
-"""What forwards keep open to the other voters (25 were seen), a segment or an image under way."""
+"""Allows for forwarding connections to other voters (25 were observed) and an open segment or snapshot."""
 THREADS_MORE = 12
 """Executors start their threads when they are first used."""
 TASKS_MORE = 64
 """One or two for each connection."""
 RSS_MORE_BYTES = 64 * 1024 * 1024
-"""An interpreter's arenas and caches after its first work; seen: 15 to 30 MiB."""
+"""Allows for the interpreter's arenas and caches after warm-up; 15 to 30 MiB were observed."""
 ITEM_BYTES = 24 * 1024
-"""Of an item with the largest configuration that is sent here, its keys, its history and two images of it."""
+"""Memory for one item with the largest config that the workloads send, its keys, its history and two snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What one process of a node holds at one instant, when nobody asks anything of it."""
+    """The resource usage of a node's process while it is idle."""
 
     node: str
     pid: int
@@ -33,8 +35,10 @@ class Held:
 
 
 def check(before: Iterable[Held], after: Iterable[Held], items: int) -> list[Violation]:
-    """Compare each node at rest before the first call and at rest after the last; another process of the node is
-    held to what its first one held. ``items``: how many a node keeps at the end."""
+    """Compare each idle node before the first call and after the last.
+
+    A restarted process is compared with the node's first process. ``items`` is the number of items retained at the end.
+    """
     first = {held.node: held for held in before}
     violations = []
     for held in after:

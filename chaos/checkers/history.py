@@ -1,9 +1,9 @@
-"""What clients saw: one record for each operation, from the call to its answer.
+"""The client-side history of a run: one record per operation, from invocation to response.
 
-The simulator and runs against real processes write the same records, so the same checkers judge
-both. Times are seconds on the driver's one monotonic clock (the simulator's virtual one). ``args``
-is the body of the REST call and ``answer`` the body of its answer, with the names of the REST
-contract; readers below know where in them a fact stands.
+The simulator and runs against real processes write the same records, so both use the same checkers.
+Times are seconds on the driver's monotonic clock, which is virtual in the simulator. ``args`` is the
+body of the REST request and ``answer`` is the body of the response, with the field names of the REST
+contract. The functions below extract facts from these bodies.
 
 ======== ======================================================= ===============================================
 verb     args                                                    answer when done
@@ -51,22 +51,22 @@ VERBS = frozenset(
         "get",
     }
 )
-"""Of the queue."""
+"""The queue operations."""
 LOCK_VERBS = frozenset({"lock", "lock_renew", "unlock", "lock_status"})
-"""Of named locks; judged by ``locks.py`` alone."""
+"""The operations on named locks. Only ``locks.py`` checks them."""
 
 
 class Ending(StrEnum):
-    """What the client knows in the end."""
+    """The outcome of an operation, as far as the client knows."""
 
     DONE = "done"
-    """It happened, and ``answer`` says with what result."""
+    """The operation took effect; ``answer`` holds the result."""
     REFUSED = "refused"
-    """It was decided, and changed nothing; ``answer`` says why."""
+    """The operation was rejected and changed nothing; ``answer`` holds the reason."""
     NOT_APPLIED = "not_applied"
-    """It never will happen: nobody leads, no quorum."""
+    """The operation will never take effect, for example because there was no leader or no quorum."""
     UNKNOWN = "unknown"
-    """It may have happened at any time since its call, may yet happen, or never."""
+    """The operation may take effect at any time after its invocation, or never."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,16 +74,16 @@ class Op:
     """One operation of one client."""
 
     client: str
-    """Has one operation under way at a time; after an unknown ending it goes on under another name."""
+    """A client runs one operation at a time. After an unknown outcome it continues under a new name."""
     number: int
     """Counts the client's operations from 0."""
     verb: str
     args: dict[str, Any]
     node: str
-    """Whom the client asked; not necessarily who decided."""
+    """The node that received the request, which may have forwarded it."""
     invoked_s: float
     returned_s: float | None
-    """None: no answer ever came."""
+    """None if no response arrived."""
     ending: Ending
     answer: dict[str, Any] | None = None
 
@@ -104,22 +104,22 @@ class Op:
 
     @property
     def may_have_happened(self) -> bool:
-        """Done, or unknown."""
+        """True if the operation succeeded or its outcome is unknown."""
         return self.ending is Ending.DONE or self.ending is Ending.UNKNOWN
 
     @property
     def key(self) -> str | None:
-        """The idempotency key it was sent with."""
+        """The request's idempotency key."""
         key = self.args.get("idempotency_key")
         return None if key is None else str(key)
 
     @property
     def code(self) -> str | None:
-        """Why it was refused."""
+        """The error code, if the operation was rejected."""
         return str(self.answer["code"]) if self.is_refused and self.answer is not None else None
 
     def told(self) -> str:
-        """The operation in one line, for a person."""
+        """Format the operation as one readable line."""
         asked = ", ".join(f"{name}={_plain(value)}" for name, value in self.args.items() if name not in QUIET)
         until = "…" if self.returned_s is None else f"{self.returned_s:.3f}"
         ending = self.ending.value if self.code is None else f"refused ({self.code})"
@@ -129,7 +129,7 @@ class Op:
 
 
 QUIET = frozenset({"config", "result", "work_type", "priority", "consistency"})
-"""Arguments that decide nothing that is judged."""
+"""Arguments that are omitted when an operation is printed."""
 
 
 def _plain(value: Any) -> Any:
@@ -139,7 +139,7 @@ def _plain(value: Any) -> Any:
 
 
 def _short(answer: dict[str, Any]) -> str:
-    """An answer's facts; of an item only where it stands."""
+    """Format the fields of a response that the checkers use."""
     told = []
     for name, value in answer.items():
         if name == "lease":
@@ -152,7 +152,7 @@ def _short(answer: dict[str, Any]) -> str:
 
 
 def granted(op: Op) -> list[tuple[str, int]]:
-    """(work_id, token) of each lease that a claim's answer hands out."""
+    """Return (work_id, token) for each lease in a claim's response."""
     if op.verb != "claim" or not op.is_done:
         return []
     assert op.answer is not None
@@ -160,7 +160,7 @@ def granted(op: Op) -> list[tuple[str, int]]:
 
 
 def asked_items(op: Op) -> list[dict[str, Any]]:
-    """The items that an operation asks to add: its own, a batch's, or what a completion spawns, in order."""
+    """Return the items that an add, a batch add or a completion asks to add, in order."""
     if op.verb == "add":
         return [op.args]
     if op.verb == "add_batch":
@@ -172,9 +172,10 @@ def asked_items(op: Op) -> list[dict[str, Any]]:
 
 
 def born(op: Op) -> list[tuple[str, str, dict[str, Any]]]:
-    """(work_id, status, fields asked) of each item that a done operation says is there: ``added`` or ``exists``.
+    """Return (work_id, status, requested fields) for each item that a successful operation added or found.
 
-    What a completion spawned is ``exists`` here: its answer does not say which of both it was.
+    The status is ``added`` or ``exists``. Items spawned by a completion count as ``exists``, because the response does
+    not distinguish the two.
     """
     if not op.is_done or op.answer is None:
         return []
@@ -187,13 +188,13 @@ def born(op: Op) -> list[tuple[str, str, dict[str, Any]]]:
         then = op.answer.get("then")
         names = [*op.answer.get("spawned", ()), *([then] if then is not None else [])]
         asked = asked_items(op)
-        # A repeat with another body is answered with what the first one added.
+        # A retry with a different body gets the response of the first request.
         return [(name, "exists", asked[number] if number < len(asked) else {}) for number, name in enumerate(names)]
     return []
 
 
 def completions(op: Op) -> list[tuple[str, int, str]]:
-    """(work_id, token, ending) of each completion that an operation asked for; ending as in ``Ending``."""
+    """Return (work_id, token, ``Ending`` value) for each completion in an operation."""
     if op.verb == "complete":
         return [(op.args["work_id"], op.args["token"], op.ending.value)]
     if op.verb != "complete_batch":
@@ -208,7 +209,7 @@ def completions(op: Op) -> list[tuple[str, int, str]]:
 
 
 class History:
-    """The operations of a run, in the order of their calls."""
+    """The operations of a run, in invocation order."""
 
     def __init__(self, ops: Iterable[Op] = ()) -> None:
         self.ops: list[Op] = sorted(ops, key=lambda op: (op.invoked_s, op.client, op.number))
@@ -224,24 +225,24 @@ class History:
         return len(self.ops)
 
     def of(self, *verbs: str) -> list[Op]:
-        """The operations of these verbs, in the order of their calls."""
+        """Return the operations with these verbs, in invocation order."""
         return [op for op in self.ops if op.verb in verbs]
 
     def only(self, verbs: frozenset[str]) -> History:
-        """The operations of these verbs as a history of their own."""
+        """Return a history of only the operations with these verbs."""
         return History(op for op in self.ops if op.verb in verbs)
 
     def first_call_s(self, op: Op) -> float:
-        """When the operation, or an earlier try with its key, was called: it may have happened since."""
+        """Return the first invocation with this operation's key, which is the earliest time that it can take effect."""
         return op.invoked_s if op.key is None else self._called_s[op.key]
 
     def lines(self) -> Iterator[str]:
-        """One JSON document a line."""
+        """Yield one JSON document per operation."""
         return (json.dumps(asdict(op), sort_keys=True, separators=(",", ":")) for op in self.ops)
 
     @classmethod
     def parse(cls, lines: Iterable[str]) -> History:
-        """What ``lines`` wrote. ValueError names the line that is none of ours."""
+        """Parse the output of ``lines``. Raises ValueError with the number of an invalid line."""
         ops = []
         for number, line in enumerate(lines, 1):
             try:
@@ -262,27 +263,27 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class FinalState:
-    """What one node holds at the end, read from the node itself when nothing moves any more."""
+    """One node's final state, read from that node once the cluster is quiescent."""
 
     node: str
     index: int
-    """The newest entry it applied."""
+    """The applied index."""
     digest: str
     items: dict[str, dict[str, Any]]
-    """Every item it holds, by lower-case id, in the shape of GET /work/item."""
+    """The items in the state machine, by lower-case id, in the format of GET /work/item."""
     archived: dict[str, dict[str, Any]]
-    """Final items that retired, likewise; of a run without an archive what the driver saw retire."""
+    """Retired items, in the same format. In a run without an archive, the driver collects them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A rule that was broken, told so that somebody on call can act on it."""
+    """A violated rule, with a description and the operations that show it."""
 
     rule: str
     """A short name, such as ``lost_add``."""
     told: str
     ops: tuple[Op, ...] = ()
-    """The operations involved, in the order of their calls."""
+    """The operations involved, in invocation order."""
 
     def __str__(self) -> str:
         return "\n    ".join((f"{self.rule}: {self.told}", *(op.told() for op in self.ops)))

@@ -1,12 +1,11 @@
-"""A model of one work item: what each operation may do to it, and what it would be told.
+"""A sequential model of one work item: the state changes and responses that each operation allows.
 
-It follows the REST contract, not the product's code. Time is not part of it: a lease that may run
-out may do so at any moment (``by_itself``); whether it was too early is for ``leases`` to say. So a
-state has several successors, and an operation fits when one of them gives the answer it got.
+The model follows the REST contract, not the implementation. It has no clock: a lease may expire at any moment
+(``by_itself``), and ``leases`` checks whether it expired too early. A state therefore has several successors, and an
+operation fits if one of them gives the observed response.
 
-A claim whose answer was lost may have granted a lease under a token that nobody was told, and so may
-one whose answer leaves out a lease that had ended by then: such a token is ``GUESS``, and all that is
-known of it is that it lies above ``floor``.
+A claim may grant a lease whose token no client sees, because the response was lost or the lease ended before the
+response was built. Such a token is ``GUESS``, and is only known to be above ``floor``.
 """
 
 from __future__ import annotations
@@ -15,44 +14,44 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 GUESS = -1
-"""A token that nobody has been told."""
+"""A token that no client has seen."""
 
 FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 LEASED = frozenset({"ASSIGNED", "RUNNING"})
 
 
 class Spec(NamedTuple):
-    """What of an item's fields decides its life."""
+    """The fields of an item that affect its state transitions."""
 
     max_attempts: int = 3
     has_timeout: bool = False
     depends: bool = False
     may_retire: bool = True
-    """Whether the run lasts longer than final items are kept."""
+    """Whether the run is longer than the retention of final items."""
     may_be_freed: bool = False
-    """Whether workers register again during the run, which frees their older self's leases."""
+    """Whether workers register again during the run, which frees the leases of their previous incarnation."""
 
 
 class ItemState(NamedTuple):
-    """Where the item may stand."""
+    """One possible state of the item."""
 
     state: str = "ABSENT"
     is_retired: bool = False
-    """Final, and no longer held; ``state`` says how it ended."""
+    """The item is final and was removed from the state machine; ``state`` is its final state."""
     floor: int = 0
-    """Tokens that are granted from now on lie above this."""
+    """Future tokens are greater than this."""
     token: int = 0
-    """The newest grant's; 0 when there is none."""
+    """The token of the newest grant, or 0."""
     verdict: str = ""
-    """How the newest lease ended; empty while it lives."""
+    """The outcome of the newest lease; empty while the lease is active."""
     was_started: bool = False
     attempt: int = 0
     end_verb: str = ""
-    """The worker's verb that made it final, with ``token``."""
+    """The worker operation that made the item final, using ``token``."""
     result: str | None = None
     """The accepted completion's result, as canonical JSON."""
     key: str | None = None
-    """The idempotency key it was added with."""
+    """The idempotency key of the add."""
 
     @property
     def is_held(self) -> bool:
@@ -64,42 +63,42 @@ class ItemState(NamedTuple):
 
 
 class View(NamedTuple):
-    """What a read showed of an item; None where it showed nothing to compare."""
+    """The result of reading an item. Fields that cannot be compared are None."""
 
     state: str
     attempt: int | None = None
     token: int | None = None
-    """Of the lease, while there is one."""
+    """The token of the active lease, if any."""
     result: str | None = None
 
 
 class Event(NamedTuple):
-    """One operation as this item saw it."""
+    """One operation, reduced to its effect on this item."""
 
     verb: str
     invoked_s: float
     returned_s: float
-    """Infinite when it may take effect at any later time."""
+    """Infinite if the operation may take effect at any later time."""
     is_certain: bool
-    """It was decided: it stands somewhere in the order. Otherwise it may be left out."""
+    """True if the operation must appear in the linearization; otherwise it may be omitted."""
     token: int = 0
     answers: frozenset[str] | None = None
-    """What it was told, in the words of ``outcomes``; None when nobody knows."""
+    """The observed response, as named by ``outcomes``; None if unknown."""
     view: View | None = None
     key: str | None = None
     result: str | None = None
     is_last: bool = False
-    """A failure that is not to be tried again."""
+    """True for a non-retryable failure."""
     source: Any = None
-    """The operation it comes from."""
+    """The original operation."""
 
 
 Step = tuple[ItemState, str]
-"""(the next state, what the caller is told)."""
+"""(next state, response)."""
 
 
 def by_itself(at: ItemState, spec: Spec, may_be_granted: bool) -> Iterator[ItemState]:
-    """Where time, other items and claims may take the item. ``may_be_granted``: by one that does not tell it."""
+    """Yield the states reachable through time-outs, dependencies and, if ``may_be_granted``, unobserved claims."""
     if at.is_retired:
         return
     if at.state == "PENDING":
@@ -142,7 +141,7 @@ def _cancelled(at: ItemState) -> ItemState:
 
 
 def outcomes(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
-    """Every way in which the operation may go in this state."""
+    """Yield every possible outcome of the operation in this state."""
     if event.verb == "read":
         return _read(at, event)
     if event.verb in ("add", "exists"):
@@ -157,7 +156,7 @@ def outcomes(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
 
 
 def fits(at: ItemState, event: Event, spec: Spec) -> Iterator[ItemState]:
-    """The next states of those ways that agree with what the caller was told."""
+    """Yield the next states of the outcomes that match the observed response."""
     for after, told in outcomes(at, event, spec):
         if event.answers is None or told in event.answers:
             yield after
@@ -185,7 +184,7 @@ def _add(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
     if at.is_held:
         yield at, "exists"
         if event.key is not None and event.key == at.key:
-            # The first answer again.
+            # A retry gets the first response again.
             yield at, "added"
         return
     fresh = ItemState("PENDING", floor=max(at.floor, at.token), key=event.key)
@@ -235,7 +234,7 @@ def _retry(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
 
 
 def _same_token(at: ItemState, token: int) -> Iterator[ItemState]:
-    """The state if the newest token is this one; a guessed token may turn out to be it."""
+    """Yield the state if ``token`` is its newest token. A guessed token may resolve to ``token``."""
     if at.token == token:
         yield at
     elif at.token == GUESS and token > at.floor:
@@ -243,12 +242,12 @@ def _same_token(at: ItemState, token: int) -> Iterator[ItemState]:
 
 
 def _by_token(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
-    """The verbs of a worker: its token must be the newest."""
+    """Yield the outcomes of a worker operation, which requires the newest token."""
     if not at.is_held:
         yield at, "not_found"
         return
     if at.is_final and event.verb == "renew" and at.state == "CANCELLED":
-        # The worker of a cancelled item learns of it by its own lease.
+        # A worker learns of a cancellation when it renews its lease.
         yield from ((same, "cancel") for same in _same_token(at, event.token) if same.token)
         if at.token != event.token or not at.token:
             yield at, f"already_final {at.state}"
@@ -304,7 +303,7 @@ def _fail(at: ItemState, event: Event, spec: Spec) -> Step:
 
 
 def _hold(at: ItemState, event: Event, spec: Spec) -> Step:
-    """A claim's answer that repeats what its key was granted before: the lease lives."""
+    """Model a retried claim that returns an earlier grant, which requires the lease to be active."""
     return at, "held" if at.state in LEASED else "not_held"
 
 

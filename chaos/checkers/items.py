@@ -1,4 +1,4 @@
-"""Per item, all answers are those of one work item that does one thing at a time."""
+"""Checks that the history of each work item is linearizable."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from chaos.checkers.linearizability import VISITS_MAX, Model, Verdict, check, fi
 from chaos.checkers.run import WHOLE, Run
 
 OPS_SHOWN = 12
-"""Operations shown before the one that does not fit."""
+"""The number of earlier operations that a violation shows."""
 
 
 @dataclass(slots=True)
 class Judgement:
-    """What a checker found, and how much it looked at."""
+    """A checker's violations and the number of histories that it checked."""
 
     violations: list[Violation] = field(default_factory=list)
     histories: int = 0
-    """Objects whose history was judged."""
+    """The number of objects whose history was checked."""
     undecided: int = 0
-    """Of them those that took more work than the bound, or whose item's fields nobody ever saw."""
+    """Histories that exceeded the search bound, or whose item's fields were never observed."""
 
 
 def model_of(life: Life, untold: UntoldGrants) -> Model:
-    """How this item may behave. A claim that does not tell all it did may have granted it."""
+    """Build the model of one item, allowing for grants that no claim response shows."""
     spec = life.spec
     return Model(
         ItemState(),
@@ -40,7 +40,7 @@ def model_of(life: Life, untold: UntoldGrants) -> Model:
 def judge(
     history: History, finals: Iterable[FinalState] = (), run: Run = WHOLE, visits_max: int = VISITS_MAX
 ) -> Judgement:
-    """Whether the history of each item is linearizable, final reads included."""
+    """Check the history of each item for linearizability, including the final reads."""
     found = Judgement()
     by_id, untold = lives(history, finals, run)
     for life in by_id.values():
@@ -73,7 +73,7 @@ def _told(life: Life, model: Model, visits_max: int) -> Violation:
 
 
 def _doubted(event: Event) -> Event:
-    """The operation as it looks while its answer is still to come."""
+    """Return the operation as it appears before its response arrives."""
     if event.verb in ("read", "hold"):
         return event._replace(is_certain=False, returned_s=inf)
     return event._replace(is_certain=False, returned_s=inf, answers=None)

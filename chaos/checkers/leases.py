@@ -1,4 +1,4 @@
-"""A lease is one holder's: in log time always, in real time as far as clocks keep to their bounds."""
+"""Checks that leases are exclusive: always in log time, and in real time while clock drift is within its bound."""
 
 from __future__ import annotations
 
@@ -9,31 +9,31 @@ from math import inf
 from chaos.checkers.history import Ending, FinalState, History, Op, Violation, granted
 
 LEASE_DEFAULT_S = 30.0
-"""What a claim gets that does not say."""
+"""The lease duration of a claim that specifies none."""
 
 
 GRAIN_S = 0.001
-"""Log time is of whole milliseconds."""
+"""Log time has millisecond resolution."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoggedGrant:
-    """A lease as the log has it."""
+    """A lease as recorded in the Raft log."""
 
     work_id: str
     token: int
     node_id: str
     granted_log_ms: int
     expires_log_ms: int
-    """After the last renewal."""
+    """The expiry after the last renewal."""
     ended_log_ms: int | None
-    """When it was completed, failed, released, cancelled or taken back; None while it lives."""
+    """The time at which the lease ended for any reason; None while it is active."""
     ending: str
-    """``expired`` when time ended it, else what did."""
+    """The reason that the lease ended, such as ``expired``."""
 
 
 def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
-    """No grant while another one of the item lives, and none ends by time before its time."""
+    """Check that the leases of an item do not overlap, and that none expires early."""
     violations = []
     last: dict[str, LoggedGrant] = {}
     for grant in sorted(grants, key=lambda one: one.token):
@@ -56,10 +56,10 @@ def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
 
 
 def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Violation]:
-    """A new grant comes no earlier than the lease's time after the call of the last grant or renewal.
+    """Check that an item is not granted again until its lease can have expired or been ended by a client.
 
-    Unless the holder, or whoever may, ended it first. ``rate_max``: how much faster than the driver's clock
-    a leader's may run; leases then last that much shorter. Times are the driver's.
+    A lease is counted from the invocation of its claim or last renewal, on the driver's clock. ``rate_max`` is the
+    highest rate of a leader's clock relative to the driver's; it shortens leases by that factor.
     """
     violations = []
     ends = _Ends(history)
@@ -90,7 +90,7 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
 
 
 class _Ends:
-    """What may have ended a lease before its time, and what prolonged it."""
+    """Indexes the operations that may have ended or renewed each lease."""
 
     def __init__(self, history: History) -> None:
         self._over: dict[tuple[str, int], float] = {}
@@ -127,19 +127,19 @@ class _Ends:
                 self._timeout_s[item["work_id"].lower()] = item["timeout_s"]
 
     def times_out_s(self, name: str, token: int, rate_max: float) -> float:
-        """The earliest time at which the run may have been too long, whatever was renewed."""
+        """Return the earliest time at which the attempt can have timed out, regardless of renewals."""
         return self._started.get((name, token), inf) + self._timeout_s.get(name, inf) / rate_max
 
     def _end(self, lease: tuple[str, int], at_s: float) -> None:
         self._over[lease] = min(self._over.get(lease, inf), at_s)
 
     def may_be_over(self, name: str, token: int, by_s: float) -> bool:
-        """Whether somebody asked to end it by then."""
+        """Return whether a client had asked to end the lease by ``by_s``."""
         asked_s = (self._over.get((name, token), inf), self._cancelled.get(name, inf), self._groups)
         return any(at_s <= by_s for at_s in asked_s)
 
     def renewed_s(self, name: str, token: int, granted_s: float) -> float:
-        """The call of the last renewal that was answered well."""
+        """Return the invocation time of the last successful renewal, or of the grant."""
         return max(granted_s, *self._renewed.get((name, token), ()), granted_s)
 
 

@@ -1,8 +1,7 @@
-"""The history of each work item: what every operation meant to it.
+"""Splits a history into one history per work item.
 
-Items are independent as far as their answers go, so a history is judged one item at a time. What
-reaches over to others enters as what *may* happen: a claim may have granted any item untold, a group's
-cancel takes each of its members, a dependency's end unblocks at some time.
+Each item is checked on its own. Effects across items become optional events: a claim may grant an item without
+reporting it, a group cancel applies to each member, and a finished dependency unblocks an item at some later time.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from chaos.checkers.item_model import FINAL, Event, Spec, View
 from chaos.checkers.run import WHOLE, Run
 
 REFUSALS_JUDGED = frozenset({"not_found", "stale_token", "already_final", "wrong_state"})
-"""Refusals that say something of the item's state. The others (a limit, a bad field) do not."""
+"""Error codes that reveal the item's state. Other codes, such as limits and invalid fields, do not."""
 
 DONE_ANSWERS = {
     "start": frozenset({"running"}),
@@ -35,36 +34,35 @@ DONE_ANSWERS = {
 
 @dataclass(slots=True)
 class Life:
-    """One item's events, and what of its fields decides its life."""
+    """One item's events, and the fields that affect its state transitions."""
 
     work_id: str
     """Lower case."""
     spec: Spec
     events: list[Event] = field(default_factory=list)
     is_asked: bool = False
-    """Whether an operation is known to have asked for it."""
+    """Whether a known operation asked to add the item."""
     is_known: bool = True
-    """Whether its fields are: not those of an item that a lost add made and no read ever showed."""
+    """Whether the item's fields are known. False if its add's response was lost and no read returned it."""
 
 
 def canonical(result: Any) -> str | None:
-    """A result as text to compare; None for none."""
+    """Return a result as canonical JSON, or None."""
     return None if result is None else json.dumps(result, sort_keys=True, separators=(",", ":"))
 
 
 class UntoldGrants:
-    """When a claim may have granted items that its answer does not name.
+    """The intervals in which a claim may have granted items that its response does not list.
 
-    A lost one at any time from its call on. One that was answered with fewer items than it asked for,
-    while it was under way: an answer names what is still leased when it is made, and a lease that was
-    cancelled or taken back by then is left out.
+    A claim with a lost response may do so at any time after its invocation. A claim that returned fewer items than
+    requested may do so while it is in flight, because the response omits leases that have already ended.
     """
 
     def __init__(self, claims: Iterable[Op]) -> None:
         spans = sorted(span for op in claims if (span := _untold(op)) is not None)
         self._begins_s = [begin_s for begin_s, _ in spans]
         self._ends_s = list(accumulate((end_s for _, end_s in spans), max))
-        """The latest end of those that began so early or earlier."""
+        """The running maximum of the intervals' ends, in order of their starts."""
 
     def may_be_between(self, since_s: float, until_s: float) -> bool:
         count = bisect_right(self._begins_s, until_s)
@@ -83,7 +81,7 @@ def _untold(claim: Op) -> tuple[float, float] | None:
 def lives(
     history: History, finals: Iterable[FinalState] = (), run: Run = WHOLE
 ) -> tuple[dict[str, Life], UntoldGrants]:
-    """The life of every item the history names, and when claims may have granted it without telling."""
+    """Return the history of every item, and the intervals in which unreported grants are possible."""
     finals = tuple(finals)
     split = _Split(history, run)
     split.learn(finals)
@@ -96,14 +94,14 @@ def lives(
 
 
 class _Split:
-    """Hands each operation to the items it is about."""
+    """Assigns each operation to the items that it affects."""
 
     def __init__(self, history: History, run: Run) -> None:
         self.lives: dict[str, Life] = {}
         self._run = run
         self._groups: dict[str, set[str]] = {}
         self._names: dict[str, list[tuple[str, str]]] = {}
-        """What each key's add was answered: (work_id, status) of each item."""
+        """The response to the add with each idempotency key: (work_id, status) per item."""
         self._first_call_s = history.first_call_s
         self._granted: set[tuple[str, str, int]] = set()
         self._completed: set[tuple[str, int]] = set()
@@ -121,13 +119,13 @@ class _Split:
             self._learn_groups(op)
             if op.ending is Ending.UNKNOWN:
                 known = self._names.get(op.key) if op.key is not None else None
-                # The key of an add ends with its items: a late try may then add others.
+                # An add's key expires with its items, so a late retry may add new items.
                 is_told = known is not None and self._last_s < run.retention_s
                 if not is_told and any(one.get("work_id") is None for one in asked_items(op)):
                     self._nameless.append(op)
 
     def learn(self, finals: tuple[FinalState, ...]) -> None:
-        """What reads tell of the fields of items whose add was lost."""
+        """Learn from reads the fields of items whose add's response was lost."""
         shown = [op.answer for op in self._history.of("get") if op.is_done and op.answer is not None]
         for state in finals:
             shown += [*state.items.values(), *state.archived.values()]
@@ -164,7 +162,7 @@ class _Split:
             self._plain(op)
 
     def take_final(self, state: FinalState) -> None:
-        """What a node holds at the end is a read of every item after everything else."""
+        """Treat a node's final state as a read of every item after all other operations."""
         for items, is_held in ((state.items, True), (state.archived, False)):
             for name, item in items.items():
                 if not is_held and name in state.items:
@@ -183,7 +181,7 @@ class _Split:
                 event = Event("read", self._last_s, inf, True, view=_view(item), source=source)
                 self._life(name).events.append(event)
 
-    # Inside.
+    # Helpers
 
     def _life(self, name: str) -> Life:
         key = name.lower()
@@ -211,12 +209,12 @@ class _Split:
                 continue
             if not name:
                 continue
-            # A lost try whose key was answered with a twin by unique key did not ask for that twin.
+            # If the key's response named a duplicate by unique key, the lost try did not add that duplicate.
             if _is_own(name, status or by_key[1], asked):
                 self._ask(name, asked)
             answers = frozenset({status}) if status else None
             if op.is_done and by_key[0] and by_key[0] != name:
-                # The key's first item is gone, and a lost try may have added this one.
+                # The key's first item was retired, and a lost try may have added this one.
                 since_s = self._first_call_s(op)
                 self._put(name, op, "add", invoked_s=since_s, returned_s=inf, is_certain=False, key=op.key)
             self._put(name, op, "add", answers=answers, key=op.key)
@@ -242,7 +240,7 @@ class _Split:
                 self._put(name, op, "hold", token=token, answers=frozenset({"held"}))
                 continue
             self._granted.add(grant)
-            # A repeat with the same key tells what an earlier try was granted.
+            # A retry with the same key reports the grant of an earlier try.
             self._put(name, op, "grant", invoked_s=first_s, token=token, answers=frozenset({"granted"}))
 
     def _renew(self, op: Op) -> None:
@@ -250,7 +248,7 @@ class _Split:
         told = op.answer["leases"] if op.is_done and op.answer is not None else [None] * len(refs)
         for ref, answer in zip(refs, told, strict=True):
             if answer is None:
-                continue  # A lost renewal changes nothing the model knows of.
+                continue  # A lost renewal does not change the model's state.
             if answer["ok"]:
                 answers = frozenset({"cancel" if answer.get("cancel") else "ok"})
             elif answer["code"] in REFUSALS_JUDGED:
@@ -278,7 +276,7 @@ class _Split:
         names = [op.args["work_id"]] if group is None else self._groups.get(group, set())
         fields: dict[str, Any] = {"answers": _answers(op, verb)}
         if op.is_done and op.key is not None:
-            # It tells what the first try with its key did, which may be an earlier one.
+            # The response describes the first try with this key, which may be an earlier one.
             fields["invoked_s"] = self._first_call_s(op)
             if op.key in self._told:
                 fields |= {"is_certain": False, "returned_s": inf}
@@ -305,7 +303,7 @@ class _Split:
         self._put(name, op, op.verb, answers=_answers(op, op.verb), **fields)
 
     def _spawn(self, op: Op) -> None:
-        """What a completion adds. Its repeats answer the same names and add nothing."""
+        """Record the items that a completion adds. Retries return the same ids and add nothing."""
         told = [(name, asked) for name, _, asked in born(op)]
         if op.ending is Ending.UNKNOWN:
             told = [(asked["work_id"], asked) for asked in asked_items(op) if asked.get("work_id") is not None]
@@ -314,14 +312,14 @@ class _Split:
         if op.is_done:
             self._completed.add(completion)
         for name, asked in told:
-            # What comes after the spawned ones depends on them.
+            # The ``then`` item depends on the spawned items.
             self._ask(name, {**asked, "depends_on": True} if asked is op.args.get("then") else asked)
             since_s = self._completing_s[completion]
             until_s = op.returned_s if is_first else inf
             self._put(name, op, "add", invoked_s=since_s, returned_s=until_s, is_certain=is_first)
 
     def explain_nameless(self) -> None:
-        """An item that nobody is known to have asked for may be one that a lost add asked for without an id."""
+        """Attribute items without a known add to a lost add that specified no id."""
         if not self._nameless:
             return
         first = min(self._nameless, key=lambda op: op.invoked_s)
@@ -336,7 +334,7 @@ class _Split:
 
 
 def _is_own(name: str, status: str, asked: dict[str, Any]) -> bool:
-    """Whether the fields asked for are those of the item named in the answer, not of a twin's by unique key."""
+    """Return whether the requested fields belong to the named item, and not to a duplicate by unique key."""
     return status == "added" or str(asked.get("work_id", "")).lower() == name.lower()
 
 

@@ -1,10 +1,9 @@
-"""Whether the answers about one object fit any order of the operations on it.
+"""A linearizability checker for the history of one object.
 
-The search of Wing and Gong (1993) with Lowe's (2017) memory of what was visited: take, one after the
-other, an operation that no other one had to precede, as long as the model gives the answer that was
-given; step back when nothing fits. An operation without an answer may be taken at any time after its
-call, or never. What was visited is (operations taken, state of the model), so each is looked at once.
-The work is bounded: beyond the bound the answer is "undecided", which callers count and show.
+It uses the search of Wing and Gong (1993) with the memoization of Lowe (2017). The search repeatedly picks an operation
+that no remaining operation must precede and whose response the model allows, and backtracks when none fits. An
+operation without a response may be picked at any time after its invocation, or never. Each pair of (picked operations,
+model state) is visited once. Beyond a bound on visits the result is "undecided", which callers count and report.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from math import inf
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 VISITS_MAX = 200_000
-"""Configurations looked at for one object; some 2 s. Histories of 60 operations take a few hundred."""
+"""The bound on configurations visited per object, about 2 s. A history of 60 operations needs a few hundred."""
 
 
 class Timed(Protocol):
-    """What the search has to know of an operation."""
+    """The properties of an operation that the search uses."""
 
     @property
     def invoked_s(self) -> float: ...
@@ -34,9 +33,9 @@ S = TypeVar("S")
 
 
 class Model(NamedTuple):
-    """How an object behaves: ``fits(state, operation)`` and ``by_itself(state, since_s, until_s)`` give next states.
+    """An object's behaviour: ``fits(state, operation)`` and ``by_itself(state, since_s, until_s)`` yield next states.
 
-    ``since_s`` and ``until_s`` are the earliest and the latest time that the present moment can be.
+    ``since_s`` and ``until_s`` are the lower and upper bounds on the current time.
     """
 
     start: Any
@@ -51,7 +50,7 @@ class Verdict(StrEnum):
 
 
 def check(model: Model, events: Sequence[E], visits_max: int = VISITS_MAX) -> Verdict:
-    """Whether some order of ``events`` that respects their times is one of the model's."""
+    """Check whether the model allows some order of ``events`` that respects real time."""
     ordered = sorted(events, key=lambda event: (event.invoked_s, event.returned_s))
     certain = sum(1 << number for number, event in enumerate(ordered) if event.is_certain)
     first = (0, model.start)
@@ -71,14 +70,14 @@ def check(model: Model, events: Sequence[E], visits_max: int = VISITS_MAX) -> Ve
 
 
 def _next(model: Model, ordered: Sequence[E], certain: int, taken: int, state: Any) -> list[tuple[int, Any]]:
-    """Where one step leads, the most likely last, because the stack takes it first."""
+    """Return the successor configurations. The most likely is last, because the stack pops it first."""
     until_s = inf
     for number, event in enumerate(ordered):
         if event.invoked_s > until_s:
             break
         if certain >> number & 1 and not taken >> number & 1:
             until_s = min(until_s, event.returned_s)
-    # They lie in the order of their calls, so of what was taken the last one was called last.
+    # Events are in invocation order, so the highest bit is the picked event that was invoked last.
     since_s = ordered[taken.bit_length() - 1].invoked_s if taken else -inf
     likely: list[tuple[int, Any]] = []
     doubtful: list[tuple[int, Any]] = [(taken, after) for after in model.by_itself(state, since_s, until_s)]
@@ -92,7 +91,7 @@ def _next(model: Model, ordered: Sequence[E], certain: int, taken: int, state: A
             if certain & bit:
                 likely.append((taken | bit, after))
             elif after != state:
-                # What may be left out is taken only for what it changes.
+                # An optional operation is picked only if it changes the state.
                 doubtful.append((taken | bit, after))
     likely.reverse()
     return doubtful + likely
@@ -101,10 +100,10 @@ def _next(model: Model, ordered: Sequence[E], certain: int, taken: int, state: A
 def first_misfit(
     model: Model, events: Sequence[E], doubted: Callable[[E], E], visits_max: int = VISITS_MAX
 ) -> tuple[E, list[E]]:
-    """The operation whose answer is the first that fits no order, and what was called before that answer.
+    """Return the first operation whose response is not linearizable, and the operations invoked before that response.
 
-    ``events`` are broken. ``doubted`` gives an operation as it looks before its answer came.
-    Broken stays broken when more is added, so the end of the shortest broken beginning is searched by halves.
+    ``events`` must not be linearizable. ``doubted`` returns an operation as it appears before its response. Extending a
+    non-linearizable prefix never repairs it, so the shortest such prefix is found by bisection.
     """
     ends = sorted((event for event in events if event.is_certain), key=lambda event: event.returned_s)
     low, high = 0, len(ends) - 1

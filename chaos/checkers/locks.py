@@ -1,7 +1,7 @@
-"""A named lock is one holder's, its tokens rise, and an older token holds nothing any more.
+"""Checks that a named lock has one holder at a time, that its tokens increase, and that stale tokens are rejected.
 
-Operations of locks stand in the same history under verbs of their own: ``lock {name, holder, ttl_s}`` answered by
-``{token, …}``, ``lock_renew {name, holder, token, ttl_s?}`` and ``unlock {name, holder, token}``.
+Lock operations are in the same history as queue operations, with these verbs: ``lock {name, holder, ttl_s}`` (which
+returns ``{token, …}``), ``lock_renew {name, holder, token, ttl_s?}`` and ``unlock {name, holder, token}``.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from chaos.checkers.leases import GRAIN_S
 
 
 def check(history: History, rate_max: float = 1.0) -> list[Violation]:
-    """Every rule, for every name. ``rate_max``: how much faster than the driver's clock a leader's may run."""
+    """Check every lock. ``rate_max`` is the highest rate of a leader's clock relative to the driver's."""
     by_name: dict[str, list[Op]] = defaultdict(list)
     for op in history.of("lock", "lock_renew", "unlock"):
         by_name[op.args["name"]].append(op)
@@ -37,7 +37,7 @@ def _holder(op: Op) -> str:
 
 
 def _tokens(name: str, grants: list[Op]) -> list[Violation]:
-    """One holder a token, and whoever asked after another was answered has a token as high at least."""
+    """Check that each token has one holder, and that a later request never gets a lower token."""
     violations = []
     holders: dict[int, Op] = {}
     newest_returned: Op | None = None
@@ -56,7 +56,7 @@ def _tokens(name: str, grants: list[Op]) -> list[Violation]:
 
 
 def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> list[Violation]:
-    """Nobody is granted what somebody else holds and has not given up, before its time is over."""
+    """Check that a lock is not granted to another holder before it is released or expires."""
     ended_s: dict[int, float] = {}
     renewals: dict[int, list[Op]] = defaultdict(list)
     for op in ops:
@@ -69,7 +69,7 @@ def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> l
     for before in grants:
         token, ttl_s = _token(before), float(before.args["ttl_s"])
         assert before.answer is not None
-        # The answer to a repeat tells what is left of the first grant.
+        # The response to a retry gives the remaining time of the first grant.
         left_s = min(ttl_s, float(before.answer.get("expires_in_s", ttl_s)))
         later = [op for op in grants if _token(op) > token and _holder(op) != _holder(before)]
         if not later:
@@ -89,7 +89,7 @@ def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> l
 
 
 def _stale(name: str, grants: list[Op], ops: list[Op]) -> list[Violation]:
-    """Once a newer token was answered, an older one renews nothing."""
+    """Check that an old token cannot renew a lock after a newer token was granted."""
     violations = []
     for op in ops:
         if op.verb != "lock_renew" or op.ending is not Ending.DONE:

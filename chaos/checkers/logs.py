@@ -1,4 +1,4 @@
-"""No error line without a fault that explains it."""
+"""Checks that an injected fault explains every error in a node's process log."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ EXPLAINED: Mapping[str, tuple[str, ...]] = {
     ),
     "memory": ("MemoryError",),
 }
-"""What a line may say while a fault of this kind is felt on its node."""
+"""The error texts that are expected while a fault of each kind affects the node."""
 
 
 ALWAYS = ("BaseSelectorEventLoop._accept_connection",)
-"""asyncio before 3.12 calls accept once more on a listener that was closed in the same turn of its loop."""
+"""Before Python 3.12, asyncio calls accept once more on a listener that was closed in the same loop iteration."""
 
 
 class Felt(NamedTuple):
-    """The part of a node's log that was written while a fault was felt there."""
+    """The part of a node's log that was written while a fault affected the node."""
 
     kind: str
-    """One of ``EXPLAINED``; other kinds explain nothing."""
+    """A key of ``EXPLAINED``. Other kinds explain no errors."""
     begin: float
-    """In bytes from the beginning of the log, like ``end``."""
+    """A byte offset in the log, like ``end``."""
     end: float = math.inf
 
 
 def check(node: str, lines: Iterable[bytes], felt: Collection[Felt] = ()) -> list[Violation]:
-    """Lines of a node's log at ERROR or above, and anything that is not a log line, which no fault explains.
+    """Report ERROR and CRITICAL lines and bare tracebacks that no fault explains.
 
-    Bytes say when a line was written: its own time is by a clock that may have been turned.
+    Lines are matched to faults by byte offset, because clock faults make timestamps unreliable.
     """
     found = [
         entry
@@ -70,7 +70,7 @@ def _words(begin: int, end: int, felt: Collection[Felt]) -> Iterator[str]:
 
 
 def _entries(lines: Iterable[bytes]) -> Iterator[tuple[int, int, str]]:
-    """Each log line with what is indented below it, and each traceback that stands by itself, whole; with its place."""
+    """Yield (start offset, end offset, text) for each log record and each bare traceback, with continuation lines."""
     entry, begin, place = "", 0, 0
     is_open = False
     for line in lines:

@@ -1,4 +1,4 @@
-"""All checkers over one run."""
+"""Runs the queue checkers over one history."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from chaos.checkers.run import WHOLE, Run
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a run's history shows."""
+    """The combined result of the checkers."""
 
     violations: tuple[Violation, ...]
     histories: int
-    """Item and unique-key histories that were judged linearizable or not."""
+    """The number of item and unique-key histories checked for linearizability."""
     undecided: int
-    """Of them those that took more work than the bound: neither good nor bad."""
+    """Histories for which the check gave no result."""
     acknowledged: int
     recovered: int
-    """Items whose add was never answered and that are there."""
+    """Items that exist although their add was never acknowledged."""
 
     @property
     def is_clean(self) -> bool:
@@ -38,9 +38,10 @@ class Report:
 def report(
     history: History, finals: Sequence[FinalState], run: Run = WHOLE, *, rate_max: float = 1.0, drained: bool = True
 ) -> Report:
-    """Judge a run by every rule. ``drained``: it ended healed, with time enough to finish all items.
+    """Run all queue checkers.
 
-    ``rate_max``: how much faster than the driver's clock a node's may run.
+    ``drained`` means that the run ended healed, with enough time to finish all items. ``rate_max`` is the highest rate
+    of a node's clock relative to the driver's.
     """
     totals = conservation.judge(history, finals, run)
     by_item = items.judge(history, finals, run)

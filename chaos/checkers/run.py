@@ -1,4 +1,4 @@
-"""What a run was set to: the bounds that its checkers may rely on."""
+"""The settings of a run that the checkers rely on."""
 
 from __future__ import annotations
 
@@ -7,16 +7,18 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What of a run's settings decides what may happen. Times are the driver's: divide a log's time by how much
-    faster than the driver's clock a node's may run."""
+    """The settings that limit which behaviour is legal.
+
+    Times are on the driver's clock: divide a log time by the highest relative rate of a node's clock.
+    """
 
     retention_s: float = 0.0
-    """Final items, and keys of adds, are held at least this long."""
+    """The minimum retention of final items and of the idempotency keys of adds."""
     key_grace_s: float = 0.0
-    """A claim's key lives at least this long from its grant."""
+    """The minimum lifetime of a claim's idempotency key, from its grant."""
     may_be_freed: bool = False
-    """Workers register again, which frees their older self's leases."""
+    """Whether workers register again, which frees the leases of their previous incarnation."""
 
 
 WHOLE = Run()
-"""Nothing is known of the run's settings, so items may do all that they ever may."""
+"""The most permissive settings, for a run whose settings are unknown."""

@@ -1,4 +1,4 @@
-"""Of all items with one ``unique_key`` at most one is live at a time."""
+"""Checks that at most one unfinished item has a given ``unique_key`` at a time."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from chaos.checkers.linearizability import VISITS_MAX, Model, Verdict, check, fi
 
 
 class KeyEvent(NamedTuple):
-    """One operation as the key saw it."""
+    """One operation, reduced to its effect on the unique key."""
 
     verb: str
-    """``added`` (a live item begins), ``exists`` (one is live), ``ended`` (this item was live until here)."""
+    """``added`` (an item takes the key), ``exists`` (an item holds the key) or ``ended`` (the item frees the key)."""
     work_id: str
     invoked_s: float
     returned_s: float
@@ -23,7 +23,7 @@ class KeyEvent(NamedTuple):
 
 
 def fits(live: str, event: KeyEvent) -> list[str]:
-    """The next live item, if the operation can be answered so while ``live`` (empty: none) is."""
+    """Return the key's next holder, if the event is possible while ``live`` holds the key (empty for no holder)."""
     if event.verb == "added":
         return [event.work_id] if not live else []
     if event.verb == "exists":
@@ -32,17 +32,16 @@ def fits(live: str, event: KeyEvent) -> list[str]:
 
 
 def judge(history: History, visits_max: int = VISITS_MAX) -> Judgement:
-    """Judge each unique key whose items end only by what clients ask for.
+    """Check each unique key whose items can end only through client operations.
 
-    A key is left out when time could end one of its items (it was granted, or may have been, as often as
-    it has attempts), when one depends on others whose end may cancel it, or when a fail, a retry or a
-    group's cancel names one: then any answer may be right. Drivers keep some keys free of that, with
-    many attempts.
+    A key is skipped if one of its items may have used all its attempts, may be cancelled by a dependency, or is the
+    target of a fail, a retry or a group cancel. Any response may then be correct. The workloads give some keys many
+    attempts so that they can be checked.
     """
     found = Judgement()
     for unique_key, events in _events(history).items():
         found.histories += 1
-        # A free key may be taken by itself only by operations in the history, so nothing happens by itself.
+        # Only operations in the history change a key, so the model has no spontaneous steps.
         model = Model("", fits, lambda live, since_s, until_s: ())
         verdict = check(model, events, visits_max)
         if verdict is Verdict.UNDECIDED:
@@ -75,11 +74,11 @@ def _events(history: History) -> dict[str, list[KeyEvent]]:
             if unique_key is None or op.verb == "complete":
                 continue
             if op.key is not None and f"{op.key}/{name}" in answered:
-                continue  # The first answer again.
+                continue  # A retry gets the first response again.
             answered.add(f"{op.key}/{name}")
             key_of[name.lower()] = unique_key
             if asked.get("depends_on") and asked.get("on_dependency_failure", "cancel") == "cancel":
-                open_keys.add(str(unique_key))  # What it depends on may end it.
+                open_keys.add(str(unique_key))  # A dependency may cancel the item.
             first_s = history.first_call_s(op)
             events.setdefault(unique_key, []).append(_event(op, status, name, invoked_s=first_s))
         if op.ending is Ending.UNKNOWN:
@@ -100,7 +99,7 @@ def _events(history: History) -> dict[str, list[KeyEvent]]:
 
 
 def _ended_by_time(history: History, key_of: dict[str, str]) -> set[str]:
-    """The keys with an item whose last attempt may have run out."""
+    """Return the keys with an item whose last attempt may have expired."""
     lost = sum(1 for op in history.of("claim") if op.ending is Ending.UNKNOWN)
     attempts: dict[str, int] = {}
     for op in history:
@@ -126,7 +125,7 @@ def _ends(
         unique_key = key_of.get(name.lower())
         if unique_key is None or ending not in (Ending.DONE.value, Ending.UNKNOWN.value):
             continue
-        # A repeat is answered what an earlier try did, so the end lies after the first try's call.
+        # A retry reports the effect of an earlier try, so the item ended after the first invocation.
         first_s.setdefault(name.lower(), op.invoked_s)
         event = _event(op, "ended", name, invoked_s=first_s[name.lower()])
         is_repeat = any(

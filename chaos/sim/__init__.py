@@ -1,1 +1,1 @@
-"""The code that ships, on a virtual clock, network and disk, in one thread, from one seed."""
+"""A deterministic simulator: runs the production code on a virtual clock, network and disk, from one seed."""

@@ -1,4 +1,4 @@
-"""``python -m chaos.sim``: run seeds, replay one, shrink one, add up what runs came to."""
+"""The ``python -m chaos.sim`` command: run, replay and shrink seeds, and summarize recorded runs."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ from chaos.sim.world import World
 console = Console(stderr=True)
 
 EXPLAINED_MAX = 3
-"""Of so many seeds that break a promise ``run`` looks for the shortest schedule; a bug breaks many alike."""
+"""``run`` shrinks at most this many failing seeds, because one bug usually fails many seeds in the same way."""
 PART_SEEDS = 100
-"""``more`` records after so many seeds: no more is lost when it is killed."""
+"""``more`` records after this many seeds, which bounds the loss if it is killed."""
 
 
 def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> frozenset[str]:
@@ -45,20 +45,20 @@ def _kinds(_context: click.Context, _parameter: click.Parameter, value: str) -> 
 
 
 OPTIONS = (
-    click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Voters; otherwise each seed says."),
-    click.option("--seconds", type=float, default=FULL_S, show_default=True, help="Simulated, with faults."),
+    click.option("--nodes", type=click.Choice(["1", "3", "5"]), help="Number of voters; by default the seed chooses."),
+    click.option("--seconds", type=float, default=FULL_S, show_default=True, help="Simulated seconds of faults."),
     click.option("--ops", type=click.FloatRange(0, min_open=True), default=OPS_PER_S, show_default=True,
-                 help="The pace that clients aim at, a second; they wait for answers, and idle workers ask besides."),
-    click.option("--mode", type=click.Choice(MODES), help="Who leads; otherwise each seed says."),
+                 help="Target client operations per second, not counting the polls of idle workers."),
+    click.option("--mode", type=click.Choice(MODES), help="Consensus mode; by default the seed chooses."),
     click.option("--without", default="", callback=_kinds, help="Kinds of faults to leave out, a,b,c."),
-    click.option("--dense", is_flag=True, help="Short faults, one to three a second, most within a recovery."),
+    click.option("--dense", is_flag=True, help="Inject short faults, one to three per second."),
 )  # fmt: skip
 JOBS = click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True)
-JSON = click.option("--json", "as_json", is_flag=True, help="Say what it came to as JSON.")
+JSON = click.option("--json", "as_json", is_flag=True, help="Print the totals as JSON.")
 
 
 def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
-    """A command that takes the options of a run and is given them as ``like``, for any seed."""
+    """Add the options of a run to a command, and pass them as the template ``like``."""
 
     @wraps(command)
     def called(
@@ -80,7 +80,7 @@ def of_a_run(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group()
 def main() -> None:
-    """A whole cluster in one thread, from one seed."""
+    """Simulate a whole cluster deterministically from a seed."""
 
 
 @main.command()
@@ -88,16 +88,16 @@ def main() -> None:
 @click.option("--from", "first", type=int, default=0, show_default=True, help="The first seed.")
 @JOBS
 @of_a_run
-@click.option("--record", "path", type=click.Path(path_type=Path), help="Append what it came to as a line of JSON.")
+@click.option("--record", "path", type=click.Path(path_type=Path), help="Append the totals as a line of JSON.")
 @JSON
 @click.option(
     "--shrink", "shrink_runs", type=int, default=60, show_default=True,
-    help=f"Runs it may take to shorten the schedule of a seed that fails, of the first {EXPLAINED_MAX}; 0: none.",
+    help=f"Maximum runs to shrink each of the first {EXPLAINED_MAX} failing seeds; 0 disables shrinking.",
 )  # fmt: skip
 def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_json: bool, shrink_runs: int) -> None:
-    """Run SEEDS seeds; exit 1 when a promise was broken.
+    """Run a range of seeds; exit with 1 on a violation.
 
-    Of a seed that breaks one it shows the shortest schedule of faults that still does, and what happens in it.
+    For a failing seed, print the shortest fault schedule that still fails, and its timeline.
     """
     recorder, total = None if path is None else _recorder(path, like.seconds), Total()
     for outcome in _outcomes(like, range(first, first + seeds), jobs):
@@ -119,9 +119,9 @@ def run(like: Asked, seeds: int, first: int, jobs: int, path: Path | None, as_js
 @of_a_run
 @JSON
 def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json: bool) -> None:
-    """Go on with the long run where its results file ends; exit 1 when a promise was broken.
+    """Continue the long run from the end of its results file; exit with 1 on a violation.
 
-    What is done is recorded as it goes, and at Ctrl-C.
+    Progress is recorded periodically and on Ctrl-C.
     """
     if like.seconds < FULL_S:
         raise click.UsageError(f"--seconds is {like.seconds:g}; a seed counts from {FULL_S:g} on: use run --record")
@@ -147,13 +147,13 @@ def more(like: Asked, minutes: float, goal: int, path: Path, jobs: int, as_json:
 
 
 def _recorder(path: Path, seconds: float) -> Recorder:
-    # Where the file lies says something of the machine and nothing of the run.
+    # The absolute path is specific to the machine, so only the file name is recorded.
     words = [word.replace(str(path), path.name) if path.is_absolute() else word for word in sys.argv[1:]]
     return Recorder(path, shlex.join(["python", "-m", "chaos.sim", *words]), seconds)
 
 
 def _outcomes(like: Asked, seeds: range, jobs: int) -> Generator[Outcome, None, None]:
-    """Of these seeds, under a bar; one that breaks a promise is told with the command that repeats it."""
+    """Run the seeds with a progress bar. Print each violation with the command that reproduces it."""
     asked = [replace(like, seed=seed) for seed in seeds]
     with Progress(console=console, transient=True) as progress, closing(run_many(asked, jobs=jobs)) as outcomes:
         bar = progress.add_task("seeds", total=len(seeds))
@@ -173,7 +173,7 @@ def _tell_total(total: Total, as_json: bool) -> None:
 
 
 def _explain(plan: Plan, runs_max: int) -> None:
-    """Show the shortest schedule with which ``plan`` breaks its promise, and the timeline of that."""
+    """Print the shortest schedule with which ``plan`` fails, and its timeline."""
     shortest = find_shortest(plan, runs_max=runs_max, told=lambda line: console.print(line, highlight=False))
     if shortest is None:
         console.print(f"seed {plan.seed} breaks nothing when it is run again: that is a bug of the simulator")
@@ -228,7 +228,7 @@ def _sums(total: Total) -> Table:
 def replay(
     like: Asked, seed: int | None, schedule: Path | None, timeline: bool, page: Path | None, save: Path | None
 ) -> None:
-    """Run one SEED, or a saved plan, again; exit 1 when a promise was broken."""
+    """Replay one SEED or a saved plan; exit with 1 on a violation."""
     if (seed is None) == (schedule is None):
         raise click.UsageError("name a SEED or a --schedule")
     with quiet():
@@ -256,10 +256,10 @@ def replay(
 @main.command()
 @click.argument("seed", type=int)
 @of_a_run
-@click.option("--runs", type=int, default=200, show_default=True, help="How many runs it may take.")
+@click.option("--runs", type=int, default=200, show_default=True, help="Maximum number of runs.")
 @click.option("--save", type=click.Path(path_type=Path), help="Save the shortest plan as JSON.")
 def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
-    """Find the shortest schedule of faults with which SEED still breaks the same promise."""
+    """Find the shortest fault schedule with which SEED still violates the same rule."""
     with quiet():
         shortest = find_shortest(
             replace(like, seed=seed).plan(), runs_max=runs, told=lambda line: console.print(line, highlight=False)
@@ -277,7 +277,7 @@ def shrink(like: Asked, seed: int, runs: int, save: Path | None) -> None:
 @main.command()
 @click.argument("paths", nargs=-1, type=click.Path(exists=True, path_type=Path))
 def table(paths: tuple[Path, ...]) -> None:
-    """Add up the runs in results files, those of this repository if none is named, as tables for a page."""
+    """Summarize results files as Markdown. The default is this repository's file."""
     found = [row for path in paths or (RESULTS,) for row in recorded(path)]
     click.echo(f"{render(found)}\n\n{render_kinds(found)}")
 

@@ -1,4 +1,4 @@
-"""Many seeds, over the processors there are, and what they came to together."""
+"""Runs many seeds in parallel and adds up their results."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from chaos.sim.world import Result, World
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """One seed, as it is to be run."""
+    """A seed and the options to run it with."""
 
     seed: int
     seconds: float
@@ -33,7 +33,7 @@ class Asked:
     is_dense: bool = False
 
     def plan(self) -> Plan:
-        """What it draws."""
+        """Generate the seed's plan."""
         plan = draw(
             self.seed,
             voters=self.nodes,
@@ -47,7 +47,7 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What one seed came to, small enough to travel between processes."""
+    """A summary of one seed's result, small enough to send between processes."""
 
     seed: int
     voters: int
@@ -63,7 +63,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class Total:
-    """All of them."""
+    """The totals over many seeds."""
 
     seeds: int = 0
     simulated_s: float = 0.0
@@ -87,7 +87,7 @@ class Total:
 
     @property
     def hours_per_cpu_minute(self) -> float:
-        """Simulated cluster-hours in a minute of one processor."""
+        """Simulated cluster-hours per CPU minute."""
         return self.simulated_s / 3600 / (self.cpu_s / 60) if self.cpu_s else 0.0
 
     def as_dict(self) -> dict[str, Any]:
@@ -123,8 +123,8 @@ def run_one(asked: Asked) -> Outcome:
 
 
 def play(asked: Asked, *, keep_notes: bool = False) -> Result:
-    """Run a seed and keep everything."""
-    # Nothing of a run outlives it, so its garbage is collected at its end, in one go.
+    """Run a seed and return its full result."""
+    # Nothing outlives a run, so one garbage collection at its end is enough.
     gc.disable()
     try:
         return _play(asked, keep_notes=keep_notes)
@@ -138,9 +138,9 @@ def _play(asked: Asked, *, keep_notes: bool) -> Result:
 
 
 def run_many(asked: Iterable[Asked], *, jobs: int) -> Generator[Outcome, None, None]:
-    """Run seeds, ``jobs`` at a time; in the order asked. Closing it waits for the few that are under way.
+    """Run seeds, ``jobs`` at a time, and yield their outcomes in order.
 
-    Raises BrokenProcessPool when one of the processes is killed.
+    Closing the generator waits for the running seeds. Raises BrokenProcessPool if a pool process is killed.
     """
     if jobs == 1:
         with quiet():
@@ -151,7 +151,7 @@ def run_many(asked: Iterable[Asked], *, jobs: int) -> Generator[Outcome, None, N
 
 
 class quiet:
-    """Nothing of what simulated nodes log is shown."""
+    """Suppresses the log output of simulated nodes."""
 
     def __enter__(self) -> None:
         self._before = logging.root.manager.disable
@@ -162,7 +162,7 @@ class quiet:
 
 
 def _settle() -> None:
-    """Begin a process of the pool. Ctrl-C is its parent's to hear, which ends it."""
+    """Initialize a pool process. The parent handles Ctrl-C and stops the pool."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.disable(logging.CRITICAL)
     gc.freeze()
@@ -170,7 +170,7 @@ def _settle() -> None:
 
 
 def _end_with_parent() -> None:
-    """The processes of a pool would wait for ever for a parent that was killed."""
+    """Exit when the parent does. A pool process would otherwise wait forever for a killed parent."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "a pool has started this process"
     parent.join()

@@ -1,7 +1,7 @@
-"""Who uses the cluster: submitters and workers, with everything clients do wrong.
+"""Simulated clients: submitters, workers and lock holders that misbehave as real clients do.
 
-They ask any node, give up too early, repeat under the same key, lose answers, sleep past their leases
-and hand in results that nobody wants any more. Every call is a record of the history.
+They call any node, time out early, retry with the same key, lose responses, sleep past their leases and submit stale
+results. Every call is recorded in the history.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ WORK_TYPES = ("selfplay", "training", "evaluation")
 DEADLINE_S = (0.5, 5.0)
 TRIES_MAX = 4
 KNOWN_MAX = 400
-"""Ids that a client remembers having seen."""
+"""The maximum number of item ids that clients remember."""
 CLAIM_WAIT_S = 2.0
 IDLE_MAX_S = 30.0
-"""A submitter that idles for longer would keep the world from coming to rest in time."""
+"""A longer idle time would keep the cluster from becoming quiescent in time."""
 LOCK_NAMES = ("ladder", "merge")
 LOCK_EVERY_S = 1.0
-"""The mean pause between one lock and the next."""
+"""The mean pause between lock requests."""
 
 
 class Client(ABC):
-    """One caller: one operation at a time, and a new name after an answer that never came."""
+    """A client that runs one operation at a time, and takes a new name after an unknown outcome."""
 
     def __init__(self, world: WorldContext, name: str, rng: random.Random) -> None:
         self.world = world
@@ -49,15 +49,15 @@ class Client(ABC):
 
     @property
     def has_ended(self) -> bool:
-        """It asks for nothing any more."""
+        """True once the client has stopped sending requests."""
         return self._running is not None and self._running.done()
 
     @abstractmethod
     async def run(self) -> None:
-        """What a client of this kind asks for, until it asks for nothing any more."""
+        """Send this client's requests until it is finished."""
 
     async def call(self, verb: str, body: dict[str, Any], *, keyed: bool = False, wait_s: float = 0.0) -> Answer:
-        """Ask some node; repeat what nobody knows or nobody did, mostly under the same key."""
+        """Call a random node, and retry if the outcome is unknown or not applied, usually with the same key."""
         rng = self.rng
         key = None
         if keyed and rng.random() < 0.9:
@@ -76,7 +76,7 @@ class Client(ABC):
         return answer
 
     async def _beat(self) -> None:
-        """Wait for the moment at which many clients call at once."""
+        """Wait for the next instant at which many clients call together."""
         beat_s = self.world.plan.beat_s
         if beat_s and self.world.is_submitting:
             await asyncio.sleep(beat_s - self.world.queue.now_s % beat_s)
@@ -108,7 +108,7 @@ class Client(ABC):
 
 
 class Submitter(Client):
-    """Adds work, looks at it, takes it back."""
+    """Adds, reads, cancels and retries items."""
 
     def __init__(self, world: WorldContext, name: str, rng: random.Random, rate: float) -> None:
         super().__init__(world, name, rng)
@@ -189,7 +189,7 @@ class Submitter(Client):
 
 
 class Worker(Client):
-    """Claims, works, renews, reports; at times it sleeps past its lease and reports all the same."""
+    """Claims, renews and finishes items. Sometimes sleeps past its lease and still reports."""
 
     def __init__(self, world: WorldContext, name: str, rng: random.Random, work_s: float) -> None:
         super().__init__(world, name, rng)
@@ -214,7 +214,7 @@ class Worker(Client):
         lease = {"work_id": work_id, "token": token}
         if rng.random() < 0.6:
             await self.call("start", lease)
-        # When no more work comes, what is left is done at once: the queue has to run dry.
+        # After submission stops, finish items at once so that the queue drains.
         work_s = 0.01 if is_draining else rng.expovariate(1 / self._work_s)
         if rng.random() < self.world.plan.zombies and not is_draining:
             await asyncio.sleep(lease_s * rng.uniform(1.0, 2.5))
@@ -240,7 +240,7 @@ class Worker(Client):
             await self.call("release", lease)
             await self._change_its_mind(lease)
         elif chance < 0.12:
-            return  # It forgot; the lease will run out.
+            return  # Abandon the item; its lease will expire.
         elif chance < 0.17:
             body = {**lease, "spawn": [{"work_type": "evaluation"} for _ in range(rng.randint(1, 2))]}
             if rng.random() < 0.5:
@@ -252,13 +252,13 @@ class Worker(Client):
             await self.call("complete", {**lease, "result": {"n": rng.randrange(1000)}})
 
     async def _change_its_mind(self, lease: dict[str, Any]) -> None:
-        """It gave the item up, and hands a result in all the same."""
+        """Sometimes submit a result after giving the item up."""
         if self.rng.random() < 0.3:
             await self.call("complete", {**lease, "result": {"n": self.rng.randrange(1000)}})
 
 
 class Holder(Client):
-    """Takes a named lock, holds on to it, at times for too long, and lets it go or lets it run out."""
+    """Acquires a named lock, renews it (sometimes too late), and releases it or lets it expire."""
 
     async def run(self) -> None:
         rng = self.rng
@@ -272,7 +272,7 @@ class Holder(Client):
     async def _hold(self, held: dict[str, Any], ttl_s: float) -> None:
         rng = self.rng
         for _ in range(rng.randint(0, 2)):
-            # Now and then so late that the lock is gone: that renewal has to be refused.
+            # Some renewals come after the lock has expired, and must be rejected.
             await asyncio.sleep(ttl_s * rng.choice((0.1, 0.5, 1.2)))
             await self.call("lock_renew", {**held, "ttl_s": ttl_s})
         if rng.random() < 0.7:

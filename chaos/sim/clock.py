@@ -1,4 +1,4 @@
-"""The clocks of one machine: a monotonic one with a rate and a beginning of its own, and a wall clock that jumps."""
+"""A machine's clocks: a monotonic clock with its own rate and origin, and a wall clock that can jump."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class BlockingLoop(Protocol):
 
 
 class NodeClock:
-    """``Clock`` on true time. ``loop`` is the process that reads it, whose blocking it counts."""
+    """A ``Clock`` driven by simulated time. It includes the time for which ``loop`` has been blocked."""
 
     def __init__(
         self, queue: TimeSource, *, rate: float = 1.0, began_s: float = 1000.0, wall_ahead_ms: int = 0
@@ -31,16 +31,16 @@ class NodeClock:
         self._true_s = queue.now_s
         self._local_s = began_s
         self.wall_ahead_ms = wall_ahead_ms
-        """How far the wall clock is off; jumps are added to it."""
+        """The wall clock's offset. Jumps are added to it."""
         self.loop: BlockingLoop | None = None
 
     @property
     def rate(self) -> float:
-        """Seconds of this machine in a true second."""
+        """Local seconds per true second."""
         return self._rate
 
     def set_rate(self, rate: float) -> None:
-        """Run at another rate from now on; time neither jumps nor goes back."""
+        """Change the rate from now on, without a jump in time."""
         self._local_s = self._local(self._queue.now_s)
         self._true_s = self._queue.now_s
         self._rate = rate
@@ -58,7 +58,7 @@ class NodeClock:
         return WALL_EPOCH_MS + int(self._local(self._queue.now_s) * 1000) + self.wall_ahead_ms
 
     def true_s(self, local_s: float) -> float:
-        """When this machine will read ``local_s``."""
+        """Return the true time at which this clock reads ``local_s``."""
         return self._true_s + (local_s - self._local_s) / self._rate
 
     def _local(self, true_s: float) -> float:

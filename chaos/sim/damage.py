@@ -1,4 +1,4 @@
-"""Bytes that were durable change: a bit turns, a file is cut short, or the last batch of a journal is damaged."""
+"""Corrupts durable data: flips a bit, truncates a file, or damages the last batch of the WAL."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from ringraft.consensus.storage.vote_floor import HIGH_WATER_NAME, decode_high_w
 
 
 def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | None:
-    """``how`` is flip or cut, of a sound file whose name begins so. Returns what was done, if anything."""
+    """Corrupt an intact file whose name starts with ``prefix``, and return a description or None.
+
+    ``how`` is flip or cut.
+    """
     sizes = {
         path: len(inode.data) if how == "flip" else _known_bytes(disk, path)
         for path, inode in sorted(disk.names.items())
@@ -32,10 +35,10 @@ def damage(disk: SimDisk, prefix: str, how: str, rng: random.Random) -> str | No
 
 
 def damage_last_batch(disk: SimDisk, how: str, rng: random.Random) -> tuple[Inode, str] | None:
-    """``how`` is bytes, sector, cut or cut_record. Returns the segment and what was done, if anything.
+    """Damage the last batch of the WAL, and return the segment and a description, or None.
 
-    A sector reaches back into earlier batches. One loss is left out, because it leaves no trace: a cut exactly at a
-    record after a power cut has lost the high-water mark. That cut is made inside the record instead.
+    ``how`` is bytes, sector, cut or cut_record. A sector may include earlier batches. A cut exactly at a record
+    boundary is undetectable after a power cut has lost the high-water mark, so that cut is moved inside the record.
     """
     path = max((path for path in disk.names if segment_sequence(path.name) is not None), default=None)
     if path is None or disk.is_damaged or not disk.names[path].write_back():
@@ -70,7 +73,7 @@ def _is_below_high_water(disk: SimDisk, path: Path, place: int) -> bool:
 
 
 def _known_bytes(disk: SimDisk, path: Path) -> int:
-    """How long the directory knows this file to be: nobody can tell a cut beyond that from a crash."""
+    """Return the file length that the directory records. A cut beyond it is indistinguishable from a crash."""
     size, sequence = len(disk.names[path].data), segment_sequence(path.name)
     if sequence is None:
         return size

@@ -1,7 +1,7 @@
-"""Plans in which faults are short and come so fast that most of them meet the recovery from another.
+"""Plans with short, frequent faults, most of which hit during the recovery from another fault.
 
-Between the faults of a usual plan a cluster mostly gets well again. Here a disk is lost while a snapshot is on its
-way, or the power goes while a voter is being admitted, or while the cluster is being formed.
+In a normal plan the cluster usually recovers between faults. In a dense plan a disk may be lost during a snapshot
+transfer, or the power may fail during a membership change or the bootstrap.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from chaos.sim.plan import KINDS, NEEDS_PEERS, REPLACE_VOTER, RESIZE, WARM_UP_S,
 EVERY_S = (0.3, 0.7)
 """The mean time between faults is one of these."""
 SHORTENED = (0.1, 0.3)
-"""A fault lasts one of these shares of its usual time."""
+"""A fault's normal duration is multiplied by one of these."""
 LOSSES = ("wipe", "bit_flip", "lagging_majority", REPLACE_VOTER)
 DEATHS = ("die_in_disk", "power_cut", "restart", "fail_sync")
 OTHERS = tuple(kind for kind in KINDS if kind not in ("clock_rate", RESIZE))
-"""Rates that overlap multiply, far beyond what any clock does. Resizes stay as the usual plan has them."""
+"""Overlapping clock rates would multiply to unrealistic values. Resizes are taken from the normal plan."""
 
 
 def densely(plan: Plan, without: frozenset[str]) -> Plan:
-    """The same cluster with more snapshots and other faults: two kinds of losses, one of deaths, and any four."""
+    """Return the plan with more snapshots and new faults: two kinds of data loss, one of crash, and any four."""
     rng = random.Random(f"dense {plan.seed}")
     drawn = [*rng.sample(LOSSES, 2), rng.choice(DEATHS), *rng.sample(OTHERS, 4)]
     kinds = [kind for kind in drawn if kind not in without and (plan.voters > 1 or kind not in NEEDS_PEERS)]

@@ -1,7 +1,7 @@
-"""The end of a simulated process."""
+"""The exception that ends a simulated process."""
 
 from __future__ import annotations
 
 
 class Died(BaseException):
-    """The process that runs is gone. Not an Exception, so that no code under test can catch it."""
+    """The current process was killed. This is not an Exception, so the code under test does not catch it."""

@@ -1,12 +1,11 @@
-"""A machine's disk, with the page cache in front of it.
+"""A simulated disk with a page cache.
 
-What a process wrote is in the page cache: it survives the process, not the power. At a power cut each
-write since the file's last sync is kept, lost or torn at a sector, by the seed, and so is each name
-made, moved or removed since the directory's last sync. A sync that fails has dropped what it was asked
-to keep, and later ones do not bring it back.
+Written data survives a process crash, but not necessarily a power cut. At a power cut, the seed decides whether each
+unsynced write is kept, lost or torn at a sector, and whether each unsynced directory change is kept. A failed fsync
+drops its data, and later fsyncs do not restore it.
 
-``SimDisk`` is the machine's and outlives its processes. ``DiskHandle`` is what one process sees of it,
-``Disk`` in the code under test; the handle of a dead process takes nothing any more.
+``SimDisk`` belongs to the machine and outlives its processes. ``DiskHandle`` implements ``Disk`` for one process, and
+accepts no writes after that process has died.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from ringraft.consensus.storage.failpoints import step_of
 
 SECTOR = 512
 TORN = 0.15
-"""The chance of an unsynced write to be torn at a power cut, beside that of being kept."""
+"""The probability that a power cut tears an unsynced write."""
 KEPT_MS = (0.05, 0.4)
-"""How long a sync takes on a healthy disk."""
+"""The range of fsync latency on a healthy disk."""
 
 
 class Write:
-    """Bytes at a place, or (``data`` None) a new size, that no sync covers yet."""
+    """An unsynced write, or an unsynced truncation if ``data`` is None."""
 
     __slots__ = ("data", "offset", "old", "old_size")
 
@@ -41,7 +40,7 @@ class Write:
 
 
 class Inode:
-    """A file: what the page cache holds, and what of it is not on the medium."""
+    """A file's content in the page cache, and the writes that have not reached the medium."""
 
     __slots__ = ("_medium", "data", "is_damaged", "synced_s", "unsynced")
 
@@ -50,9 +49,9 @@ class Inode:
         self.unsynced: list[Write] = []
         self.synced_s = 0.0
         self.is_damaged = False
-        """Bytes of it changed that were durable."""
+        """True if durable bytes were corrupted."""
         self._medium: bytearray | None = None
-        """What is on the medium, once a sync has failed: then what the page cache takes for clean need not be there."""
+        """The medium's content after a failed fsync, when clean pages in the cache may differ from it."""
 
     def write(self, data: bytes, offset: int) -> None:
         content = self.data
@@ -72,18 +71,18 @@ class Inode:
         del self.unsynced[: len(done)]
 
     def write_back(self) -> bool:
-        """The kernel writes the page cache to the medium. False when a failed sync has left the two different."""
+        """Write the page cache to the medium. Returns False if a failed fsync has left the two different."""
         self.sync()
         return self._medium is None
 
     def fail_sync(self) -> None:
-        """Nothing of it reaches the medium, and the page cache does not know."""
+        """Drop the unsynced writes from the medium, and mark their pages as clean."""
         if self._medium is None:
             self._medium = self._synced()
         self.unsynced.clear()
 
     def cut_power(self, rng: random.Random, kept: float) -> None:
-        """Each unsynced write is kept with the chance ``kept``, lost, or torn at a sector."""
+        """Keep each unsynced write with probability ``kept``; otherwise lose it or tear it at a sector."""
         content = self._medium if self._medium is not None else self._synced()
         for write in self.unsynced:
             chance = rng.random()
@@ -98,7 +97,7 @@ class Inode:
         self.data, self.unsynced, self._medium = content, [], None
 
     def _synced(self) -> bytearray:
-        """The content without what is not synced."""
+        """Return the content without the unsynced writes."""
         content = bytearray(self.data)
         for write in reversed(self.unsynced):
             if write.data is None:
@@ -123,14 +122,14 @@ def _apply(write: Write, content: bytearray) -> None:
 
 
 Renaming = tuple[Path, Inode | None, Path | None]
-"""(name, what it is now or None, the name that it had before and that is gone)."""
+"""A directory change: (name, its inode or None if removed, the previous name if renamed)."""
 
 
 class Watch(Protocol):
-    """Who is told what a disk does."""
+    """An observer of disk operations."""
 
     def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
-        """``operation`` is done, and durable if it is a sync."""
+        """Called after ``operation`` has completed. A sync is durable by then."""
         ...
 
 
@@ -148,20 +147,20 @@ class SimDisk:
         self.is_full = False
         self.syncs_to_fail = 0
         self.kept = 0.5
-        """The chance of an unsynced write to survive a power cut."""
+        """The probability that an unsynced write survives a power cut."""
         self.operations = 0
 
     @property
     def is_damaged(self) -> bool:
-        """A file that was damaged is still there, or would be after a power cut."""
+        """True if a corrupted file still exists, or would reappear after a power cut."""
         return any(inode.is_damaged for names in (self.names, self._durable) for inode in names.values())
 
     def delay_s(self) -> float:
-        """How long the next sync takes."""
+        """Draw the latency of the next fsync."""
         return self.rng.uniform(*self.sync_ms) / 1000
 
     def move(self, name: Path, inode: Inode | None, before: Path | None = None) -> None:
-        """A name is made, moved here from ``before``, or (``inode`` None) removed."""
+        """Create a name, rename it from ``before``, or remove it if ``inode`` is None."""
         if before is not None:
             del self.names[before]
         if inode is None:
@@ -189,7 +188,7 @@ class SimDisk:
             self._durable[name] = inode
 
     def cut_power(self) -> None:
-        """What is left when the power comes back."""
+        """Reduce the disk to the data that survives a power cut."""
         for renaming in self._renamings:
             if self.rng.random() < self.kept:
                 self._keep(renaming)
@@ -199,21 +198,21 @@ class SimDisk:
             inode.cut_power(self.rng, self.kept)
 
     def wipe(self) -> None:
-        """An empty disk."""
+        """Erase the disk."""
         self.names, self._durable, self._renamings = {}, {}, []
 
 
 class DiskHandle:
-    """The disk as one process sees it: ``Disk``."""
+    """Implements ``Disk`` for one process."""
 
     def __init__(self, disk: SimDisk, loop: NodeLoop, die: Callable[[], None]) -> None:
         self._disk = disk
         self._loop = loop
         self._die = die
         self.deadly: tuple[str, int, str] | None = None
-        """(step of ``failpoints`` or "" for any, how many of them are left, before|torn|after): its death."""
+        """The crash point: (``failpoints`` step or "" for any, remaining count, before|torn|after)."""
         self.has_refused = False
-        """This process was told of a full disk, or of a sync that failed."""
+        """True if this process has seen a full disk or a failed fsync."""
         self._renamed: dict[Path, Path] = {}
 
     # Every operation goes through here.
@@ -228,7 +227,7 @@ class DiskHandle:
         act()
 
     def present(self, path: Path) -> Path:
-        """The name that a file has now which was opened as ``path``."""
+        """Return the current name of the file that was opened as ``path``."""
         return self._renamed.get(path, path)
 
     def _maybe_die(self, step: str | None, act: Callable[[], None], torn: Callable[[], None] | None) -> None:
@@ -247,12 +246,12 @@ class DiskHandle:
         raise Died
 
     def block(self) -> None:
-        """A sync on the event loop holds it up."""
+        """Block the event loop for an fsync that runs on it."""
         if not self._loop.in_thread and self._disk.sync_ms is not KEPT_MS:
             self._loop.ahead_s += self._disk.delay_s()
 
     def stand_still(self) -> None:
-        """A sync in a thread of its own lets the loop go on."""
+        """Let the event loop run during an fsync in a helper thread."""
         loop = self._loop
         if loop.helper is not None and loop.helper.is_current():
             loop.helper.wait()
@@ -286,7 +285,7 @@ class DiskHandle:
         return sorted(path.name for path in self._disk.names if path.parent == directory)
 
     def make_directory(self, directory: Path) -> None:
-        """All directories are there."""
+        """Do nothing: all directories exist."""
 
     def replace(self, source: Path, target: Path) -> None:
         disk = self._disk
@@ -368,7 +367,7 @@ class SimFile:
         if self._disk.syncs_to_fail > 0:
             inode.fail_sync()
             handle.fail_if_due(self._path)
-        # What is written while a sync runs is not covered by it.
+        # An fsync does not cover writes that are made while it runs.
         handle.step("sync", self._path, lambda: inode.sync(count))
         inode.synced_s = handle._loop.queue.now_s
 

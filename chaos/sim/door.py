@@ -1,6 +1,7 @@
-"""How requests reach a replica: as the API's service does it, without HTTP.
+"""Routes requests to a replica as the API service does, without HTTP.
 
-Here or at the leader, one hop, waiting for a leader until the deadline; three endings, kept apart.
+A request is served locally or forwarded once to the leader, and waits for a leader until its deadline. Decided, not
+applied and unknown outcomes are kept distinct.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ VERBS = {
     "lock_renew": LOCKS.verbs["renew"],
     "unlock": LOCKS.verbs["release"],
 }
-"""By their names in histories."""
+"""The operations, by their names in histories."""
 ANSWER_MARGIN_S = 0.5
-"""How much longer than its own deadline the leader has for its answer to arrive."""
+"""Extra time beyond the deadline for the leader's response to arrive."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a client sends. ``verb`` is a row of the REST contract, or ``get``."""
+    """A client request. ``verb`` is an operation of the REST contract, or ``get``."""
 
     verb: str
     body: dict[str, Any] = field(default_factory=dict)
@@ -48,7 +49,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """How it ended, and the body of the answer."""
+    """A request's outcome and response body."""
 
     ending: Ending
     body: dict[str, Any] | None = None
@@ -59,7 +60,7 @@ UNKNOWN = Answer(Ending.UNKNOWN)
 
 
 class Door:
-    """A node's front."""
+    """A node's request handler."""
 
     def __init__(self, node_id: str, loop: NodeLoop, replica: Replica, calls: Calls, rng: random.Random) -> None:
         self.node_id = node_id
@@ -74,7 +75,7 @@ class Door:
         self._changed = asyncio.Event()
 
     async def serve(self, request: Request) -> Answer:
-        """Answer within the deadline and the wait."""
+        """Serve a request within its deadline plus its long-poll time."""
         if request.verb == "get":
             return await self._get(request)
         verb = VERBS[request.verb]
@@ -112,7 +113,7 @@ class Door:
                 return NOT_APPLIED
             if leader is not None and leader != self.node_id:
                 if request.key is None:
-                    # As the service does: what is passed on twice has one effect.
+                    # Like the API service, add a key so that forwarding twice has one effect.
                     request = replace(request, key=f"{self.node_id}-{self._rng.getrandbits(64):016x}")
                 how, answer = await self._ask(leader, request, until_s)
                 if how == "answer" and answer.ending is not Ending.NOT_APPLIED:
@@ -157,7 +158,7 @@ class Door:
         return answered
 
     async def _chance(self, until_s: float) -> None:
-        """Wait until there may be another leader."""
+        """Wait briefly for a leadership change."""
         try:
             async with asyncio.timeout(min(0.25, max(0.01, until_s - self._loop.time()))):
                 await self._changed.wait()
@@ -166,5 +167,5 @@ class Door:
 
 
 def _of_repeat(answer: Answer, verb: Verb) -> Answer:
-    """As the service tells it: without a key the refusal of a repeat may be due to the first try, which was done."""
+    """Treat a rejected retry without a key as unknown, as the API does: the first try may have succeeded."""
     return UNKNOWN if answer.ending is Ending.REFUSED and not verb.is_keyed else answer

@@ -1,7 +1,7 @@
-"""What each kind of fault does to a world, and how it is undone.
+"""Injects and heals each kind of simulated fault.
 
-A fault begins and ends by the plan. Faults overlap: what two of them hold down stays down until both
-are over, and healing ends all that are left at once.
+The plan says when a fault starts and ends. Faults may overlap: a node that two faults hold down stays down until both
+have ended. Healing ends all remaining faults at once.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from ringraft.state.model import Command
 Undo = Callable[[], None]
 Direction = tuple[str, str]
 STRIKES = ("kill", "power_cut", "pause", "isolate")
-"""What may befall a leader that is hunted."""
+"""The faults that a ``hunt`` applies to the leader."""
 
 
 class Faults:
-    """The plan's faults on their way."""
+    """Executes the faults of a plan."""
 
     def __init__(self, world: WorldContext) -> None:
         self._world = world
@@ -41,7 +41,7 @@ class Faults:
 
     @property
     def is_stormy(self) -> bool:
-        """Messages are later than usual, or more of them are lost."""
+        """True while message delay or loss is above normal."""
         return not self._healed and self._world.network.weather is not self._calm
 
     def arm(self) -> None:
@@ -52,7 +52,7 @@ class Faults:
                 self._world.after(fault.at_s, self.begin, fault)
 
     def heal(self) -> None:
-        """Everything is over, at once."""
+        """End all faults at once."""
         self._healed = True
         for number in list(self._undo):
             self._end(number)
@@ -67,7 +67,7 @@ class Faults:
             machine.start()
 
     def begin(self, fault: Fault) -> None:
-        """Now, and for as long as it says."""
+        """Start a fault now and schedule its end."""
         if self._healed:
             return
         act: Callable[[Fault], Undo | None] = getattr(self, f"_{fault.kind}")
@@ -85,7 +85,7 @@ class Faults:
             self._world.tell("*", "fault over", fault.told())
             undo()
 
-    # Whom it hits
+    # Targets
 
     def _machines(self, fault: Fault) -> list[Machine]:
         machines = list(self._world.machines.values())
@@ -172,7 +172,7 @@ class Faults:
         return lambda: None
 
     def _hunt(self, fault: Fault) -> Undo:
-        """Whoever leads is struck, again and again, while messages come late and twice."""
+        """Hit the current leader repeatedly while messages are delayed and duplicated."""
         args, calm = fault.args, self._storm(replace(fault, args={**fault.args, "loss": 0.0}))
         hits: list[Undo] = []
         is_over = False
@@ -206,7 +206,7 @@ class Faults:
         return undo_all
 
     def _unsynced_power_cut(self, fault: Fault) -> Undo:
-        """Disks become so slow that much is on its way to them, and then the power goes."""
+        """Slow the disks so that much data is unsynced, then cut the power."""
         machines, args = self._machines(fault), fault.args
         for machine in machines:
             machine.disk.sync_ms = (args["sync_ms"][0], args["sync_ms"][1])
@@ -227,7 +227,7 @@ class Faults:
         return cut
 
     def _slow_node(self, fault: Fault) -> Undo:
-        """The process runs for a share of each period only."""
+        """Run the process for only a share of each period."""
         machine, period_s, share = self._machines(fault)[0], fault.args["period_s"], fault.args["share"]
         is_over = False
 
@@ -290,7 +290,7 @@ class Faults:
         return self._cut(self._between(side, [node for node in self._world.node_ids if node not in side]))
 
     def _ring(self, fault: Fault) -> Undo:
-        """Each node sees its two neighbours in a ring only, so each sees a majority of its own (of five)."""
+        """Connect each node only to its two neighbours. With five voters, each sees a different majority."""
         order = [machine.node_id for machine in self._machines(fault)]
         count = len(order)
         apart = [
@@ -299,7 +299,7 @@ class Faults:
         return self._cut(apart)
 
     def _bridge(self, fault: Fault) -> Undo:
-        """Two sides that only one node connects."""
+        """Partition the cluster into two sides that only one node connects."""
         order = [machine.node_id for machine in self._machines(fault)]
         half = (len(order) - 1) // 2
         return self._cut(self._between(order[1 : 1 + half], order[1 + half :]))
@@ -402,7 +402,7 @@ class Faults:
             machine.process.disk.deadly, machine.deadly = machine.deadly, None
 
     def _bit_flip(self, fault: Fault) -> Undo | None:
-        """Bytes that were durable change while the machine is down; of a minority of machines only."""
+        """Corrupt durable bytes while the machine is down. At most a minority is affected."""
         machine = self._machines(fault)[0]
         if not self._world.may_harm(machine):
             return None
@@ -412,7 +412,7 @@ class Faults:
         return undo
 
     def _wipe(self, fault: Fault) -> Undo | None:
-        """A machine loses its whole disk; of a minority of machines only."""
+        """Erase a machine's disk. At most a minority is affected."""
         machine = self._machines(fault)[0]
         if not self._world.may_harm(machine):
             return None
@@ -427,9 +427,9 @@ class Faults:
         self._world.replacements.resize(self._machines(fault), fault)
 
     def _lagging_majority(self, fault: Fault) -> Undo | None:
-        """One node misses what the others agree on; then one of those is wiped, and who else has it goes away.
+        """Let a minority fall behind, then wipe one up-to-date node and stop the other up-to-date nodes.
 
-        Who is left could be a majority, and only the one without a disk would tell them apart from a real one.
+        The remaining nodes would form a majority without the committed entries if the wiped node were allowed to vote.
         """
         leader = self._world.leader()
         others = [machine for machine in self._world.machines.values() if machine is not leader]
@@ -451,9 +451,10 @@ class Faults:
         return turn
 
     def _damaged_tail(self, fault: Fault) -> Undo | None:
-        """A minority misses what the others agree on. Those stop, and the last batch of one of them is damaged.
+        """Let a minority fall behind, then stop the other nodes and damage the last WAL batch of one of them.
 
-        It comes back first, so that it and the minority could elect a leader that lacks what it has lost.
+        The damaged node restarts first, so it could join the minority in electing a leader that lacks committed
+        entries.
         """
         world, args = self._world, fault.args
         leader = world.leader()

@@ -1,8 +1,8 @@
-"""Work for a thread that stops in the middle: at each sync the thread waits and the event loop goes on.
+"""Simulates executor threads that pause at each fsync while the event loop continues.
 
-A real thread does it, but never at the same time as anything else: it runs until it is done or comes to a
-sync, then the simulation goes on, and when the sync is over the thread runs again. So what the loop does
-while a thread syncs is explored, and a seed still repeats itself.
+The work runs in a real thread, but never concurrently with the simulation: the thread runs until it finishes or reaches
+an fsync, and resumes when the fsync completes. This explores what the loop does during an fsync and stays
+deterministic.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class HelperOwner(Protocol):
 
 
 class Thread:
-    """A real thread that takes one piece of work after another; a new one for each piece would cost more than it."""
+    """A reusable real thread. Starting a thread for each job would cost more than the job."""
 
     idle: list[Thread] = []  # noqa: RUF012 - of the process: whoever is done waits here for the next piece
 
@@ -40,12 +40,12 @@ class Thread:
         return cls.idle.pop() if cls.idle else cls()
 
     def switch(self) -> None:
-        """Let it run until it hands back."""
+        """Run the thread until it yields."""
         self.go.release()
         self.back.acquire()
 
     def switch_back(self) -> None:
-        """Called in the thread: let the loop go on, until it switches here again."""
+        """Yield from the thread to the loop, until the loop switches back."""
         self.back.release()
         self.go.acquire()
 
@@ -57,7 +57,7 @@ class Thread:
 
 
 class Helper:
-    """One piece of work beside the loop."""
+    """One executor job that is interleaved with the event loop."""
 
     def __init__(self, func: Callable[..., Any], args: tuple[Any, ...]) -> None:
         self._func = func
@@ -69,7 +69,7 @@ class Helper:
         self.error: BaseException | None = None
 
     def go_on(self) -> None:
-        """Let it run until it waits again or is done."""
+        """Run the job until it waits again or finishes."""
         thread = self._thread
         if thread is None:
             thread = self._thread = Thread.take()
@@ -80,11 +80,11 @@ class Helper:
             self._thread = None
 
     def is_current(self) -> bool:
-        """Whether it is this that runs now, and not the loop."""
+        """Return whether the caller runs in this job's thread."""
         return self._thread is not None and threading.current_thread() is self._thread.thread
 
     def wait(self) -> None:
-        """Called in the thread: stand still until told to go on. Raises Died when the process is gone."""
+        """Pause the job's thread until it is resumed. Raises Died if the process was killed."""
         if not self._is_abandoned:
             assert self._thread is not None, "only a piece that runs can wait"
             self._thread.switch_back()
@@ -92,7 +92,7 @@ class Helper:
             raise Died
 
     def abandon(self) -> None:
-        """The process is gone: end the thread."""
+        """Abort the job because its process was killed."""
         if self._thread is None:
             self.is_done = True
         else:
@@ -108,7 +108,7 @@ class Helper:
 
 
 class HelperLock:
-    """``threading.Lock`` for code that runs in helpers and on the loop: a loop that waits lets the helper finish."""
+    """A replacement for ``threading.Lock``. If the loop has to wait for it, the helper runs to completion."""
 
     def __init__(self) -> None:
         self._is_held = False
@@ -128,4 +128,4 @@ class HelperLock:
 
 
 RUNNING: list[HelperOwner | None] = [None]
-"""The loop whose helper runs now."""
+"""The loop whose helper is running."""

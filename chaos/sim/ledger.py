@@ -1,4 +1,4 @@
-"""The queue's promises, judged from the entries of the log and what came of them."""
+"""Checks the queue's invariants against the applied log entries and their outcomes."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
 
 @dataclass(slots=True)
 class Track:
-    """One item, as its events tell it."""
+    """One item's state, reconstructed from its events."""
 
     token: int = 0
     lease_ms: int = 0
     until_ms: int | None = None
-    """The log time at which its lease ends; None while it has none."""
+    """The log time at which the lease expires; None without a lease."""
     is_completed: bool = False
 
 
 class Ledger:
-    """The queue's promises, from the entries in their order."""
+    """Checks the queue's invariants, entry by entry."""
 
     def __init__(self, break_promise: Callable[[str, str], None]) -> None:
         self._break = break_promise
@@ -31,7 +31,10 @@ class Ledger:
         self._begun: dict[Epoch, str] = {}
         self._log_ms = 0
         self._keys: dict[tuple[str, str], dict[str, Track]] = {}
-        """The items that each key made, in order: themselves, not others of their names."""
+        """The items that each idempotency key added, in order.
+
+        They are compared by identity, since ids can be reused.
+        """
         self._limits = Limits()
         self._locks = LockBook(break_promise)
         self.completed = 0
@@ -39,7 +42,7 @@ class Ledger:
         self.elected = 0
 
     def account(self, entry: Entry, applied: Applied, log_ms: int) -> None:
-        """One entry was applied for the first time, anywhere."""
+        """Check an entry when the first node applies it."""
         self._epoch_of(entry, applied, log_ms)
         lease_ms: dict[str, int] = {}
         for command, outcome in zip(entry.commands, applied.outcomes, strict=True):
@@ -62,12 +65,12 @@ class Ledger:
             if command.key is not None and isinstance(outcome, Done) and isinstance(command.op, Add | AddBatch):
                 answers = outcome.value["items"] if isinstance(command.op, AddBatch) else [outcome.value]
                 made = tuple(one["work_id"].lower() for one in answers if one["status"] == "added")
-                # What was there already leaves no key behind.
+                # An add that only finds existing items does not store its key.
                 if made:
                     self._keyed((command.key.principal, command.key.key), made)
 
     def _epoch_of(self, entry: Entry, applied: Applied, log_ms: int) -> None:
-        """Nothing of an epoch that is over changes anything, time included; each epoch has one leader."""
+        """Check that each epoch has one leader, and that entries of old epochs change neither state nor log time."""
         if self._epoch is not None and entry.epoch < self._epoch:
             if log_ms != self._log_ms or any(isinstance(outcome, Done) for outcome in applied.outcomes):
                 self._break("old_epoch", f"an entry of epoch {entry.epoch} was accepted after {self._epoch} had begun")
@@ -82,7 +85,7 @@ class Ledger:
         self._log_ms = log_ms
 
     def _keyed(self, key: tuple[str, str], work_ids: tuple[str, ...]) -> None:
-        """A key lives as long as one item that it made is held; after that its repeat is a new add."""
+        """Check an idempotency key. It is valid while one of its items is retained; a later retry is a new add."""
         known = self._keys.get(key, {})
         if any(self._tracks.get(work_id) is track for work_id, track in known.items()):
             if tuple(known) != work_ids:
@@ -154,7 +157,7 @@ class Ledger:
         track.token, track.lease_ms, track.until_ms = token, lease_ms, log_ms + lease_ms
 
     def _completed(self, track: Track, event: Event) -> None:
-        # What was recorded as done elsewhere was never granted.
+        # An item recorded as completed elsewhere was never granted, so it has no token.
         name, token = event.data["work_id"], event.data.get("token", 0)
         self.completed += 1
         if track.is_completed:

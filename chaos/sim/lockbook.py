@@ -1,4 +1,4 @@
-"""The promises of named locks, from the entries in their order."""
+"""Checks the invariants of named locks against the applied log entries."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ringraft.state.model import Command, Done, Event
 
 @dataclass(slots=True)
 class Held:
-    """One grant that lives."""
+    """An active grant of a lock."""
 
     holder: str
     token: int
@@ -20,7 +20,7 @@ class Held:
 
 
 class LockBook:
-    """Who holds each lock, in log time: one holder, tokens that rise, and the newest token's word only."""
+    """Checks in log time that each lock has one holder, that tokens increase, and that only the newest token renews."""
 
     def __init__(self, break_promise: Callable[[str, str], None]) -> None:
         self._break = break_promise
@@ -28,7 +28,7 @@ class LockBook:
         self._newest: dict[str, int] = {}
 
     def answered(self, command: Command, outcome: Done, log_ms: int) -> None:
-        """A command about a lock was carried out."""
+        """Check a successful command."""
         op = command.op
         if isinstance(op, LockRequest | LockRenew):
             self._granted(op, outcome, log_ms)
@@ -38,7 +38,7 @@ class LockBook:
                 del self._held[op.name]
 
     def expired(self, event: Event, log_ms: int) -> None:
-        """A lock has run out."""
+        """Check the expiry of a lock."""
         name = event.data["name"]
         held = self._held.pop(name, None)
         if held is not None and log_ms < held.until_ms:

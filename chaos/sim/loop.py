@@ -1,9 +1,8 @@
-"""One queue of events for a whole world, and an asyncio loop for each machine in it.
+"""The simulation's event queue, and an asyncio loop for each simulated process.
 
-Nothing here reads a real clock. Time hardly moves while anything can run and then jumps to the next
-event. Each process of the simulated cluster has a loop of its own over the same queue, so that it can
-stop for a while (a pause, a blocking disk), run at its own rate, or vanish between two callbacks: what
-a vanished process still had to do is never run. Work for threads becomes an event with a delay.
+No real clock is read. Time barely advances while callbacks are ready, and then jumps to the next event. Each process
+has its own loop over the shared queue, so it can pause, block on its disk, run at its own clock rate, or be killed
+between two callbacks. The pending callbacks of a killed process never run. Executor jobs become delayed events.
 """
 
 from __future__ import annotations
@@ -21,13 +20,13 @@ from chaos.sim.died import Died
 from chaos.sim.helper import RUNNING, Helper
 
 CALLBACK_S = 2e-7
-"""A callback takes this long at least: code that looks at the clock until time has passed comes to an end."""
+"""The minimum duration of a callback, so that code which polls the clock terminates."""
 CLOSE_TRIES = 6
-"""A coroutine that waits in its clean-up is closed again; more would be one that never ends."""
+"""A coroutine that awaits during clean-up is closed again, up to this many times."""
 
 
 class Event:
-    """Something that will be called; asyncio's Handle and TimerHandle at once."""
+    """A scheduled callback. It serves as both asyncio's Handle and TimerHandle."""
 
     __slots__ = ("_args", "_callback", "_context", "_when", "is_cancelled", "owner")
 
@@ -54,20 +53,20 @@ class Event:
         return self.is_cancelled
 
     def when(self) -> float:
-        """On the owner's monotonic clock."""
+        """Return the due time on the owner's monotonic clock."""
         return self._when
 
 
 class EventQueue:
-    """All that is going to happen, in order. ``now_s`` is true time, which no process can read."""
+    """All pending events, in order. ``now_s`` is true time, which no process can read."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
         self.events_run = 0
         self.is_halted = False
-        """Set by whoever has seen enough, such as a violation."""
+        """Set to stop the simulation, for example on a violation."""
         self.on_fault: Callable[[NodeLoop, BaseException, str], None] | None = None
-        """Told of an exception that nobody handled."""
+        """Called with each unhandled exception."""
         self.ready: deque[Event] = deque()
         self._timed: list[tuple[float, int, Event]] = []
         self._order = itertools.count()
@@ -76,7 +75,7 @@ class EventQueue:
         heapq.heappush(self._timed, (true_s if true_s > self.now_s else self.now_s, next(self._order), event))
 
     def run_until(self, true_s: float) -> None:
-        """Let everything happen that is due before ``true_s``."""
+        """Run all events that are due before ``true_s``."""
         ready, timed, pop = self.ready, self._timed, heapq.heappop
         running: NodeLoop | None = None
         before = asyncio._get_running_loop()
@@ -119,7 +118,7 @@ class EventQueue:
             self.now_s = max(self.now_s, true_s)
 
     def shift(self, owner: NodeLoop) -> None:
-        """The owner's clock runs at another rate from now on: its timers fire when it will say so."""
+        """Reschedule the owner's timers after its clock rate has changed."""
         self._timed[:] = [
             (
                 max(self.now_s, owner.clock.true_s(event.when())) if event.owner is owner and event.when() else true_s,
@@ -132,7 +131,7 @@ class EventQueue:
 
 
 class SimTask(asyncio.Task[Any]):
-    """A task whose place in a set does not depend on where it lies in memory."""
+    """A task whose hash does not depend on its memory address, so that set order is deterministic."""
 
     _serials = itertools.count()
 
@@ -152,18 +151,18 @@ else:
 
 
 class Piece(NamedTuple):
-    """Work for a thread."""
+    """An executor job."""
 
     func: Callable[..., Any]
     args: tuple[Any, ...]
     future: asyncio.Future[Any]
     takes_s: float
     is_early: bool
-    """It is done at its beginning, and told at its end."""
+    """True if the job runs at the start of its duration. Its result is always delivered at the end."""
 
 
 class NodeLoop(Loop):
-    """The event loop of one process, until it is gone."""
+    """The event loop of one simulated process."""
 
     def __init__(self, queue: EventQueue, clock: NodeClock, name: str) -> None:
         self.queue = queue
@@ -171,29 +170,29 @@ class NodeLoop(Loop):
         self.name = name
         self.is_gone = False
         self.held: deque[Event] | None = None
-        """While the process stands still: what has become due meanwhile, in order."""
+        """While the process is paused, the events that have become due, in order."""
         self.ahead_s = 0.0
-        """How long the running callback has blocked so far: to this process so much time has passed."""
+        """The time for which the current callback has blocked. The process's clock includes it."""
         self.thread_delay: Callable[[], tuple[float, bool]] = lambda: (0.0001, False)
-        """How long the next piece of a thread's work takes, and whether it is done at its beginning."""
+        """Draws the duration of the next executor job, and whether it runs at the start of that duration."""
         self.in_thread = False
         self.splits: Callable[[], bool] = lambda: False
-        """Whether the next piece of a thread's work stands still at its syncs, while the loop goes on."""
+        """Draws whether the next executor job pauses at its fsyncs while the loop continues."""
         self.helper: Helper | None = None
-        """The piece that stands still now."""
+        """The executor job that is paused."""
         self._helper_future: asyncio.Future[Any] = asyncio.Future(loop=self)
         self._held_executor = 0
-        """Whose piece the helper does …"""
+        """The id of the executor that runs ``helper``."""
         self._behind: list[Piece] = []
-        """… and what that executor is to do next."""
+        """The jobs queued behind ``helper`` in that executor."""
         self._holds = 0
         self._busy_until: dict[int, float] = {}
         self._tasks: list[SimTask] = []
 
-    # Standing still and vanishing
+    # Pausing and killing
 
     def hold(self) -> None:
-        """Run nothing until ``release``; holds add up."""
+        """Pause the process until ``release``. Holds nest."""
         self._holds += 1
         if self.held is None:
             self.held = deque()
@@ -205,7 +204,7 @@ class NodeLoop(Loop):
             self.queue.ready.extend(held)
 
     def stall(self) -> None:
-        """The callback that just ended blocked: everything else waits for as long."""
+        """Pause the process for as long as the last callback blocked."""
         blocked_s, self.ahead_s = self.ahead_s, 0.0
         if self.is_gone:
             return
@@ -214,25 +213,25 @@ class NodeLoop(Loop):
         self.queue.at(self.queue.now_s + blocked_s, free)
 
     def sweep(self) -> None:
-        """Forget the tasks that have ended, and tell of each error of theirs that nobody has asked for.
+        """Drop finished tasks, and report their unretrieved exceptions.
 
-        asyncio tells of those when the task is collected, which is after the verdict.
+        asyncio would report them only at garbage collection, after the run has been checked.
         """
         if self.held is not None or self.queue.ready:
-            return  # Whoever waits for a task may not have had its turn.
+            return  # A task's waiter may not have run yet.
         tasks, self._tasks = self._tasks, [task for task in self._tasks if not task.done()]
         for task in tasks:
             if task._log_traceback:
                 self.call_exception_handler({"message": "in a task", "exception": task.exception()})
 
     def vanish(self) -> None:
-        """Nothing of this process ever runs again."""
+        """Kill the process: none of its callbacks run again."""
         self.sweep()
         self.is_gone = True
         self.held = deque()
 
     def bury(self) -> None:
-        """Close what the process had open; its disk and network take nothing any more. Not from inside it."""
+        """Close the coroutines and the helper of a killed process. Must be called from outside that process."""
         if self.helper is not None:
             self.helper.abandon()
             self.helper = None
@@ -243,7 +242,7 @@ class NodeLoop(Loop):
                     task._log_destroy_pending = False  # type: ignore[attr-defined]
                     _close(task.get_coro())
 
-    # What asyncio asks of a loop
+    # The event loop interface
 
     def time(self) -> float:
         return self.clock.monotonic_s()
@@ -270,7 +269,7 @@ class NodeLoop(Loop):
         return event
 
     def deliver(self, true_s: float, callback: Callable[..., Any], *args: Any) -> Event:
-        """Something from outside reaches this process at ``true_s``."""
+        """Deliver an external event to this process at ``true_s``."""
         event = Event(self, callback, args, None, 0.0)
         self.queue.at(true_s, event)
         return event
@@ -286,7 +285,7 @@ class NodeLoop(Loop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
-        """Pieces of one executor's work follow each other. A piece is done at one instant, at its end or beginning."""
+        """Run the jobs of one executor in order. An unsplit job runs atomically at its start or its end."""
         piece = Piece(func, args, self.create_future(), *self.thread_delay())
         if self.helper is not None and id(executor) == self._held_executor:
             self._behind.append(piece)
@@ -300,19 +299,19 @@ class NodeLoop(Loop):
         return piece.future
 
     def _begin(self, executor: int, piece: Piece, now_s: float) -> None:
-        """Do it once the executor is done with what it has."""
+        """Schedule a job after the executor's earlier jobs."""
         begin_s = max(now_s, self._busy_until.get(executor, 0.0))
         end_s = self._busy_until[executor] = begin_s + piece.takes_s
         self.deliver(begin_s if piece.is_early else end_s, self._work, piece, end_s)
 
     def _split(self, func: Callable[..., Any], args: tuple[Any, ...], future: asyncio.Future[Any]) -> None:
-        """Do it up to its first sync now, and the rest in its own time."""
+        """Run a job up to its first fsync now, and resume it later."""
         self.helper = Helper(func, args)
         self._helper_future = future
         self.deliver(self.queue.now_s, self._go_on)
 
     def _go_on(self) -> None:
-        """Let the helper run to its next sync, or its end."""
+        """Run the helper to its next fsync or to its end."""
         helper = self.helper
         if helper is None:
             return
@@ -321,7 +320,7 @@ class NodeLoop(Loop):
             self.deliver(self.queue.now_s + self.thread_delay()[0], self._go_on)
 
     def finish_helper(self) -> None:
-        """The loop waits for what the helper holds: it stands still until the helper is done."""
+        """Block the loop until the helper finishes, because the loop needs a lock that the helper holds."""
         helper = self.helper
         assert helper is not None, "the lock is held, and no helper runs"
         while not helper.is_done:
@@ -386,7 +385,7 @@ class NodeLoop(Loop):
         return False
 
     def _timer_handle_cancelled(self, handle: Any) -> None:
-        """Cancelled events are passed over when their time comes."""
+        """Do nothing: cancelled events are skipped when they become due."""
 
 
 def _close(coro: Any) -> None:
@@ -400,10 +399,10 @@ def _close(coro: Any) -> None:
 
 
 class _Waker(NodeLoop):
-    """Whose events always run: faults, and processes that wake up."""
+    """The owner of events that are never paused, such as faults and wake-ups."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """An error here is the simulator's own, and no verdict."""
+        """Raise the error: it is a bug in the simulator, not a violation."""
         raise context["exception"]
 
 

@@ -1,7 +1,7 @@
-"""What is checked while a world runs: the promises of the log and of the queue, judged from outside.
+"""Checks the invariants of the Raft log and the queue while a simulation runs.
 
-The monitors see what is applied, what is said and what becomes durable. They keep their own books in
-plain dictionaries and never ask the code under test whether it did right.
+The monitors observe applied entries, messages and durable writes. They keep their own records and do not rely on the
+code under test to report its errors.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import Applied, Entry, Epoch
 
 DIGEST_EVERY = 16
-"""Digests are compared at every index that this divides."""
+"""Digests are compared at each multiple of this index."""
 CHECK_STATE_EVERY = 400
-"""The state's own invariants are counted again after one entry in so many."""
+"""The state machine's own invariants are checked after one in this many entries, on average."""
 BY_TIME = frozenset({GrantReason.NONE, GrantReason.EXPIRED})
-"""Grounds on which a voter may grant the lease only when nobody counts on its grant any more."""
+"""A voter may grant the leader lease for these reasons only if no holder still relies on its previous grant."""
 
 
 class Lease(NamedTuple):
-    """The leader's lease, as its holder sees it."""
+    """The leader lease, as its holder sees it."""
 
     epoch: int
     voters: frozenset[str]
-    """Whose grants run, as far as the holder knows."""
+    """The voters whose grants the holder considers valid."""
 
 
 class Broken(Exception):
-    """A promise was broken; the world stops here."""
+    """Stops the simulation at a violation."""
 
     def __init__(self, violation: Violation) -> None:
         super().__init__(f"{violation.rule}: {violation.told}")
@@ -50,7 +50,7 @@ class Broken(Exception):
 
 
 class Monitors:
-    """All that is watched in one world."""
+    """The invariant monitors of one simulation."""
 
     def __init__(self, rng: random.Random, told: Callable[[str, str], None]) -> None:
         self._told = told
@@ -58,52 +58,52 @@ class Monitors:
         self.violation: Violation | None = None
         self.ledger = Ledger(self.broken)
         self.frontier = 1
-        """The newest entry applied anywhere; the library begins with one."""
+        """The highest index applied on any node. PySyncObj's log starts with one entry."""
         self.accounted = 0
         """The newest entry in the ledger."""
         self.terms = 0
-        """Terms that somebody led."""
+        """The number of terms that had a leader."""
         self._entries: dict[int, tuple[int, bytes]] = {}
         self._digests: dict[int, str] = {}
         self._leaders: dict[Epoch, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
         self._kept_votes: dict[str, tuple[int, str | None]] = {}
         self._lost_terms: dict[str, int] = {}
-        """The newest term on any disk that a node has lost."""
+        """The highest term on any disk that each node has lost."""
         self._committing_term = 0
-        """In which the node was that applied the newest entry first."""
+        """The term of the node that first applied the newest entry."""
         self.voters = VoterBook(())
         self.voters_changed: Callable[[str], None] = lambda by: None
-        """Called when a change of the voters is applied first: nobody else knows yet that it is committed."""
+        """Called when a membership change is first applied, before other nodes know that it is committed."""
         self._applied: dict[str, int] = {}
-        """The entry that each node has come to."""
+        """Each node's applied index."""
         self._stood: dict[tuple[str, int], int] = {}
-        """The one that it had come to when it stood in a term."""
+        """Each node's applied index when it became a candidate in a term."""
         self._held_since: dict[tuple[str, Epoch], int] = {}
-        """And when it was first seen with the lease of an epoch."""
+        """Each node's applied index when it was first seen with the leader lease of an epoch."""
         self.modes: dict[int, str] = {}
-        """Of each generation: a change of mode begins another one, in which epochs are numbered anew."""
+        """The mode of each generation. A mode change starts a new generation, which restarts epoch numbers."""
         self._generations: dict[str, int] = {}
-        """The one that each node has come to."""
+        """Each node's current generation."""
         self.holders: Callable[[int, int], list[str]] = lambda index, term: []
-        """Who may hold this entry of this term durably: who does, or cannot be asked."""
+        """Returns the nodes that hold the entry of this index and term durably, or that cannot be inspected."""
         self.log_of: Callable[[str], tuple[int, int]] = lambda node_id: (0, 0)
-        """Where a node's log ends, and up to where it is durable."""
+        """Returns a node's last index and durable index."""
         self.clocks_agree = True
-        """No clock runs faster or slower than the leader's lease allows for."""
+        """True if all clock drift is within the bound that the leader lease assumes."""
         self.leases: Callable[[], dict[str, Lease]] = dict
-        """Who holds the leader's lease now, by its own clock."""
+        """Returns the nodes that hold the leader lease according to their own clocks."""
         self.replaced: Callable[[str], None] = lambda by: None
-        """Called when something of a newer term is applied first: whoever led before leads no more."""
+        """Called when an entry of a newer term is first applied, which means that earlier leaders are deposed."""
         self._newest_term = 0
         self._holders: dict[Epoch, str] = {}
         self._kept_grants: dict[str, tuple[int, str]] = {}
         """(epoch, holder) on each voter's disk."""
         self._granted_to: dict[str, str] = {}
-        """Whom each voter has decided to grant the lease last."""
+        """The candidate to which each voter last granted the leader lease."""
 
     def broken(self, rule: str, told: str) -> None:
-        """A promise is broken: remember the first one and stop."""
+        """Record the first violation and stop the simulation."""
         violation = Violation(rule, told)
         if self.violation is None:
             self.violation = violation
@@ -111,7 +111,7 @@ class Monitors:
         raise Broken(violation)
 
     def found(self, violation: Violation) -> None:
-        """The history breaks a rule, with the operations that show it."""
+        """Record a violation from the history checkers and stop the simulation."""
         if self.violation is None:
             self.violation = violation
             self._told("violation", str(violation))
@@ -120,7 +120,7 @@ class Monitors:
     # The log
 
     def leads(self, node_id: str, leader_id: str | None, epoch: Epoch) -> None:
-        """A node says who leads ``epoch``."""
+        """Check a node's report of the leader of ``epoch``."""
         if leader_id is None:
             return
         known, term = self._leaders.get(epoch), epoch.number
@@ -134,21 +134,21 @@ class Monitors:
             self.broken("two_leaders", f"{node_id} says that {leader_id} leads term {term}; {known} does")
 
     def _elected(self, leader_id: str, term: int) -> None:
-        """Whoever leads the log has heard a majority's votes."""
+        """Check that the leader received the votes of a majority."""
         voted = {voter for (voter, of), candidate in self._votes.items() if of == term and candidate == leader_id}
         index = self._stood.get((leader_id, term), self._applied.get(leader_id, 0))
         if not self.voters.is_majority(voted | {leader_id}, index):
             self.broken("no_majority", f"{leader_id} leads term {term} with votes of {sorted(voted)} only")
 
     def said(self, source: str, target: str, message: Message) -> None:
-        """A message has arrived."""
+        """Check a delivered message."""
         if type(message) is Vote:
             self._vote(source, message.term, target)
         elif type(message) is RequestVote:
             self._vote(source, message.term, source)
 
     def promised(self, source: str, target: str, message: RequestVote | Vote) -> None:
-        """A vote, or a request for one, leaves ``source``: its disk must hold it by now."""
+        """Check that the vote is durable when ``source`` sends a vote or a vote request."""
         candidate = target if type(message) is Vote else source
         term, voted_for = self._kept_votes.get(source, (0, None))
         if message.term > term or (message.term == term and voted_for != candidate):
@@ -158,10 +158,10 @@ class Monitors:
                 f"{term} for {voted_for}",
             )
 
-    # The leader's lease
+    # The leader lease
 
     def elects(self, source: str, target: str, body: bytes) -> None:
-        """What a voter says about the leader's lease leaves ``source``."""
+        """Check a leader lease message when ``source`` sends it."""
         message = decode_election(body)
         if isinstance(message, Granted):
             epoch, holder = self._kept_grants.get(source, (0, ""))
@@ -174,7 +174,7 @@ class Monitors:
             self._holds(source, message.epoch)
 
     def grants(self, voter: str, candidate: str, ground: GrantReason) -> None:
-        """A voter decides to grant the lease; perhaps to itself, and nobody has heard of it yet."""
+        """Check a voter's decision to grant the leader lease, possibly to itself, before any message is sent."""
         before = self._granted_to.get(voter)
         self._granted_to[voter] = candidate
         if not self.clocks_agree or ground not in BY_TIME or before in (None, candidate):
@@ -192,7 +192,7 @@ class Monitors:
         if known != holder:
             self.broken("two_holders", f"{holder} says that it holds epoch {epoch}; {known} holds it")
         for name, held in self.leases().items():
-            # The voters of before renew a lease until the new ones do.
+            # After a membership change, the old voters renew a lease until the new voters do.
             index = self._applied.get(name, 0)
             since = self._held_since.setdefault((name, Epoch(self._generations.get(name, 0), held.epoch)), index)
             if not self.voters.is_majority(held.voters, index, since=since):
@@ -207,7 +207,7 @@ class Monitors:
             self.broken("voted_twice", f"{voter} voted in term {term} for {known} and for {candidate}")
 
     def kept(self, node_id: str, disk: SimDisk, directory: Path) -> None:
-        """What a node has durably voted, and granted."""
+        """Record and check a node's durable vote and lease grant."""
         grant = disk.names.get(directory / GRANT_NAME)
         if grant is not None:
             parts = GRANT.unpack_from(grant.data)
@@ -226,7 +226,7 @@ class Monitors:
             self._stood.setdefault((node_id, vote.term), self._applied.get(node_id, 0))
 
     def imaged(self, node_id: str, index: int) -> None:
-        """A snapshot gets its name: of entries that this node's own log holds, it holds durably."""
+        """Check, when a snapshot is renamed into place, that the entries it covers in the local log are durable."""
         last_index, durable_index = self.log_of(node_id)
         if durable_index < index <= last_index:
             self.broken(
@@ -236,23 +236,24 @@ class Monitors:
             )
 
     def forget(self, node_id: str) -> None:
-        """This node's disk is wiped; it must never vote as who it was."""
+        """Record that a node's disk was wiped. The node must not vote under its old identity."""
         term, _ = self._kept_votes.pop(node_id, (0, None))
         self._lost_terms[node_id] = max(term, self._lost_terms.get(node_id, 0))
         self._kept_grants.pop(node_id, None)
         self._generations.pop(node_id, None)
 
     def admitted(self, node_id: str) -> None:
-        """Its admission is committed: what its lost disks voted in later terms can elect nobody (``voters.py``).
+        """Discard the votes that a newly admitted node's lost disks cast in later terms.
 
-        Such a vote is struck out, so a candidate that wins by it all the same is found to have no majority.
+        Such votes cannot elect a leader (see ``voters.py``). A candidate that wins with one is reported as having no
+        majority.
         """
         for term in range(self._committing_term + 1, self._lost_terms.get(node_id, 0) + 1):
             self._votes.pop((node_id, term), None)
             self._stood.pop((node_id, term), None)
 
     def committed(self, node_id: str, index: int, term: int, command: bytes, *, own_term: int) -> None:
-        """A node in ``own_term`` is about to apply an entry of ``term``."""
+        """Check an entry of ``term`` before a node in ``own_term`` applies it."""
         known = self._entries.get(index)
         if known is None:
             if index > self.frontier + 1:
@@ -274,12 +275,15 @@ class Monitors:
                 self.broken("not_held", f"{node_id} applies entry {index} of term {term}, which only {holders} hold")
 
     def counted(self, leader_id: str, index: int, term: int, led_term: int) -> None:
-        """A leader commits up to this entry. Of an older term, a majority's copies do not make it safe."""
+        """Check that a leader commits only by an entry of its own term.
+
+        Replication does not make older entries safe.
+        """
         if term != led_term:
             self.broken("older_term", f"{leader_id} leads term {led_term} and commits by entry {index} of term {term}")
 
     def applied(self, node_id: str, index: int, entry: Entry, applied: Applied, machine: StateMachine) -> None:
-        """A node has applied an entry."""
+        """Check a node's state after it has applied an entry."""
         self._generations[node_id] = machine.epoch.generation
         self._applied[node_id] = index
         if index > self.accounted:
@@ -291,7 +295,7 @@ class Monitors:
                     self.admitted(event.data["node_id"])
                 if self.voters.happened(event):
                     self.voters_changed(node_id)
-        # States that differ once differ for good, so a digest now and then tells as much.
+        # Diverged states stay diverged, so periodic digests are enough.
         if index % DIGEST_EVERY == 0:
             digest = machine.digest()
             if self._digests.setdefault(index, digest) != digest:
@@ -300,12 +304,12 @@ class Monitors:
             self.check_state(node_id, machine)
 
     def read(self, node_id: str, index: int, applied: int) -> None:
-        """A read that must be fresh is answered as of ``index``; ``applied`` was the frontier when it was asked for."""
+        """Check that a linearizable read at ``index`` includes ``applied``, the frontier when it was requested."""
         if index < applied:
             self.broken("stale_read", f"{node_id} reads as of entry {index} what was asked after {applied} was applied")
 
     def restored(self, node_id: str, machine: StateMachine) -> None:
-        """A node stands at a snapshot."""
+        """Check a node's state after it has restored a snapshot."""
         self._applied[node_id] = machine.index
         self._generations[node_id] = machine.epoch.generation
         digest = machine.digest()
@@ -321,24 +325,24 @@ class Monitors:
     # Processes
 
     def failed(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
-        """A node says that it can no longer take part."""
+        """Check that a fault explains a node's fatal error."""
         if not is_explained:
             self.broken("unexplained_failure", f"{node_id} stopped without a fault that explains it: {error!r}")
 
     def refused(self, node_id: str, error: BaseException, *, is_explained: bool) -> None:
-        """A node does not start."""
+        """Check that a fault explains a node's refusal to start."""
         if not is_explained:
             self.broken("unexplained_refusal", f"{node_id} does not start, and its disk was not harmed: {error!r}")
 
 
 class VoteWatch:
-    """Tells the monitors when a vote has become durable."""
+    """Notifies the monitors when a vote has become durable."""
 
     def __init__(self, monitors: Monitors, disks: dict[str, SimDisk]) -> None:
         self._monitors = monitors
         self._disks = disks
         self._is_new: set[tuple[str, Path]] = set()
-        """(node, directory): another directory of the node may be synced between this one's rename and its sync."""
+        """(node, directory) pairs with an unsynced rename. The node may sync another directory first."""
 
     def wrote(self, node_id: str, operation: str, path: Path, inode: Inode) -> None:
         if operation == "rename":

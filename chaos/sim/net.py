@@ -1,10 +1,8 @@
-"""The network between processes: connections that keep their order, break, and lose what was on the way.
+"""The simulated network: ordered connections that can break and lose data in flight.
 
-It behaves like the simplex WebSockets of the peer links over TCP. A packet that is dropped is sent
-again, so loss is delay and everything behind it waits; a direction that is cut holds back what was
-sent until it is mended or the connection's ping runs out; a reset loses what is on the way. What has
-reached a process that stands still waits in its socket. A connection to a process that is gone is
-refused while its machine is up.
+It models the one-way WebSockets between peers over TCP. A dropped packet is retransmitted, so loss causes delay and
+head-of-line blocking. A cut direction buffers data until it heals or the ping times out. A reset loses data in flight.
+Data for a paused process waits in its socket. A connection to a dead process is refused if its machine is up.
 """
 
 from __future__ import annotations
@@ -27,36 +25,36 @@ from ringraft.consensus.transport.peers import LinkListener
 REDIAL_FIRST_S = 0.02
 REDIAL_MAX_S = 0.25
 PING_OUT_S = (1.0, 3.0)
-"""A connection that hears nothing breaks after this long."""
+"""The range of time after which a silent connection breaks."""
 SYN_AGAIN_S = (0.2, 1.0)
-"""A dial into nothing is looked at again after this long."""
+"""The range of time after which an unanswered connection attempt is retried."""
 RESEND_S = (0.02, 0.4)
-"""A packet that was lost arrives so much later."""
+"""The range of delay that a retransmission adds."""
 DUPLICATE_LATE = 0.5
-"""The chance of an Append that arrives twice to do so much later the second time."""
+"""The probability that the duplicate of an Append arrives much later."""
 APPEND = encode(Append(0, 0, 0, 0, ()))[1]
-"""The second byte of a frame names its kind."""
+"""The second byte of a frame is its message type."""
 SHOWN = (encode(RequestVote(0, 0, 0))[1], encode(Vote(0))[1], encode(PolicyMessage(b""))[1])
-"""Kinds that are looked at as they leave."""
+"""The message types that the monitors inspect when they are sent."""
 READ_MAX = 512
-"""So many messages are remembered with what they say: those to all followers are alike, and so are the answers."""
+"""The size of the cache of decoded frames. Messages to and from different followers are often identical."""
 
 
 @dataclass(slots=True)
 class Weather:
-    """How the network is: seconds, and chances for each message."""
+    """Network conditions: delays in seconds, and probabilities per message."""
 
     delay_s: tuple[float, float] = (0.0002, 0.0008)
     loss: float = 0.0
     duplicate: float = 0.0
     grain_s: float = 0.0
-    """Messages arrive at multiples of it, several at once: a loop that is busy reads its sockets so."""
+    """Arrival times are rounded up to multiples of this, which batches messages as a busy event loop does."""
     late: float = 0.0
-    """The chance of a message to take ten times as long."""
+    """The probability that a message takes ten times as long."""
 
 
 class Connection:
-    """From the process that dialled to the one that took it; messages travel this way only."""
+    """A one-way connection from the dialling process to the accepting process."""
 
     __slots__ = ("arrived_s", "broken_s", "generation", "held_back", "source", "target")
 
@@ -66,40 +64,40 @@ class Connection:
         self.generation = generation
         self.broken_s: float | None = None
         self.arrived_s = 0.0
-        """When the last message sent arrives; those behind it are not faster."""
+        """The arrival time of the last message sent. Later messages cannot overtake it."""
         self.held_back: list[bytes] = []
-        """Sent into a direction that is cut."""
+        """Frames sent while the direction is cut."""
 
 
 class Network:
-    """All connections, and which directions are cut."""
+    """All connections and cut directions."""
 
     def __init__(self, queue: EventQueue, rng: random.Random, weather: Weather) -> None:
         self.queue = queue
         self.weather = weather
         self.links: dict[str, SimLinks] = {}
-        """Processes that listen now."""
+        """The processes that are listening."""
         self.powered: dict[str, bool] = {}
-        """Machines; one without power refuses nothing, it is silent."""
+        """Whether each machine has power. A machine without power is silent and does not refuse connections."""
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.slow: dict[str, float] = {}
-        """Machines whose packets take so many times as long."""
+        """The delay factor of each slow machine."""
         self.trace = 0
         self.messages = 0
         self.on_message: Callable[[str, str, Message], None] | None = None
         self.on_election: Callable[[str, str, bytes], None] | None = None
-        """Told of each message about the leader's lease as it leaves."""
+        """Called when a leader lease message is sent."""
         self.on_vote: Callable[[str, str, RequestVote | Vote], None] | None = None
-        """Told of each vote, and each request for one, as it leaves."""
+        """Called when a vote or a vote request is sent."""
         self.tamper: Callable[[str, str, bytes], bytes | None] | None = None
-        """For planted faults: another frame, or None to lose it."""
+        """For injected faults: returns a replacement frame, or None to drop the frame."""
         self._random = rng.random
         self._uniform = rng.uniform
         self._changes: Counter[tuple[str, str]] = Counter()
         self._generation = 0
         self._read = lru_cache(READ_MAX)(decode_all)
 
-    # What faults do
+    # Faults
 
     def cut(self, directions: Iterable[tuple[str, str]]) -> None:
         for direction in directions:
@@ -137,7 +135,7 @@ class Network:
                 self._send_held(connection)
 
     def await_pong(self, connection: Connection) -> None:
-        """Break this connection unless what is wrong is over before its ping runs out."""
+        """Break the connection unless the fault ends before the ping times out."""
         source, target = connection.source.node_id, connection.target.node_id
         changes = self._changes[source, target], self._changes[target, source]
         at_s = self.queue.now_s + self._uniform(*PING_OUT_S)
@@ -154,7 +152,7 @@ class Network:
         connection.source.loop.deliver(at_s, look)
 
     def await_pongs_of(self, node: str) -> None:
-        """A process stopped answering: who is connected to it will notice."""
+        """Start the ping time-out on every connection to a process that has stopped responding."""
         for links in self.links.values():
             connection = links.connections.get(node)
             if connection is not None:
@@ -174,7 +172,7 @@ class Network:
         return delay_s
 
     def dial(self, source: SimLinks, peer: str, pause_s: float, attempt: int) -> None:
-        """Try to connect; on the source's own time, until it succeeds, a newer attempt begins or the process ends."""
+        """Try to connect until the attempt succeeds, a newer attempt starts, or the process ends."""
         if source.is_closed or peer in source.connections or source.attempts.get(peer) != attempt:
             return
         if not source.wants(peer):
@@ -223,7 +221,7 @@ class Network:
         target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
         if self.weather.duplicate and self._random() < self.weather.duplicate:
             if frame[1] == APPEND and self._random() < DUPLICATE_LATE:
-                # Entries sent again: any number of newer ones may have come before.
+                # Retransmitted entries may arrive after any number of newer ones.
                 at_s += self._uniform(*RESEND_S)
             target.loop.deliver(at_s, self._arrive, connection, frame, at_s)
 
@@ -262,7 +260,7 @@ class Network:
             listener.on_messages(source.node_id, messages)
 
     def break_off(self, connection: Connection, at_s: float) -> None:
-        """The connection ends; its dialler is told and dials again."""
+        """Break a connection. The dialling process is notified and reconnects."""
         if connection.broken_s is not None:
             return
         connection.broken_s = at_s
@@ -271,7 +269,7 @@ class Network:
         source.loop.deliver(at_s, source.broken, connection)
 
     def vanish(self, node: str, *, refuses: bool) -> None:
-        """A process is gone. Its machine says so to whoever is connected, if it has power."""
+        """Remove a dead process. If ``refuses``, its machine resets the connections to it."""
         links = self.links.pop(node, None)
         if links is None:
             return
@@ -289,7 +287,7 @@ class Network:
 
 
 class SimLinks:
-    """``Links`` of one process."""
+    """Implements ``Links`` for one process."""
 
     def __init__(self, network: Network, loop: NodeLoop, node_id: str) -> None:
         self.network = network
@@ -297,10 +295,10 @@ class SimLinks:
         self.node_id = node_id
         self.peers: list[str] = []
         self.connections: dict[str, Connection] = {}
-        """Those this process dialled and that are up."""
+        """The established outgoing connections."""
         self.incoming: dict[str, Connection] = {}
         self.attempts: dict[str, int] = {}
-        """The number of the newest attempt to connect; 0 while a connection is being made."""
+        """The number of the newest connection attempt per peer; 0 during the handshake."""
         self.listener: LinkListener | None = None
         self.is_closed = False
         self._attempt = 0
@@ -320,17 +318,17 @@ class SimLinks:
                 self.dial(peer)
 
     def open_to(self, peer: str) -> Connection | None:
-        """The connection that it has dialled, if what is sent on it now arrives."""
+        """Return the outgoing connection to ``peer``, if data sent on it now would arrive."""
         link = self.connections.get(peer)
         return None if link is None or link.target.is_closed or not self.network.is_open(self.node_id, peer) else link
 
     def wants(self, peer: str) -> bool:
-        """It keeps the log as far as this process knows, or is a guest whose own connection stands."""
+        """Return whether ``peer`` is a known replica or has a live incoming connection."""
         guest = self.incoming.get(peer)
         return peer in self.peers or (guest is not None and guest.broken_s is None and not guest.source.is_closed)
 
     def dial(self, peer: str) -> None:
-        """Begin to connect, unless a connection is just being made."""
+        """Start to connect, unless a handshake is in progress."""
         if self.wants(peer) and self.attempts.get(peer) != 0:
             self._attempt += 1
             self.attempts[peer] = self._attempt
@@ -349,10 +347,10 @@ class SimLinks:
     async def accept_peer(self, request: web.Request) -> web.StreamResponse:
         raise NotImplementedError("connections come through the simulated network")
 
-    # What the network tells
+    # Callbacks from the network
 
     def accept(self, connection: Connection) -> None:
-        # A dialler that has died meanwhile has closed its end; nothing more comes from it.
+        # A dialler that has died since has closed its end.
         if self.is_closed or connection.source.is_closed or connection.broken_s is not None:
             return
         peer = connection.source.node_id
@@ -392,19 +390,19 @@ class SimLinks:
 
 
 class Calls:
-    """Requests from one process to another, as HTTP has them: an answer, none sent, or nobody knows."""
+    """Simulated HTTP requests. A request is answered, is not sent, or has an unknown outcome."""
 
     def __init__(self, network: Network, rng: random.Random) -> None:
         self._network = network
         self._rng = rng
         self.doors: dict[str, tuple[NodeLoop, Callable[[Any], Any]]] = {}
-        """Where requests to a node go: a coroutine function that runs on its loop."""
+        """Each node's event loop and request handler."""
         self.answers_lost = 0.0
         self._open: dict[str, dict[int, Callable[[str, Any], None]]] = {}
         self._number = 0
 
     def begin(self, source: str, loop: NodeLoop, target: str, request: Any, then: Callable[[str, Any], None]) -> None:
-        """``then`` is called on ``loop`` with "answer", "not_sent" or "no_answer", the last perhaps never."""
+        """Send a request. ``then`` is called on ``loop`` with "answer", "not_sent" or "no_answer", or never."""
         network, now_s = self._network, self._network.queue.now_s
         door = self.doors.get(target)
         if door is None or not network.is_open(source, target) or not network.is_open(target, source):
@@ -422,7 +420,7 @@ class Calls:
         door[0].deliver(at_s, self._arrive, source, target, door, request, number)
 
     def vanish(self, target: str) -> None:
-        """The process is gone: who waits for an answer learns that none comes."""
+        """Fail the open requests to a dead process."""
         self.doors.pop(target, None)
         for reply in self._open.pop(target, {}).values():
             reply("no_answer", None)

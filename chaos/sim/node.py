@@ -1,4 +1,4 @@
-"""One voter of the simulated cluster: the code that ships, put together as ``node.voter`` does it.
+"""A simulated voter: the production components, composed as in ``node.voter``.
 
 A ``Machine`` has a disk, clocks and power, and runs at most one ``Process`` at a time.
 """
@@ -49,11 +49,11 @@ EVENTS_KEPT = 1000
 WAITERS_MAX = 1000
 SWEEP_S = 1.0
 ENTRIES_READ_MAX = 4096
-"""So many log entries are remembered as they were read."""
+"""The size of the cache of decoded log entries."""
 
 
 setattr(wal, "Lock", HelperLock)  # noqa: B010 - a loop that waits for a lock waits in virtual time
-# What cannot change is read once for all nodes, and for those that start again.
+# Entries are immutable, so each is decoded once for all nodes and restarts.
 setattr(node, "decode_entry", lru_cache(ENTRIES_READ_MAX)(decode_entry))  # noqa: B010
 
 
@@ -91,7 +91,7 @@ class NodeContext(Protocol):
 
 
 class StrictMachine(StateMachine):
-    """A decider's bug is never contained, after a restore neither."""
+    """A state machine that always raises on an internal error, also after a restore."""
 
     def __init__(self, *, strict: bool = True) -> None:
         super().__init__(strict=True)
@@ -126,7 +126,7 @@ class WatchedConsensus(RaftConsensus):
 
 
 class WatchedReplica(Replica):
-    """Shows the monitors what it did."""
+    """Reports applied entries and snapshots to the monitors."""
 
     process: Process
 
@@ -144,7 +144,7 @@ class WatchedReplica(Replica):
 
 
 class WatchedRebuilding(Rebuilding):
-    """Shows the state that a snapshot came to."""
+    """Reports the state restored from a snapshot to the monitors."""
 
     def __init__(self, process: Process) -> None:
         super().__init__(process.replica)
@@ -158,7 +158,7 @@ class WatchedRebuilding(Rebuilding):
 
 
 class Shelf:
-    """``FinalItems``: keeps for the checkers what becomes final, as whoever applies it first sees it."""
+    """Implements ``FinalItems``: stores each final item for the checkers when the first node applies it."""
 
     def __init__(self, world: NodeContext, process: Process) -> None:
         self._world = world
@@ -175,7 +175,7 @@ class Shelf:
             self._world.final_items.pop(work_id.lower(), None)
 
     def rescan(self, index: int) -> None:
-        """Nothing is missed: another replica applied what this one skips."""
+        """Do nothing: another replica has applied the entries that this one skips."""
 
     async def wait_stored(self, index: int) -> None:
         """Items are stored as they become final."""
@@ -189,7 +189,7 @@ class Shelf:
 
 
 class Membership:
-    """Verdicts from whoever knows the truth; advice, as the real ones are."""
+    """A failure detector that reads the true state of the simulation. Like the real one, it is only advisory."""
 
     def __init__(self, world: NodeContext, loop: NodeLoop) -> None:
         self._world = world
@@ -224,7 +224,7 @@ class Membership:
 
 
 class Machine:
-    """A host: what outlives its processes."""
+    """A simulated host: the state that outlives its processes."""
 
     def __init__(self, world: NodeContext, number: int, rng: random.Random) -> None:
         plan = world.plan
@@ -236,38 +236,38 @@ class Machine:
         self.disk.sync_ms = plan.sync_ms
         self.disk.kept = plan.kept
         self.splits = plan.splits
-        """As in the plan, unless a fault says otherwise."""
+        """The plan's value, unless a fault overrides it."""
         self.rate = plan.clock_rates[number] if plan.clock_rates else 1.0
         self.began_s = plan.clock_begins_s[number] if plan.clock_begins_s else 1000.0
         self.wall_ahead_ms = plan.wall_ahead_ms[number] if plan.wall_ahead_ms else 0
         self.incarnation = 0
         self.data_id = f"{rng.getrandbits(64):016x}"
-        """Of the directory on the disk; another one once it is wiped."""
+        """The id of the data directory. A wipe changes it."""
         self.is_replaced = False
-        """Its disk was lost: what it acknowledged before may be counted still, by who has not met it since."""
+        """The disk was lost. Peers that have not reconnected since may still count its earlier acknowledgements."""
         self.damaged_tail: Inode | None = None
         """The segment whose last batch was damaged, until the node holds again what it had acknowledged."""
         self.has_sat = False
-        """It has had a vote. A founder that comes late has none until it is admitted, like one that lost its disk."""
+        """The node has had voting rights. A late bootstrap member has none until it is admitted."""
         self.joins = False
-        """Its directory was made to be let in, not to found the cluster."""
+        """The node joins an existing cluster and does not bootstrap one."""
         self.process: Process | None = None
         self.down = 0
-        """Faults that keep it down now."""
+        """The number of faults that keep the machine down."""
         self.refusal: str | None = None
-        """Why its disk is good for nothing any more."""
+        """The error with which the node refused to start on its disk."""
         self.deadly: tuple[str, int, str] | None = None
-        """Where its next process will die, as in ``DiskHandle``; and for how long it then stays away."""
+        """The crash point of the next process, as in ``DiskHandle``. ``dead_for_s`` is the downtime after it."""
         self.dead_for_s = 0.0
 
     @property
     def is_harmed(self) -> bool:
-        """The cluster has to do without its vote, or will when it starts next."""
+        """True if the node cannot vote, or will be unable to after its next start."""
         has_lost_entries = self.is_replaced or self.damaged_tail is not None
         return has_lost_entries or not self.has_sat or self.refusal is not None or self.disk.is_damaged
 
     def start(self) -> None:
-        """Begin a process, unless one runs or a fault keeps the machine down."""
+        """Start a process, unless one is running or a fault keeps the machine down."""
         if (
             self.process is not None
             or self.down
@@ -282,7 +282,7 @@ class Machine:
         self.world.members_changed()
 
     def kill(self, *, refuses: bool = True) -> None:
-        """The process is gone between two instructions; what it wrote stays in the page cache."""
+        """Kill the process at once. Its writes stay in the page cache."""
         process, self.process = self.process, None
         if process is None:
             return
@@ -294,18 +294,18 @@ class Machine:
         self.world.members_changed()
 
     def hold_down(self) -> None:
-        """One more reason not to run; ``let_go`` takes it back."""
+        """Keep the machine down until a matching ``let_go``."""
         self.down += 1
 
     def let_go(self) -> None:
-        """Whoever held it down last leaves it with power and a process, whatever ended meanwhile."""
+        """Undo one ``hold_down``. The last one restores the power and starts a process."""
         self.down -= 1
         if self.down == 0:
             self.world.network.powered[self.node_id] = True
         self.start()
 
     def wipe(self) -> None:
-        """Another disk, empty: whoever starts on it is not who was here before."""
+        """Replace the disk with an empty one, which gives the node a new identity."""
         assert self.process is None, "a disk is changed while nothing runs"
         self.disk.wipe()
         self.data_id = f"{self.rng.getrandbits(64):016x}"
@@ -323,7 +323,7 @@ class Machine:
 
 
 class Process:
-    """One life of a voter."""
+    """One incarnation of a voter."""
 
     def __init__(self, machine: Machine) -> None:
         world, plan = machine.world, machine.world.plan
@@ -395,7 +395,7 @@ class Process:
                 self.machine.world.count("deep_pipeline")
 
     def _watched(self, policy: LeadershipPolicy) -> LeadershipPolicy:
-        """Its voter tells the monitors what it decides, when it does: a message of it may leave much later."""
+        """Report lease decisions to the monitors when they are made, because their messages may be sent much later."""
         assert isinstance(policy, Bully)
         voter, node_id, monitors = policy._core.voter, self.node_id, self.machine.world.monitors
         decide = voter.asked
@@ -410,7 +410,7 @@ class Process:
         return policy
 
     async def run(self) -> None:
-        """Start, serve until the process ends."""
+        """Start the voter and serve until the process ends."""
         world = self.machine.world
         is_damaged = self.machine.disk.is_damaged
         try:
@@ -442,12 +442,12 @@ class Process:
 
     @property
     def is_well(self) -> bool:
-        """It runs, on a disk that is no slower than usual."""
+        """True if the process is running and its disk is not slowed."""
         is_disk_slow = self.machine.disk.sync_ms[1] > self.machine.world.plan.sync_ms[1]
         return self.is_ready and self.loop.held is None and not is_disk_slow
 
     def may_hold(self, index: int, term: int) -> bool:
-        """Whether the entry of this term is durable here, as far as this process knows by now."""
+        """Return whether the entry may be durable on this node. True if the process cannot tell."""
         if not self.is_ready:
             return True
         log = self.consensus.node.log
@@ -456,11 +456,11 @@ class Process:
         return index <= log.durable_index() and log.entries(index, 1)[0][2] == term
 
     def has_vote_floor(self) -> bool:
-        """It has started, and may lack entries that it has acknowledged."""
+        """Return whether the node is running and may lack entries that it has acknowledged."""
         return self.is_ready and self.consensus.node.log.vote_floor() is not None
 
     def counts_all(self) -> bool:
-        """This node votes, and by its log and their own words so do the present directories of all the others."""
+        """Return whether this node votes, and counts the current data directory of every other node as a voter."""
         if not self.is_ready:
             return False
         voter_set, machines = self.consensus.node.voter_set, self.machine.world.machines
@@ -469,7 +469,7 @@ class Process:
         return is_known and voter_set.may_campaign() and all(map(voter_set.counts, machines.keys() - {self.node_id}))
 
     async def stop(self) -> None:
-        """End in order, handing nothing over."""
+        """Shut down cleanly, without transferring leadership."""
         self.replica.release_waiting_claims()
         await self.consensus.stop()
 
@@ -492,7 +492,7 @@ class Process:
 
 
 def times(plan: Plan) -> Times:
-    """Of the leader's lease."""
+    """Return the timing of the leader lease."""
     return Times(
         lease_ms=plan.leader_lease_ms,
         renew_ms=plan.leader_lease_ms // 5,
@@ -503,7 +503,7 @@ def times(plan: Plan) -> Times:
 
 
 def limits(retention_ms: int) -> Limits:
-    """Short times, so that much happens."""
+    """Return limits with short durations, so that many timers fire in a run."""
     return Limits(
         retention_ms=retention_ms,
         lease_min_ms=100,

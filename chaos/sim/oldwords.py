@@ -1,8 +1,8 @@
-"""Leaders that are over: what belongs to their term or epoch and comes all the same, and those who do not know it yet.
+"""Faults around deposed leaders: stale entries, stale acknowledgements and stale reads.
 
-Elections seldom leave much on the way for long enough, so it is made: an entry as from a holder whose clock stood
-still, and answers as from followers whose copies were replaced since. Nothing may follow from either. And a leader that
-its followers take for gone is asked for reads as soon as there is another one.
+Elections rarely leave messages in flight for long enough, so this module fabricates them: an entry of the previous
+epoch, and acknowledgements of the previous term. Neither may have any effect. It also sends a read to a deposed leader
+as soon as a new leader exists.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from ringraft.state.commands import Tick
 from ringraft.state.model import Command, Entry, Epoch
 
 REFUSED_S = 0.002
-"""A dial into a port that refuses is over so soon."""
+"""The time until a connection attempt is refused."""
 READ_S = 0.5
-"""How long a leader that may be replaced is given to answer a read."""
+"""The deadline of a read on a leader that may be deposed."""
 
 
 def speak(machine: Machine) -> None:
-    """Have the machine's log take an entry of the epoch before its own, and answers of the term before."""
+    """Feed the machine's log an entry of the previous epoch and acknowledgements of the previous term."""
     if machine.process is not None:
         machine.process.loop.call_soon(_speak, machine.process)
 
 
 def _speak(process: Process) -> None:
-    """Nothing, unless this node leads the log, its epoch has begun, and its journal takes entries still."""
+    """Inject them only if this node is the Raft leader, its epoch has begun, and its WAL still accepts entries."""
     if not process.is_ready or process.disk.has_refused:
         return
     node, replicated = process.consensus.node, process.replica
@@ -48,7 +48,7 @@ def _speak(process: Process) -> None:
 
 
 def refuse(world: WorldContext, machine: Machine) -> None:
-    """As a firewall that answers with resets: to the others the port refuses, so they elect at once if it led."""
+    """Refuse peer connections to the machine, like a firewall. If it was the leader, the peers elect at once."""
     for other in world.machines.values():
         if other is machine:
             continue
@@ -59,7 +59,7 @@ def refuse(world: WorldContext, machine: Machine) -> None:
 
 
 def ask_the_replaced(world: WorldContext, leader_id: str) -> None:
-    """``leader_id`` leads a newer term: whoever takes itself for the leader still is asked for a read at once."""
+    """Send a read to every node that still considers itself the leader after ``leader_id`` has won a newer term."""
     for machine in world.machines.values():
         process = machine.process
         if process is None or not process.is_ready or machine.node_id == leader_id:

@@ -1,4 +1,4 @@
-"""What an operator asks of a node in the middle of everything, without waiting for what comes of it."""
+"""Sends operator commands to a simulated node without waiting for their outcome."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ DEADLINE_S = 2.0
 
 
 def give_order(machine: Machine | None, act: Callable[[Process], Awaitable[object]]) -> None:
-    """Have the machine's process do it, if one runs; a refusal, or an outcome that nobody knows, is the end of it."""
+    """Run ``act`` in the machine's process, if there is one. Rejections and unknown outcomes are ignored."""
     process = None if machine is None else machine.process
     if process is None or not process.is_ready:
         return

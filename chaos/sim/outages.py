@@ -1,6 +1,6 @@
-"""A majority that is well and linked has a leader soon, whatever is still wrong with the others.
+"""Checks that a healthy, connected majority elects a leader soon, whatever is wrong with the other nodes.
 
-That the queue runs dry after healing does not show it: a real minority stays dead, or half cut off, for hours.
+Draining the queue after healing does not prove this, and a real minority can stay down or partitioned for hours.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from chaos.sim.node import Process
 from chaos.sim.plan import APART
 
 RESENT_S = 2.0
-"""What several lost packets in a row may add."""
+"""Allows for several packet losses in a row."""
 ELECTIONS_MAX = 6
-"""Election time-outs, of the longest: votes may split again and again."""
+"""The number of maximum election time-outs allowed, since votes may split repeatedly."""
 
 
 class Outages:
-    """Since when each such majority has been without a leader."""
+    """Tracks how long each healthy majority has been without a leader."""
 
     def __init__(self, world: WorldContext) -> None:
         self._world = world
@@ -29,7 +29,7 @@ class Outages:
         """Called several times a second. Raises Broken."""
         world = self._world
         now_s, before, self._since_s = world.queue.now_s, self._since_s, {}
-        # A leader that is to go is asked to hand over four times a second.
+        # During its removal, a leader is asked to transfer leadership four times a second.
         if world.replacements.under_way or world.faults.is_stormy:
             return
         for majority in self._leaderless(well):
@@ -42,9 +42,9 @@ class Outages:
                     world.monitors.broken("no_leader", told)
 
     def _leaderless(self, well: list[Process]) -> Iterator[tuple[Process, ...]]:
-        """Majorities of those that have their vote, know who else has one, and hear no leader.
+        """Yield the majorities of voters that can campaign, know the full voter set, and have no leader.
 
-        A voter with a vote floor may have to wait for every other voter, so it counts only when all are there.
+        A voter with a vote floor may have to wait for every other voter, so it counts only when all are present.
         """
         voters, waiting = self._world.node_ids, []
         for process in well:
@@ -64,6 +64,6 @@ class Outages:
     def _limit_s(self, majority: tuple[Process, ...]) -> float:
         plan = self._world.plan
         limit_s = RESENT_S + ELECTIONS_MAX * plan.election_max_ms / 1000
-        # A voter that was just admitted grants nothing for a lease.
+        # A newly admitted voter grants nothing for one lease duration.
         is_by_lease = any(process.consensus.mode == "bully" for process in majority)
         return limit_s + (plan.leader_lease_ms / 1000 if is_by_lease else 0.0)

@@ -1,4 +1,4 @@
-"""A run as one picture: a lane for each node, the faults below, what clients got done, and where it broke."""
+"""Draws a run as SVG: one lane per node, client throughput, the faults and the violation."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ STYLE = (
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A node was so from then until then."""
+    """An interval in which a node was in one state."""
 
     begin_s: float
     end_s: float
@@ -37,7 +37,7 @@ class Span:
 
 
 def html(result: Result) -> str:
-    """A page that needs nothing else."""
+    """Return a self-contained HTML page."""
     title = f"seed {result.plan.seed}: {_verdict(result)}"
     return (
         f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{escape(title)}</title><style>{STYLE}</style>'
@@ -46,7 +46,7 @@ def html(result: Result) -> str:
 
 
 def svg(result: Result) -> str:
-    """The picture alone."""
+    """Return the SVG element."""
     end_s = max(result.simulated_s, 0.1)
     scale = (WIDTH - LEFT - RIGHT) / end_s
 
@@ -80,7 +80,7 @@ def svg(result: Result) -> str:
 
 
 def spans(notes: list[Note], node: str, end_s: float) -> list[Span]:
-    """What this node was, one after the other."""
+    """Return a node's states in order of time."""
     found: list[Span] = []
     begin_s, what, told = 0.0, "down", "not started"
     before = (what, told)
@@ -146,7 +146,7 @@ def _throughput(parts: list[str], result: Result, x: object, y: int) -> int:
 
 
 def _faults(parts: list[str], result: Result, x: object, y: int) -> int:
-    """Each fault in the first row that has room."""
+    """Draw each fault in the first row that has room."""
     assert callable(x)
     rows: list[float] = []
     parts.append(f'<text x="10" y="{y + 10}">faults</text>')

@@ -1,7 +1,7 @@
-"""What one seed is: the cluster, its settings, its load, and the faults that will hit it, as data.
+"""Generates a seed's plan: the cluster, its settings, its load and its faults, as data.
 
-Everything is drawn before anything runs, the mix of faults first (each seed has kinds of its own), so
-that a run can be repeated with fewer faults, or with a plan written by hand.
+The whole plan is drawn before the run, and each seed has its own mix of fault kinds. A run can therefore be repeated
+with fewer faults, or with an edited plan.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ from typing import Any
 from ringraft.consensus.storage.failpoints import LOG_STEPS
 
 WARM_UP_S = 2.0
-"""No faults before the first leader."""
+"""The time without faults at the start, for the first election."""
 FAULT_EVERY_S = (1.5, 6.0)
 """The mean time between faults is drawn from here."""
 
 
 LEADER = -1
-"""Stands for whoever leads when the fault comes."""
+"""Targets the node that is the leader when the fault starts."""
 
 
 APART = (0.9, 1.1)
-"""How fast clocks run that are not told to run fast or slow."""
+"""The range of clock rates without a clock fault."""
 DRIFT_MAX = 0.1
-"""The bound that the leader's lease counts with: clocks that nobody tells otherwise keep within it."""
+"""The drift bound that the leader lease assumes. Only clock faults exceed it."""
 TOLD_RATES = (0.5, 2.0)
 MODES = ("raft", "bully", "hybrid")
 OPS_PER_S = 20.0
-"""What all clients together ask for, unless a run is told otherwise."""
+"""The default request rate of all clients together."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something bad at ``at_s`` for ``for_s`` seconds. ``nodes`` are numbers; what else it needs is in ``args``."""
+    """A fault that starts at ``at_s`` and lasts ``for_s``. ``nodes`` holds node numbers, ``args`` its parameters."""
 
     kind: str
     at_s: float
@@ -45,7 +45,7 @@ class Fault:
     args: dict[str, Any] = field(default_factory=dict)
 
     def told(self) -> str:
-        """For people."""
+        """Format the fault as one readable line."""
         parts = [f"{self.kind}"]
         if self.nodes:
             parts.append(",".join("leader" if node == LEADER else f"n{node + 1}" for node in self.nodes))
@@ -57,12 +57,12 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A world and what happens to it. Times in seconds from the start."""
+    """A simulated cluster and its faults. Times are in seconds from the start."""
 
     seed: int
     voters: int
     fault_s: float
-    """How long faults may hit; after it everything is healed."""
+    """The length of the fault phase. All faults are healed after it."""
     heartbeat_ms: int = 75
     election_min_ms: int = 300
     election_max_ms: int = 500
@@ -74,19 +74,19 @@ class Plan:
     duplicate: float = 0.0
     late: float = 0.0
     grain_ms: float = 0.0
-    """Messages arrive at multiples of it."""
+    """Arrival times are rounded up to multiples of this."""
     answers_lost: float = 0.0
     sync_ms: tuple[float, float] = (0.05, 0.4)
     splits: float = 0.05
-    """The share of threads' work that stands still at its syncs, while the event loop goes on."""
+    """The share of executor jobs that pause at their fsyncs while the event loop continues."""
     kept: float = 0.5
-    """The chance of an unsynced write to survive a power cut."""
+    """The probability that an unsynced write survives a power cut."""
     clock_rates: tuple[float, ...] = ()
     clock_begins_s: tuple[float, ...] = ()
     wall_ahead_ms: tuple[int, ...] = ()
     ops_per_s: float = OPS_PER_S
     beat_s: float = 0.0
-    """Clients begin at multiples of it, many at once; 0: whenever they like."""
+    """Clients start their calls together at multiples of this; 0 disables it."""
     submitters: int = 3
     workers: int = 4
     holders: int = 2
@@ -96,7 +96,7 @@ class Plan:
     payload_bytes: int = 64
     zombies: float = 0.06
     mode: str = "raft"
-    """Who leads: as in ``consensus.mode``."""
+    """The value of ``consensus.mode``."""
     priorities: tuple[int, ...] = ()
     leader_lease_ms: int = 2000
     settle_ms: int = 1000
@@ -107,7 +107,7 @@ class Plan:
 
     @classmethod
     def from_json(cls, text: str) -> Plan:
-        """Raises ValueError that names what is wrong."""
+        """Parse a plan. Raises ValueError if it is invalid."""
         try:
             raw = json.loads(text)
             faults = tuple(Fault(**{**fault, "nodes": tuple(fault["nodes"])}) for fault in raw.pop("faults"))
@@ -149,7 +149,7 @@ def _target(rng: random.Random, voters: int) -> tuple[int, ...]:
 
 
 def _short(rng: random.Random, low_s: float, high_s: float) -> float:
-    """More often short than long."""
+    """Draw a duration, biased towards short ones."""
     return round(low_s + (high_s - low_s) * rng.random() ** 2, 3)
 
 
@@ -243,7 +243,7 @@ def _full_disk(rng: random.Random, voters: int) -> dict[str, Any]:
 
 def _die_in_disk(rng: random.Random, voters: int) -> dict[str, Any]:
     args = {
-        # "" is any step, those of the seat and the grant too.
+        # "" means any step, including those that write the voter status and the lease grant.
         "step": rng.choice(("", "", *LOG_STEPS)),
         "count": rng.randint(1, 12), "moment": rng.choice(("before", "torn", "after")),
     }  # fmt: skip
@@ -337,7 +337,7 @@ SWITCH_MODE = "switch_mode"
 """In dense plans only."""
 OLD_WORDS, REJECT = "old_words", "reject"
 OLD_EVERY_S = 5.0
-"""The mean time between what has to do with a leader that is over."""
+"""The mean time between the faults that concern deposed leaders."""
 REPLACE_VOTER = "replace_voter"
 REPLACING = 0.4
 """The share of seeds in which voters are replaced."""
@@ -345,7 +345,7 @@ RESIZE = "resize"
 DISTANT = 0.25
 """The share of seeds whose voters are far apart."""
 RESIZING = 0.3
-"""The share of seeds in which the voters become fewer, down to one, and more again."""
+"""The share of seeds in which the cluster shrinks, down to one voter, and grows again."""
 RESIZE_EVERY_S = 4.0
 DAMAGED_TAIL = "damaged_tail"
 DAMAGING = 0.4
@@ -386,9 +386,9 @@ KINDS: dict[str, Draw] = {
     SWITCH_MODE: _switch_mode,
     DAMAGED_TAIL: _damaged_tail,
 }
-"""Every kind of fault, with how one is drawn."""
+"""The generator of each fault kind."""
 APART_DRAWN = frozenset({REPLACE_VOTER, RESIZE, OLD_WORDS, REJECT, SWITCH_MODE, DAMAGED_TAIL})
-"""Of a chance of their own, so that the other faults of a seed do not depend on them."""
+"""These kinds use separate random streams, so the other faults of a seed do not depend on them."""
 
 NEEDS_PEERS = frozenset(
     {"isolate", "halves", "ring", "bridge", "one_link", "flap", "resets", "transfer", "bit_flip", "wipe", "hunt",
@@ -406,7 +406,7 @@ def draw(
     mode: str | None = None,
     ops_per_s: float = OPS_PER_S,
 ) -> Plan:
-    """The plan of this seed. ``voters`` and ``mode`` fix theirs; ``without`` leaves kinds of faults out."""
+    """Generate a seed's plan. ``voters`` and ``mode`` override the drawn values; ``without`` omits fault kinds."""
     rng = random.Random(f"plan {seed}")
     count = rng.choice((1, 3, 3, 3, 5, 5)) if voters is None else voters
     heartbeat_ms = rng.choice((30, 50, 75, 75, 150, 250))
@@ -414,7 +414,7 @@ def draw(
     election_max_ms = round(election_min_ms * rng.choice((1.3, 1.7, 2.5)))
     apart = rng.random() < 0.3
     beat_s = rng.choice((0.0, 0.1, 0.5))
-    # Clients that wait for each other's moment take more of them for the same load.
+    # Synchronized clients spend time waiting, so the same load needs more of them.
     crowd = 1 if not beat_s else 2 if beat_s < 0.5 else 4
     plan = Plan(
         seed=seed,
@@ -501,7 +501,7 @@ def _old(seed: int, plan: Plan, without: frozenset[str]) -> tuple[Fault, ...]:
 
 
 def _led(seed: int, voters: int, mode: str | None) -> dict[str, Any]:
-    """Who leads; of a chance of its own, so that a mode that is forced changes nothing else."""
+    """Draw the leadership settings from a separate stream, so that forcing a mode changes nothing else."""
     rng = random.Random(f"mode {seed}")
     drawn = rng.choice(("raft", "raft", "bully", "bully", "hybrid"))
     return {

@@ -1,7 +1,7 @@
-"""A voter is removed through the log and comes back as another: an empty directory that joins through the log.
+"""Replaces voters through membership changes: removes a voter, wipes it, and lets it join again.
 
-What somebody does at a console: ask whoever leads, ask again until it is so. A leader that is to go hands over
-first. It goes on after healing until the voters are as many as before.
+Like an operator, it repeats each request to the current leader until it succeeds. A leader transfers leadership before
+its own removal. Replacements continue after healing until the cluster has its original size.
 """
 
 from __future__ import annotations
@@ -24,23 +24,26 @@ BLOW_S = (0.1, 2.0)
 
 
 class Replacements:
-    """All of one world."""
+    """The voter replacements of one simulation."""
 
     def __init__(self, world: WorldContext) -> None:
         self._world = world
         self._rng = random.Random(f"{world.plan.seed} replacements")
         self._struck = 0.0
-        """The chance that a change of the voters is followed by a blow."""
+        """The probability that a fault follows a membership change."""
         self.under_way: dict[Machine, Replacement] = {}
 
     def replace(self, machine: Machine, fault: Fault) -> None:
-        """One voter, and of a minority only: what it acknowledged is gone with its directory."""
+        """Replace one voter, if at most a minority then has lost acknowledged data."""
         if not self.under_way and self._world.may_harm(machine):
             self._struck = 0.0
             self._begin(machine, fault.args["away_s"], lingers_s=0.0)
 
     def resize(self, machines: list[Machine], fault: Fault) -> None:
-        """Several are asked to go at once, so that a majority is fewer and then more again. Of sound disks only."""
+        """Remove several voters at once and add them again, so that the quorum size changes.
+
+        All disks must be intact.
+        """
         everybody = self._world.machines.values()
         if self.under_way or any(one.is_harmed for one in everybody):
             return
@@ -53,11 +56,14 @@ class Replacements:
         self.under_way[machine].go_on()
 
     def is_to_go(self, machine: Machine) -> bool:
-        """Somebody has asked for its removal, and has not emptied it yet."""
+        """Return whether the machine's removal was requested and its disk is not yet wiped."""
         return machine in self.under_way and not self.under_way[machine].is_out
 
     def voters_changed(self, by: str) -> None:
-        """Strike in the milliseconds in which the nodes disagree on who votes: chance alone hardly meets them."""
+        """Inject a fault in the milliseconds in which nodes disagree on the voter set.
+
+        Random timing rarely hits them.
+        """
         world, rng = self._world, self._rng
         if rng.random() < self._struck:
             kind = rng.choice(BLOWS)
@@ -68,21 +74,21 @@ class Replacements:
 
 
 class Replacement:
-    """One machine's way out of the cluster and back."""
+    """The removal and rejoining of one machine."""
 
     def __init__(self, world: WorldContext, machine: Machine, away_s: float, lingers_s: float) -> None:
-        """After its removal it is left alone for ``lingers_s``, then emptied, and started ``away_s`` later."""
+        """After its removal the node runs for ``lingers_s``, is wiped, and restarts ``away_s`` later."""
         self._world = world
         self.machine = machine
         self._away_s = away_s
         self._lingers_s = lingers_s
         self.is_out = False
         self._since_index = world.monitors.frontier
-        """A leader that has applied less does not know yet how it stands."""
+        """A leader below this applied index has an outdated view of the replacement."""
         self._asking: asyncio.Task[None] | None = None
 
     def go_on(self) -> None:
-        """Look how it stands, and ask the leader for what is missing."""
+        """Check the progress, and ask the leader for the next step."""
         world, machine = self._world, self.machine
         leader = world.leader()
         process = leader.process if leader is not None else None
@@ -101,7 +107,7 @@ class Replacement:
         world.after(ASK_EVERY_S, self.go_on)
 
     def _leave(self) -> None:
-        """It is a voter no longer: its directory is thrown away, and an empty one waits to be let in."""
+        """Wipe the removed voter and schedule its restart as a joining node."""
         world, machine = self._world, self.machine
         world.tell(machine.node_id, "removed", "is a voter no longer")
         world.count("voters_removed")

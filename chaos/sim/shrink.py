@@ -1,8 +1,7 @@
-"""The shortest schedule of faults that still breaks the same promise.
+"""Finds the shortest fault schedule that still violates the same rule.
 
-Delta debugging over the plan's faults: leave out halves, quarters, ... single ones, then shorten what is
-left. A run with other faults takes other turns, so a smaller schedule is kept only when it was seen to
-break the very rule that the first run broke.
+It uses delta debugging: omit halves, quarters and finally single faults, then shorten the remaining ones. Different
+faults lead to a different execution, so a smaller schedule is kept only if it violates the same rule as the original.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from chaos.sim.plan import Fault, Plan
 from chaos.sim.world import World
 
 AFTER_S = 1.0
-"""Faults go on this long after the violation at most."""
+"""The fault phase ends at most this long after the violation."""
 SHORTEST_S = 0.01
 
 
@@ -30,7 +29,7 @@ class Shrunk:
 
 
 def breaks(plan: Plan) -> tuple[str, str, float] | None:
-    """(rule, what happened, when) of the promise that this plan breaks."""
+    """Run the plan and return (rule, description, time) of its violation, or None."""
     result = World(plan).run()
     if result.violation is None or result.violated_s is None:
         return None
@@ -38,7 +37,7 @@ def breaks(plan: Plan) -> tuple[str, str, float] | None:
 
 
 def shrink(plan: Plan, *, runs_max: int, told: Callable[[str], None] = lambda _line: None) -> Shrunk | None:
-    """The shortest plan found in ``runs_max`` runs; None when ``plan`` breaks nothing."""
+    """Return the shortest plan found in ``runs_max`` runs, or None if ``plan`` has no violation."""
     first = breaks(plan)
     if first is None:
         return None
@@ -57,7 +56,7 @@ class _Search:
         self._told = told
 
     def cut_after(self, violated_s: float) -> None:
-        """Without what came after the violation; with nothing to wait for where it came before healing."""
+        """Drop the faults after the violation, and end the fault phase soon after it."""
         faults = tuple(fault for fault in self.best.plan.faults if fault.at_s < violated_s)
         self._try(self.best.plan.with_faults(faults))
         if violated_s < self.best.plan.fault_s:
@@ -101,7 +100,7 @@ class _Search:
 
 
 def _shorter(fault: Fault) -> Iterator[Fault]:
-    """The same for ever shorter times."""
+    """Yield the fault with its duration repeatedly halved."""
     for_s = fault.for_s / 2
     while for_s > SHORTEST_S:
         yield replace(fault, for_s=round(for_s, 4))

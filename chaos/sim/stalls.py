@@ -1,7 +1,7 @@
-"""A follower that lacks entries gets on, whenever nothing stands between it and the leader.
+"""Checks that a lagging follower makes progress while it is healthy and connected to the leader.
 
-That all agree in the end does not show it: the next election, reset or snapshot frees a follower that is stuck, and
-until then the cluster has one copy less than it seems to.
+Final convergence does not prove this. The next election, reset or snapshot frees a stuck follower, but until then the
+cluster has one replica fewer than it appears to.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ from chaos.sim.context import WorldContext
 from chaos.sim.node import Process
 
 STALL_S = 3.0
-"""Several lost packets in a row take less, and the time-outs that begin a transfer anew take more."""
+"""Longer than several packet losses in a row, and shorter than the time-outs that restart a transfer."""
 
 
 class Stalls:
-    """Since when nothing has moved between each leader and follower."""
+    """Tracks how long replication from each leader to each follower has made no progress."""
 
     def __init__(self, world: WorldContext) -> None:
         self._world = world
@@ -34,7 +34,7 @@ class Stalls:
                     self._world.monitors.broken("stalled", told)
 
     def _lag(self, leader: Process, follower: Process) -> object:
-        """What stays equal for as long as the follower gets no further; None if it need not, or cannot."""
+        """Return a value that changes when the follower makes progress, or None if no progress is expected."""
         log = leader.consensus.node.log
         progress = log.progress.get(follower.node_id)
         if progress is None or progress.match_index >= log.last_index():
@@ -42,6 +42,6 @@ class Stalls:
         links = leader.links.open_to(follower.node_id), follower.links.open_to(leader.node_id)
         if not all(links):
             return None
-        # A snapshot on its way moves no index, but it fills the disk.
+        # A snapshot transfer advances no index, but it writes to the disk.
         kept_bytes = sum(len(inode.data) for inode in follower.machine.disk.names.values())
         return links, log.term(), progress.match_index, kept_bytes

@@ -1,4 +1,4 @@
-"""What happened, line by line, for a person: faults, roles, crashes, and the operations around a violation."""
+"""Formats a run as a text timeline: faults, roles, crashes and the operations around a violation."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from chaos.sim.world import Note, Result
 
 AROUND_S = 1.0
-"""Operations that were under way so shortly before a violation are shown."""
+"""Operations that returned at most this long before a violation are shown."""
 MARKS = {
     "fault": "▼",
     "fault over": "▲",
@@ -25,7 +25,7 @@ MARKS = {
 
 
 def lines(result: Result) -> Iterator[str]:
-    """The run in order of time."""
+    """Yield the lines in order of time."""
     plan = result.plan
     yield f"seed {plan.seed}: {plan.voters} voters, faults for {plan.fault_s:g} s"
     yield (

@@ -1,4 +1,4 @@
-"""What the history of a finished world shows, beside what was watched while it ran."""
+"""Runs the history checkers on a finished simulation."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from chaos.sim.context import WorldContext
 from chaos.sim.plan import Plan
 
 ROUNDING = 1.01
-"""Leases are of whole milliseconds and of a few hundred at least."""
+"""Allows for rounding: leases are whole milliseconds and last at least a few hundred."""
 
 
 def fastest_clock(plan: Plan) -> float:
-    """How much faster than the world's time any node's clock may have run at most."""
+    """Return an upper bound on the rate of any node's clock relative to true time."""
     of_faults: dict[tuple[int, ...], list[float]] = defaultdict(list)
     for fault in plan.faults:
         if fault.kind == "clock_rate":
@@ -27,7 +27,7 @@ def fastest_clock(plan: Plan) -> float:
 
 
 def judge(world: WorldContext) -> Report:
-    """Every rule over the whole history; the world has come to rest."""
+    """Check the whole history. The cluster must be quiescent."""
     rate_max = fastest_clock(world.plan)
     run = Run(
         retention_s=world.limits.retention_ms / 1000 / rate_max,

@@ -1,4 +1,4 @@
-"""Who votes as of each entry, from the events of the log: what a majority is, without asking the code under test."""
+"""Tracks the voter set from log events, to compute majorities independently of the code under test."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from ringraft.state.model import Event
 
 
 class VoterBook:
-    """Every set of voters that there has been."""
+    """The history of voter sets."""
 
     def __init__(self, founders: Iterable[str]) -> None:
         self._since = [0]
         self._voters = [frozenset(founders)]
 
     def happened(self, event: Event) -> bool:
-        """Take an event of an entry that is applied for the first time; True if the voters are others from then on."""
+        """Process an event of a newly applied entry. Returns True if the voter set changed."""
         voters = self._voters[-1]
         if event.type == "VOTER_REMOVED":
             voters -= {event.data["node_id"]}
@@ -29,9 +29,10 @@ class VoterBook:
         return True
 
     def is_majority(self, node_ids: Iterable[str], index: int, *, since: int | None = None) -> bool:
-        """Of the voters as of entry ``index``, or of those one change before: a node counts by what it has applied.
+        """Return whether the nodes are a majority of the voter set at ``index``, or of the previous set.
 
-        With ``since``, of any that would have done from that entry on.
+        The previous set counts because a node uses the configuration that it has applied. With ``since``, any set that
+        was valid from that index on counts.
         """
         named, end = set(node_ids), bisect_right(self._since, index)
         first = max(0, bisect_right(self._since, index if since is None else since) - 2)

@@ -1,4 +1,4 @@
-"""A whole cluster with its clients, from one plan: first faults, then healing, then it must come to rest."""
+"""Runs one plan on a simulated cluster with its clients: inject faults, heal, wait for quiescence, check."""
 
 from __future__ import annotations
 
@@ -34,22 +34,22 @@ from ringraft.state.machine import StateMachine
 from ringraft.state.model import Command
 
 REST_S = 60.0
-"""After healing the queue must run dry and all nodes agree within this long."""
+"""The time after healing within which the queue must drain and all nodes must agree."""
 SETTLE_S = 5.0
-"""And nobody is elected any more after this long."""
+"""The extra time for which the drained cluster runs, so that further elections are counted."""
 ELECTIONS_AFTER_HEALING_MAX = 3
 STEP_S = 0.5
 RESTART_S = (0.3, 2.0)
-"""How long a supervisor waits before it starts a process again that ended by itself."""
+"""The range of time that a supervisor waits before it restarts a process that has exited."""
 REPLACED = 0.5
-"""The chance that a node which refuses its disk gets an empty one before all is healed."""
+"""The probability that a node which refuses to start on its disk gets an empty one before healing."""
 REPLACED_AFTER_S = (0.5, 5.0)
 NOTES_MAX = 200_000
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Something worth a line in a timeline."""
+    """One line of a timeline."""
 
     at_s: float
     who: str
@@ -59,16 +59,16 @@ class Note:
 
 @dataclass(slots=True)
 class Result:
-    """What one run came to."""
+    """The result of one run."""
 
     plan: Plan
     violation: Violation | None
     violated_s: float | None
     simulated_s: float
     trace: int
-    """Equal for equal runs."""
+    """A checksum of the execution; identical runs have the same value."""
     counts: Counter[str]
-    """Faults by kind, and what happened besides."""
+    """Counts of faults by kind, and of other events."""
     endings: Counter[str]
     elections: int
     events: int
@@ -79,12 +79,12 @@ class Result:
 
 
 def _lift(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
-    """What does not come to pass is tried again at the next look."""
+    """Lift a quarantine. A failed attempt is repeated at the next step."""
     return process.replica.submit(Command(quarantine), deadline_s=STEP_S)
 
 
 def weather_of(plan: Plan) -> Weather:
-    """The network's own ways, without faults."""
+    """Return the plan's network conditions without faults."""
     return Weather(
         delay_s=(plan.delay_ms[0] / 1000, plan.delay_ms[1] / 1000),
         loss=plan.loss,
@@ -95,7 +95,7 @@ def weather_of(plan: Plan) -> Weather:
 
 
 class World:
-    """Everything that exists in one run."""
+    """The complete state of one simulation."""
 
     def __init__(self, plan: Plan, *, keep_notes: bool = False) -> None:
         self.plan = plan
@@ -132,7 +132,7 @@ class World:
         self.known: list[str] = []
         """Ids of items that clients have seen."""
         self.final_items: dict[str, dict[str, Any]] = {}
-        """Every item that became final, as it then was, also after it retired."""
+        """Every item that became final, as it was at that time, including retired items."""
         self.shelved: tuple[int, Process | None] = (0, None)
         self.is_submitting = True
         self.is_over = False
@@ -149,7 +149,7 @@ class World:
 
     def _make_clients(self) -> list[Client]:
         plan = self.plan
-        # Of the calls per second about half are the workers' own, which follow from what is added.
+        # Workers make about half of all calls, as a consequence of the adds.
         rate = plan.ops_per_s / 2 / plan.submitters
         work_s = max(0.05, plan.workers / plan.ops_per_s)
         submitters = [Submitter(self, f"s{n}", self._rng(f"s{n}"), rate) for n in range(plan.submitters)]
@@ -185,7 +185,7 @@ class World:
         self._come_to_rest(elected)
 
     def _run_until(self, until_s: float) -> bool:
-        """False when a violation ended it."""
+        """Advance the simulation. Returns False if a violation stopped it."""
         while self.queue.now_s < until_s:
             self.queue.run_until(min(until_s, self.queue.now_s + STEP_S))
             for process in self._standing():
@@ -203,7 +203,7 @@ class World:
         return True
 
     def _lift_quarantines(self) -> None:
-        """Of what failed fast on many workers an operator finds that it did so by chance."""
+        """Act as an operator and lift the quarantines that random worker failures have caused."""
         leader = self.leader()
         if leader is None or leader.process is None:
             return
@@ -212,12 +212,12 @@ class World:
                 give_order(leader, partial(_lift, LiftQuarantine(fault.work_type, fault.class_key)))
 
     def may_harm(self, machine: Machine) -> bool:
-        """Whether those who have lost something of their disks, or are about to, stay a minority with this one."""
+        """Return whether the nodes that have lost data, or are about to, remain a minority with this one."""
         harmed = {one for one in self.machines.values() if one.is_harmed}
         return len({*harmed, *self.replacements.under_way, machine}) <= (self.plan.voters - 1) // 2
 
     def _note_repairs(self) -> None:
-        """Once every voter counts every other again, a new disk is one like any other, and another may be lost."""
+        """Mark replaced disks as repaired once all voters count each other again. Another disk may then be lost."""
         for process in self._standing():
             if process.is_ready and process.consensus.node.voter_set.status.formation_id:
                 process.machine.has_sat |= process.consensus.node.voter_set.may_vote()
@@ -229,7 +229,7 @@ class World:
                 self.count("repaired")
 
     def _note_tail_repaired(self, process: Process) -> None:
-        """Judged by what is durable there, and not by the node's own word."""
+        """Mark a damaged WAL tail as repaired once the node holds all applied entries durably."""
         machine = process.machine
         if machine.damaged_tail is not None and process.is_ready and not process.has_vote_floor():
             log = process.consensus.node.log
@@ -241,7 +241,7 @@ class World:
         return [name for name, one in self.machines.items() if one.process is None or not one.process.counts_all()]
 
     def _come_to_rest(self, elected: int) -> None:
-        # What more clients have left behind takes longer to work off.
+        # A higher load leaves a longer backlog to drain.
         rest_s = REST_S * max(1.0, self.plan.ops_per_s / OPS_PER_S)
         end_s = self.queue.now_s + rest_s
         while (unrest := self._unrest()) is not None:
@@ -252,7 +252,7 @@ class World:
             if not self._run_until(self.queue.now_s + STEP_S):
                 return
             if self.replacements.under_way:
-                # A leader that is to go hands over as often as it takes: those elections were asked for.
+                # Elections caused by the leadership transfers of a removal are not counted.
                 elected = self.monitors.ledger.elected
         self.is_over = True
         if not self._run_until(self.queue.now_s + SETTLE_S):
@@ -275,7 +275,7 @@ class World:
             self.monitors.found(violation)
 
     def leader(self) -> Machine | None:
-        """Whoever leads the newest epoch by its own word."""
+        """Return the node that reports itself as the leader of the newest epoch."""
         newest: tuple[int, Machine] | None = None
         for machine in self.machines.values():
             process = machine.process
@@ -321,7 +321,7 @@ class World:
         return [machine.process for machine in self.machines.values() if machine.process is not None]
 
     def _unrest(self) -> str | None:
-        """Why the world is not at rest."""
+        """Return the reason that the cluster is not quiescent, or None."""
         if not all(client.has_ended for client in self._clients if isinstance(client, Submitter)):
             return "a submitter still waits for an answer"
         missing = [
@@ -347,7 +347,7 @@ class World:
         return None
 
     def _disagreement(self) -> str | None:
-        """Why the nodes that stand do not agree."""
+        """Return the reason that the running nodes disagree, or None."""
         standing = self._standing()
         if not any(process.consensus.status().role is Role.LEADER for process in standing):
             return "nobody leads"
@@ -362,10 +362,10 @@ class World:
             return "equal indexes and different states"
         return None
 
-    # What parts tell
+    # Callbacks from the components
 
     def tell(self, who: str, kind: str, text: str) -> None:
-        """A line for the timeline, and for the trace."""
+        """Add a line to the timeline and to the trace checksum."""
         self.trace = crc32(f"{self.queue.now_s:.9f} {who} {kind} {text}".encode(), self.trace)
         if self._keeps_notes and len(self.notes) < NOTES_MAX:
             self.notes.append(Note(self.queue.now_s, who, kind, text))
@@ -388,7 +388,7 @@ class World:
                 machine.process.membership.changed()
 
     def process_failed(self, process: Process, error: BaseException) -> None:
-        """A process found that it must not go on; it ends, and its supervisor starts it again."""
+        """Handle a fatal error: the process exits and its supervisor restarts it."""
         machine = process.machine
         is_explained = isinstance(error, DiskFailed) and process.disk.has_refused
         self.tell(machine.node_id, "failed", str(error))
@@ -398,7 +398,7 @@ class World:
         self.after(self.faults.rng.uniform(*RESTART_S), machine.start)
 
     def refused(self, machine: Machine, error: Exception, *, is_explained: bool) -> None:
-        """A process does not start on its disk."""
+        """Handle a process that refuses to start on its disk."""
         self.tell(machine.node_id, "refused", str(error))
         self.count("refused_start")
         self.monitors.refused(machine.node_id, error, is_explained=is_explained)
@@ -408,7 +408,7 @@ class World:
             self.after(self.faults.rng.uniform(*REPLACED_AFTER_S), self._replace_disk, machine)
 
     def removed(self, machine: Machine) -> None:
-        """A process learns that its node is a voter no longer, and ends."""
+        """Handle a process that exits because its node was removed from the cluster."""
         self.tell(machine.node_id, "expelled", "the cluster has removed it")
         if not self.replacements.is_to_go(machine):
             self.monitors.broken("removed", f"{machine.node_id} was removed, and nobody asked for it")
@@ -419,13 +419,13 @@ class World:
             machine.kill()
 
     def _replace_disk(self, machine: Machine) -> None:
-        """Somebody gives a node that refuses its disk an empty one."""
+        """Give an empty disk to a node that refuses to start on its own."""
         if machine.process is None and machine.refusal is not None:
             machine.wipe()
             machine.start()
 
     def died_in_disk(self, machine: Machine) -> None:
-        """A process dies inside a disk operation, by plan."""
+        """Handle a planned crash inside a disk operation."""
         self.tell(machine.node_id, "died", "inside a disk operation")
         self.count("died_in_disk")
         machine.kill()
@@ -433,7 +433,7 @@ class World:
         self.after(max(RESTART_S[0], machine.dead_for_s), machine.let_go)
 
     def after(self, delay_s: float, callback: Any, *args: Any) -> None:
-        """Call something of the world's own, whatever stands still."""
+        """Schedule a callback of the simulator, which no paused process can delay."""
         self.queue.at(self.queue.now_s + delay_s, Event(WAKER, callback, args, None, 0.0))
 
     def _uncaught(self, loop: NodeLoop, error: BaseException, where: str) -> None:
@@ -460,7 +460,7 @@ class World:
         self._bury()
 
     def finals(self) -> list[FinalState]:
-        """What every node that stands holds now, and what is final."""
+        """Return the final state of every running node."""
         return [
             FinalState(
                 node=process.node_id,
