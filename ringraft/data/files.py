@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
+from weakref import WeakValueDictionary
 
 from ringraft.base.filenames import FileName
 from ringraft.data.store import NoRoom, Store, Stored, StoreError
@@ -52,7 +53,7 @@ class Files:
     def __init__(self, store: Store) -> None:
         self.store = store
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
-        self._arriving: set[str] = set()
+        self._writing: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._newest: dict[str, int] = {}
         """The sizes of the newest files, oldest first."""
 
@@ -133,21 +134,20 @@ class Files:
     async def append(
         self, sha256: str, offset: int, size_bytes: int, chunk: bytes, name: FileName | None = None
     ) -> Appended:
-        """Write the piece at ``offset`` of a file of ``size_bytes``. Raises StoreError."""
-        if sha256 in self._arriving:
-            raise Busy(f"file {sha256} is being written by another transfer")
-        self._arriving.add(sha256)
-        try:
+        """Write the piece at ``offset`` of a file of ``size_bytes``. Raises StoreError.
+
+        Concurrent transfers of one file take turns. The later one gets ``Gap`` or finds the file complete.
+        """
+        lock = self._writing.setdefault(sha256, asyncio.Lock())
+        async with lock:
             taken = await self._on_disk_checked(self._append, sha256, offset, size_bytes, chunk, name)
             if taken.is_whole:
                 self._note(Stored(sha256, taken.offset))
             return taken
-        finally:
-            self._arriving.discard(sha256)
 
     async def discard(self, sha256: str) -> None:
         """Delete the received part of an incomplete file. Raises StoreError."""
-        if sha256 in self._arriving:
+        if sha256 in self._writing and self._writing[sha256].locked():
             raise Busy(f"file {sha256} is being written by another transfer")
         await self._on_disk_checked(self.store.discard, sha256)
 

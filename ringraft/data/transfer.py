@@ -23,7 +23,7 @@ from ringraft.base.clock import Clock, SystemClock
 from ringraft.base.filenames import HEADER, FileName, name_header
 from ringraft.data import download
 from ringraft.data.download import FAULTS, Download, Peer, Refused
-from ringraft.data.files import Busy, Files, Gap
+from ringraft.data.files import Files, Gap
 from ringraft.data.store import HashMismatch, StoreError
 from ringraft.tls.channel import CLEAR, Channel
 
@@ -174,7 +174,7 @@ class Transfers:
                 if offset == size:
                     return (await self.files.append(sha256, size, size, b"", first.name)).is_whole
                 is_whole = await coming.run(peers)
-            except (Busy, Gap):
+            except Gap:
                 continue  # A concurrent upload has moved the offset; resume from there.
             except HashMismatch:
                 if offset == 0 and len(coming.sources) == 1:

@@ -22,7 +22,7 @@ from ringraft.auth.problems import Problem
 from ringraft.base.filenames import HEADER, NAME_BYTES_MAX, FileName, name_header
 from ringraft.base.schema import Boolean, Checker, Field, Integer, Object, String
 from ringraft.data.download import PIECE_BYTES
-from ringraft.data.files import Busy, DiskFault, Gap
+from ringraft.data.files import DiskFault, Gap
 from ringraft.data.store import HashMismatch, NoRoom, NoSuchFile, StoreError
 from ringraft.data.transfer import TransferFailed
 from ringraft.state.commands import Op, PinFile, UnpinFile
@@ -141,7 +141,7 @@ async def write(call: Call) -> Reply:
         )
     except Gap as fault:
         raise Problem("conflict", str(fault), members={"offset": fault.offset}) from None
-    except (Busy, HashMismatch) as fault:
+    except HashMismatch as fault:
         raise Problem("conflict", str(fault)) from None
     except (NoRoom, DiskFault) as fault:
         raise Problem("disk_full", str(fault)) from None
