@@ -85,6 +85,17 @@ class _LazyGroup(SectionedGroup):
     def summaries(self, context: click.Context) -> dict[str, str]:
         return {name: summary for name, (_, summary) in COMMANDS.items()}
 
+    def resolve_command(
+        self, context: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Suggest a command for a typo. click's own suggestions cover only commands that are already loaded."""
+        if args[0] not in COMMANDS and not context.resilient_parsing:
+            from difflib import get_close_matches
+
+            if close := get_close_matches(args[0], COMMANDS, n=1):
+                context.fail(f"No such command {args[0]!r}. Did you mean {close[0]!r}?")
+        return super().resolve_command(context, args)
+
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
         if name not in COMMANDS:
             return None

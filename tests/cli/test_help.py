@@ -107,3 +107,8 @@ def test_defaults_that_help_repeats_match_their_source():
     assert (tls.AUTHORITY_DAYS, tls.NODE_DAYS) == (authority.AUTHORITY_DAYS, authority.NODE_DAYS)
     assert (game.CHECK_GAMES, game.CHECK_GAMES_MAX) == (check.GAMES, results.GAMES_MAX)
     assert manifest.FILE_NAME in game.TEMPLATE_FILES
+
+
+def test_a_mistyped_command_gets_a_suggestion(on):
+    code, _, err = on(None, "wrok")
+    assert (code, "Did you mean 'work'?" in err) == (2, True)

@@ -36,7 +36,7 @@ def members() -> None:
 async def list_members(target: Target) -> int:
     """List the voters and learners.
 
-    BEHIND counts log entries, and STARTS counts the node's restarts.
+    BEHIND counts log entries, and STARTS counts how often the node was started.
 
     \b
     Examples:

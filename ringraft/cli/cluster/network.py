@@ -91,5 +91,6 @@ async def status(target: Target) -> int:
             (row["node_id"], row["incarnation"], format_duration(row["age_s"]), row["requests"], row["under_way"])
             for row in found["holds"]
         ]
-        print_table(("NODE", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), rows)
+        if rows:
+            print_table(("NODE", "?STARTS#", "CONNECTED#", "REQUESTS#", "IN FLIGHT#"), rows)
     return ExitCode.OK

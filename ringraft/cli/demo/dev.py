@@ -269,7 +269,7 @@ def dev_status(as_json: bool) -> int:
         (name, "running" if node["running"] else "down", node["url"], node["pid"], node["log"])
         for name, node in running.nodes.items()
     )
-    print_table(("NODE", "STATE", "URL", "PID#", "!LOG"), rows)
+    print_table(("NODE", "STATE", "!URL", "PID#", "LOG"), rows)
     return ExitCode.OK
 
 

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from ringraft.cli.doctor.finding import Finding, fail, ok, warn
 from ringraft.cli.doctor.node_checks import SYNC_FAIL_MS, SYNC_WARN_MS
+from ringraft.cli.support.output import plural
 from ringraft.client import ApiError, Client, ClientError
 
 ASK_S = 3.0
@@ -132,7 +133,7 @@ def _ports(asked: Sequence[Health | tuple[str, str]]) -> Iterator[Finding]:
 
 def _quorum(cluster: Answer) -> Iterator[Finding]:
     alive, total, needed = cluster["voters_alive"], len(cluster["voters"]), cluster["quorum_size"]
-    observed = f"{alive} of {total} voters answer, {needed} are needed; leader {cluster['leader_id'] or 'none'}"
+    observed = f"{alive} of {total} voters answer, quorum is {needed}; leader {cluster['leader_id'] or 'none'}"
     down = [row["node_id"] for row in cluster["voters"] if not row.get("alive", True)]
     if not cluster["has_quorum"] or not cluster["leader_id"]:
         fix = f"start {', '.join(down)}; if they are lost, see ringraft recover" if down else "wait a few seconds"
@@ -222,7 +223,7 @@ async def _digests(client: Client, voters: Sequence[str]) -> Finding:
             fix = "stop the voter that differs from the majority, save its directory for a bug report, start it empty"
             return fail("digest", "cluster", f"voters differ at the same index: {by_index}", fix)
         if len(by_index) == 1:
-            return ok("digest", "cluster", f"{len(voters)} voters hold the same state")
+            return ok("digest", "cluster", f"the state is the same on {plural(len(voters), 'voter')}")
     return warn("digest", "cluster", "too many writes to compare the voters", "run this again under less load")
 
 
@@ -275,7 +276,7 @@ def _workers(peers: Sequence[Answer], work: Answer) -> Iterator[Finding]:
             "workers", "cluster", f"{len(gone)} not responding, among them {', '.join(gone[:5])}", "restart them"
         )
     for demand in work["demands"]:
-        observed = f"{demand['count']} {demand['work_type']} items are waiting: {demand['detail']}"
+        observed = f"{plural(demand['count'], 'item')} waiting: {demand['detail']}"
         yield warn(
             "workers", demand["work_type"], observed, "start a worker that can run them; see ringraft work why ID"
         )

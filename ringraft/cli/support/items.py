@@ -11,7 +11,19 @@ from typing import Any, Protocol
 import click
 
 from ringraft.cli.support.exits import CommandFailed, ExitCode
-from ringraft.cli.support.output import age, as_text, echo, echo_err, output_options, print_fields, print_json
+from ringraft.cli.support.output import (
+    OutputFormat,
+    age,
+    as_text,
+    clip,
+    echo,
+    echo_err,
+    is_terminal,
+    output_format,
+    output_options,
+    print_fields,
+    print_json,
+)
 from ringraft.cli.support.tables import print_table
 from ringraft.client import ApiError
 
@@ -19,6 +31,8 @@ Item = dict[str, Any]
 
 FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 COLUMNS = ("WORK ID", "TYPE", "STATE", "?PRIO#", "TRY", "NODE", "?AGE#", "ERROR~", "+GROUP", "+CREATED", "+CONFIG")
+RESULT_CHARS_MAX = 200
+"""The longest field of a result on a terminal. A file, a pipe and ``-o wide`` get the whole result as JSON."""
 PAGE_MAX = 1000
 """The largest page that the API returns."""
 MATCHES_SHOWN = 5
@@ -124,15 +138,19 @@ def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> Non
 
 
 def print_outcomes(found: list[Item], *, as_json: bool, quiet: bool = False) -> None:
-    """Print final items with their results. One item gets its whole result or error, several get a column."""
+    """Print final items with their results. One item gets its result or whole error, several get a column."""
     if as_json or quiet or not output_options().has_headings:
         print_items(found, as_json=as_json, quiet=quiet)
     elif len(found) == 1:
         (item,) = found
         print_items(found, as_json=False)
         echo()
-        result = None if item["result"] is None else as_text(item["result"])
-        print_fields((("result", result), ("artifacts", artifact_names(item)), ("error", item["error"])), whole=True)
+        result = item["result"]
+        if is_terminal() and isinstance(result, dict) and output_format() is not OutputFormat.WIDE:
+            print_fields((f"result.{name}", clip(as_text(value), RESULT_CHARS_MAX)) for name, value in result.items())
+            result = None
+        rest = {"result": None if result is None else as_text(result), "artifacts": artifact_names(item)}
+        print_fields({**rest, "error": item["error"]}.items(), whole=True)
         if item["state"] == "FAILED":
             echo_err(f"to see its output: ringraft work logs {item['work_id']}")
     else:

@@ -145,9 +145,11 @@ async def test_plans_are_listed_once_each_with_the_unfinished_first(cluster: Fak
         assert await rows() == [(first, "running")]
         await work(ask, won)
         # A campaign's gauntlet has an id of any form, and is in the group of the training that it evaluates.
+        node.clock.advance_ms(10)
         config = {**GAUNTLET, "planner": "gauntlet"}
         await ask.post("/work/add", {"work_id": "t1.1", "work_type": "plan", "group": "t1", "config": config})
         await work(ask, won, items_max=1)
+        node.clock.advance_ms(10)
         tournament = (await ask.post("/tournament/start", TOURNAMENT))[1]["id"]
         cancelled = (await ask.post("/gauntlet/start", GAUNTLET))[1]["id"]
         await ask.post("/work/cancel", {"work_id": cancelled})

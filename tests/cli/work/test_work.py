@@ -344,3 +344,10 @@ def test_list_and_show_agree_on_attempts_and_node(
     assert run("list", "--no-header")[1].split()[4:6] == [attempts, node_id]
     shown = dict(line.split(maxsplit=1) for line in run("show", "a1")[1].split("\n\n")[0].splitlines())
     assert (shown["attempts"], shown.get("node", "-"), "attempt" in shown) == (attempts, node_id, False)
+
+
+def test_a_terminal_gets_a_result_field_by_field(node: FakeNode, run: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringraft.cli.support.items.is_terminal", lambda: True)
+    node.answers["GET", "/work/item/a1"] = (200, item("a1", "COMPLETED", result={"moves": [1] * 900, "wins": 3}))
+    *_, moves, wins = run("wait", "a1")[1].splitlines()
+    assert (moves[-1], len(moves) < 250, wins.split()) == ("…", True, ["result.wins", "3"])
