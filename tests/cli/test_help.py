@@ -89,7 +89,9 @@ def test_help_imports_only_its_own_command_and_no_slow_library():
     slow = {name: found for name, modules in loaded.items() if (found := [one for one in modules if one in SLOW])}
     assert slow == {}, "import these inside the function that needs them"
     assert not {"asyncio", "ringraft.cli.work"} & set(loaded["ringraft"])
-    assert not {"ringraft.cli.fleet", "ringraft.cli.demo", "ringraft.cli.admin"} & set(loaded["ringraft work"])
+    assert not {"asyncio", "ringraft.cli.fleet", "ringraft.cli.demo", "ringraft.cli.admin"} & set(
+        loaded["ringraft work"]
+    )
 
 
 def test_defaults_that_help_repeats_match_their_source():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -49,6 +48,8 @@ async def status(target: Target) -> int:
 
 async def collect(client: Client) -> Answer:
     """Fetch everything that the status screen shows."""
+    import asyncio
+
     cluster, work = await asyncio.gather(
         cluster_status(client), client.get("/work/status", params={"consistency": "stale"})
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -29,6 +28,8 @@ def from_cluster(path: str, names: Callable[[Any], Iterable[str]]) -> Complete:
             return await client.get(path)
 
     def complete(command: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
+        import asyncio
+
         try:
             found = names(asyncio.run(ask(command)))
         except (ClientError, CommandFailed, click.UsageError):

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
-from ssl import SSLError
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -39,6 +37,8 @@ class Target:
     @asynccontextmanager
     async def client(self) -> AsyncIterator[Client]:
         """Open a client for the cluster. Raises CommandFailed."""
+        from ssl import SSLError
+
         from ringraft.client import Client
 
         if self.ca_file is not None:
@@ -77,6 +77,8 @@ def cluster_command(function: Callable[..., Coroutine[Any, Any, int | None]]) ->
     def run(as_json: bool, **given: Any) -> int:
         target = target_of(click.get_current_context(), as_json=as_json)
         rest = {name: value for name, value in given.items() if name not in OPTION_NAMES}
+        import asyncio
+
         return asyncio.run(function(target, **rest)) or ExitCode.OK
 
     command: Callable[..., int] = with_output_options(run)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager
@@ -100,6 +99,8 @@ async def wait_final(client: Reader, work_id: str) -> Item:
 
 async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item]:
     """Yield each item now and whenever its state, node or progress changes, until all are final."""
+    import asyncio
+
     seen: dict[str, tuple[Any, ...]] = {}
     open_ids = list(work_ids)
     while open_ids:
@@ -118,6 +119,8 @@ async def changes(client: Reader, work_ids: Iterable[str]) -> AsyncIterator[Item
 @asynccontextmanager
 async def within(seconds: float | None) -> AsyncIterator[None]:
     """Exit with the timeout code after ``seconds``. None waits forever."""
+    import asyncio
+
     try:
         async with asyncio.timeout(seconds):
             yield

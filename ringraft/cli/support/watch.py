@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 import shutil
 import sys
@@ -31,6 +30,8 @@ def watchable(function: Body) -> Body:
         refresh = partial(function, target, **given)
         if not watch:
             return await refresh()
+        import asyncio
+
         in_place = is_terminal() and not target.as_json
         with stdout_console().screen() if in_place else nullcontext():
             while True:

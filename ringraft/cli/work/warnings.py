@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -74,6 +73,8 @@ async def warn_of_missing_models(client: Client, config: Mapping[str, Any]) -> N
 
     Every attempt would wait ``data.wait_s`` for such a model, and occupy a worker meanwhile.
     """
+    import asyncio
+
     from ringraft.client.transfer import SHA256
 
     values = (config.get(field) for field in MODEL_FIELDS)
