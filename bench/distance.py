@@ -108,7 +108,7 @@ def main() -> int:
     parser.add_argument("--loss", type=float, default=0.5, help="percent of packets lost in each direction (0.5)")
     parser.add_argument("--writers", type=int, default=8, help="concurrent writers (8)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of the latency measurement (5)")
-    parser.add_argument("--failovers", type=int, default=3, help="failovers at each distance (3)")
+    parser.add_argument("--failovers", type=int, default=2, help="failovers at each distance (2)")
     parser.add_argument("--timers", choices=("advised", "default"), default="advised", help="Raft timeouts (advised)")
     parser.add_argument("--build", type=lambda text: Path(text).resolve(), help="run the voters of this checkout")
     parser.add_argument("--json", action="store_true")
