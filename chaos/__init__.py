@@ -1,1 +1,1 @@
-"""What tries to break ringraft, and what judges whether it did."""
+"""Fault injection, simulation and fuzzing for ringraft, and the checkers that verify each run."""

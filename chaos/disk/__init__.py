@@ -1,1 +1,1 @@
-"""Real disks: power cuts, death at every system call, failing writes and syncs, damaged bytes."""
+"""Tests on real disks: power cuts, crashes at system calls, failed writes and fsyncs, and corrupted files."""

@@ -1,4 +1,4 @@
-"""What a walk was told is kept, and the judgement of what is found after its end."""
+"""Tracks which writes of a ``Walk`` were durable, and checks its directory after a crash."""
 
 from __future__ import annotations
 
@@ -13,41 +13,41 @@ from ringraft.consensus.storage.snapshot_store import Snapshot
 from ringraft.consensus.storage.wal import PLACEHOLDER, WriteAheadLog
 
 Terms = dict[int, int]
-"""index: term, of the entries of a log."""
+"""The term of each log entry, by index."""
 KeptVote = tuple[int, str | None]
 """(term, voted for)"""
 
 
 class Lost(Exception):
-    """Something that was known to be kept is not there, or something is there that never was."""
+    """Durable data is missing, or the directory holds data that was never written."""
 
 
 @dataclass(slots=True)
 class Account:
-    """Built up from a walk's lines; ``judge`` compares it with the directory and goes on from what is there.
+    """A model of the directory, built from a walk's output. ``judge`` compares it with the real directory.
 
-    What a sync covered when it began is kept once it returned. Of what came later any prefix may be
-    there, and a vote ahead of the entries that came before it.
+    When an fsync returns, all writes before its start are durable. Any prefix of the later writes may be present, and a
+    vote may be ahead of earlier entries.
     """
 
     terms: Terms = field(default_factory=dict)
     """The log as of ``steps[0]``."""
     vote: KeptVote = (0, None)
-    """Likewise."""
+    """The vote as of ``steps[0]``."""
     steps: list[list[Any]] = field(default_factory=list)
-    """What was done since: adds, truncations, installations, votes."""
+    """The later operations: appends, truncations, snapshots and votes."""
     covered: int = 0
-    """So many of the steps are kept."""
+    """The number of steps that are durable."""
     snapshot: tuple[int, int] = (0, 0)
-    """(index, term) of the newest that is durable."""
+    """(index, term) of the newest durable snapshot."""
     asked_snapshot: tuple[int, int] = (0, 0)
     acknowledged: int = 0
-    """Entries and votes that were known to be kept, over all lives."""
+    """The number of entries and votes known to be durable, over all restarts."""
     asked: list[Any] | None = None
     _sync_from: int = 0
 
     def read(self, lines: bytes) -> None:
-        """Take the lines of one life; a last one that was cut short never was said."""
+        """Process the output of one process. An incomplete last line is ignored."""
         for line in lines.split(b"\n")[:-1]:
             self._take(json.loads(line))
 
@@ -74,7 +74,7 @@ class Account:
 
     @classmethod
     def of(cls, directory: Path) -> Account:
-        """An account that begins with what is there."""
+        """Return an account that starts from the directory's current content."""
         account = cls()
         journal, snapshot = open_log(directory)
         account._go_on_from(journal, snapshot)
@@ -82,7 +82,7 @@ class Account:
         return account
 
     def judge(self, directory: Path, *, disk: Disk = LOCAL_DISK) -> None:
-        """Open the directory and compare. Raises Lost, and what opening raises; then the next life can begin."""
+        """Check the directory, and continue from its content. Raises Lost, or the errors of opening the log."""
         journal, snapshot = open_log(directory, disk)
         try:
             self._judge_vote(journal)
@@ -125,7 +125,7 @@ class Account:
             )
 
     def possible(self) -> list[Terms]:
-        """Every log that may be found: as of each step since what is kept."""
+        """Return every valid log: one per step since the last durable step."""
         terms = dict(self.terms)
         found = [dict(terms)] if self.covered == 0 else []
         for number, step in enumerate(self._all_steps(), 1):
@@ -145,7 +145,7 @@ class Account:
 
 
 def agrees(found: Terms, terms: Terms, snapshot: int) -> bool:
-    """The log found is this one from its first entry on, or the snapshot covers all of this one."""
+    """Return whether ``found`` is a suffix of ``terms``, or the snapshot covers all of ``terms``."""
     last, found_last = max(terms, default=0), max(found, default=0)
     if last < snapshot:
         return sorted(found) == [snapshot - 1, snapshot]

@@ -1,6 +1,6 @@
-"""Disks with a planted bug, to show that deaths and refusals would notice one.
+"""Disks with a planted bug, which prove that the crash and I/O error tests can fail.
 
-Power cuts notice the mutant ``sync_that_syncs_nothing``.
+The power cut test uses the mutant ``sync_that_syncs_nothing`` for the same purpose.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class _BufferedFile(LocalFile):
 
 
 class BufferedDisk(LocalDisk):
-    """It keeps the newest write to a file in memory, synced or not: the death of a process shows it."""
+    """Keeps a file's newest write in memory even after an fsync. A process crash exposes the bug."""
 
     def open(self, path: Path, *, create: bool = False) -> LocalFile:
         return _BufferedFile(descriptor(path, create))
@@ -45,12 +45,12 @@ class _DeafFile(LocalFile):
 
 
 class DeafDisk(LocalDisk):
-    """It goes on after a failed sync: a refused sync shows it."""
+    """Ignores a failed fsync. An injected fsync error exposes the bug."""
 
     def open(self, path: Path, *, create: bool = False) -> LocalFile:
         return _DeafFile(descriptor(path, create))
 
 
 def descriptor(path: Path, create: bool) -> int:
-    """Open as the real disk does."""
+    """Open a file with the same flags as the real disk."""
     return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_TRUNC if create else 0), 0o600)

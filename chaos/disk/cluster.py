@@ -1,11 +1,10 @@
-"""Real voters under load whose disks or processes come to harm, and what has to hold after each disaster.
+"""Runs real voters under load, injects disk faults and crashes, and checks the cluster after each fault.
 
-The voters run on volumes of their own. After a disaster all are started again, and before the load
-goes on:
+Each voter has its own volume. After a fault all voters are restarted, and before the load resumes:
 
-- every acknowledged add is there exactly once, every acknowledged completion counted once;
-- all voters stand at the same index with the same digest;
-- no voter's term is older than what it said before, and no term had two leaders.
+- every acknowledged add is present exactly once, and every acknowledged completion counts once;
+- all voters have the same index and digest;
+- no voter's term is lower than one that it reported before, and no term had two leaders.
 """
 
 from __future__ import annotations
@@ -26,9 +25,9 @@ from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.segment import Unreadable
 
 SETTINGS = {"raft.snapshot_entries": "60", "raft.segment_bytes": "65536"}
-"""Small, so that snapshots, compaction and new segments are under way at most disasters."""
+"""Small values, so that most faults hit during a snapshot, a compaction or a segment rollover."""
 STRIKES_PER_CLUSTER = 25
-"""Then a new cluster begins with empty disks."""
+"""After this many faults, a new cluster starts with empty disks."""
 LOAD_S_MAX = 1.0
 SETTLE_S = 30.0
 POLL_S = 0.02
@@ -39,10 +38,10 @@ Show = Callable[[Figures], None]
 
 
 class Disaster(Protocol):
-    """What befalls a cluster."""
+    """A fault that is injected into a cluster."""
 
     async def strike(self, cluster: Cluster) -> None:
-        """Do harm while the load goes on, then see that every voter is started again."""
+        """Inject the fault under load, then restart the affected voters."""
         ...
 
 
@@ -62,7 +61,7 @@ class Cluster:
         return list(self.voters.nodes)
 
     async def run(self, disaster: Disaster, strikes: int, show: Show) -> None:
-        """So many strikes, or until something is wrong."""
+        """Inject ``strikes`` faults, stopping at the first violation."""
         for volume in self.volumes.values():
             volume.make()
         try:
@@ -82,7 +81,7 @@ class Cluster:
             self.figures.acknowledged += self.ledger.acknowledged
 
     def report(self, faults: list[str]) -> None:
-        """What is wrong, as far as it is."""
+        """Record these violations, if there are any."""
         self.figures.violations += [f"strike {self.figures.strikes}: {fault}" for fault in faults]
 
     async def _run(self, client: Client, load: Load, disaster: Disaster, strikes: int, show: Show) -> None:
@@ -122,7 +121,7 @@ class Cluster:
             self.report([f"{completed} items are completed and {counted} are counted so"])
 
     async def _settled(self, client: Client) -> list[dict[str, Any]]:
-        """The voters' views, once all stand at the same index under one leader. Raises NotReady."""
+        """Return the voters' statuses once all have the same index and leader. Raises NotReady."""
         try:
             async with asyncio.timeout(SETTLE_S):
                 while True:
@@ -138,7 +137,7 @@ class Cluster:
             raise NotReady(f"the voters did not come to stand together in {SETTLE_S:g} s: {views}") from None
 
     async def _digests(self, client: Client) -> list[dict[str, Any]]:
-        """Of all voters at the same index, which a new term or a duty may move once more. TimeoutError."""
+        """Return the voters' digests at one index, which may still advance. Raises TimeoutError."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 digests = [await client.get("/raft/digest", address=url) for url in self.voters.urls]
@@ -147,7 +146,7 @@ class Cluster:
                 await asyncio.sleep(POLL_S)
 
     async def _views(self, client: Client) -> list[dict[str, Any]]:
-        """How each voter that answers sees the log."""
+        """Return the Raft status of each voter that responds."""
         found = []
         for url in self.voters.urls:
             with contextlib.suppress(ClientError):
@@ -176,7 +175,7 @@ async def strike_clusters(
     show: Show,
     mutant: str | None = None,
 ) -> Figures:
-    """At least so many strikes, over as many clusters as that takes; ends at the first violation."""
+    """Inject at least ``strikes`` faults, over as many clusters as needed. Stops at the first violation."""
     figures = Figures()
     rng = random.Random(seed)
     async with Nursery(mutant) as nursery:

@@ -1,8 +1,8 @@
-"""Power cuts of real voters under load: of all disks at once, or of some.
+"""Cuts the power of all or some real voters under load.
 
-The voters on them are killed at the same instant. What a disk kept of its voter's vote is looked at
-before the voter starts again: no older than what it said before, not changed within a term, and
-after a cut of all a majority still carries the votes of each leader that is known.
+The voters are killed together with their disks. Before a voter restarts, its stored vote is checked: the term must not
+be lower than one that it reported, and the vote must not change within a term. After a cut of all disks, a majority
+must still hold the votes for each known leader.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ EARLY_S_MAX = 0.8
 
 
 class PowerCut:
-    """A disaster that takes all disks in ``all_share`` of the cases, else one or more but not all."""
+    """Cuts all disks with probability ``all_share``, and otherwise a proper subset."""
 
     def __init__(self, all_share: float) -> None:
         self._all_share = all_share
 
     async def strike(self, cluster: Cluster) -> None:
-        """Cut, start again, and now and then cut again before anything is ready."""
+        """Cut the power and restart. Sometimes cut it again before the voters are ready."""
         await self._cut(cluster)
         while cluster.rng.random() < EARLY_SHARE:
-            # In the replay, in the election, in the middle of a repair.
+            # This hits the WAL replay, the election or a repair.
             await asyncio.sleep(cluster.rng.uniform(0, EARLY_S_MAX))
             await self._cut(cluster)
 
@@ -49,12 +49,12 @@ class PowerCut:
         for name, node in cluster.voters.nodes.items():
             cluster.report(cluster.votes.read_log(name, node.log))
         if is_all and len(names) > 1:
-            # One alone elects itself before its vote is on disk: nobody else hears of it until it is.
+            # A single voter elects itself before its vote is durable, which nobody can observe until then.
             cluster.report(cluster.votes.unelected(names))
         await cluster.voters.start(names)
 
 
 def kept_vote(cluster: Cluster, name: str) -> Vote:
-    """The vote on a voter's disk. Raises Unreadable."""
+    """Read the vote on a voter's disk. Raises Unreadable."""
     path = cluster.voters.nodes[name].directory / "log" / VOTE_NAME
     return decode_vote(path.read_bytes()) if path.exists() else Vote(0, None)

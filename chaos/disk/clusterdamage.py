@@ -1,12 +1,11 @@
-"""Damage to what one voter's disk kept, while it is down: bits flip, files end early, older copies come back.
+"""Corrupts the files of one stopped voter: bit flips, truncation, stale copies and deletion.
 
-Only what is known to be kept is struck. How a write ends that nothing says was ever synced cannot be told
-from a torn one, and nobody was promised it; so flips lie before the place that a later record or the mark
-states as synced, and files end before the one that the mark states.
+Only data known to be durable is corrupted, because damage to unsynced data is indistinguishable from a torn write. Bits
+are flipped below the offset that a later record or the mark file declares synced, and files are truncated below the
+offset in the mark file.
 
-The voter has to refuse its directory, with exit code 2, or go on as if nothing had been; then its data
-is taken away, as an operator would, and it has to be repaired from the others and be let in again before
-the next strike. The others serve all the while.
+The voter must either start with its data intact or refuse to start with exit code 2. After a refusal its directory is
+wiped, and it must catch up and be readmitted before the next fault. The other voters must keep serving.
 """
 
 from __future__ import annotations
@@ -32,27 +31,27 @@ from ringraft.consensus.storage.voter_status import VOTER_STATUS_NAME
 
 HOW = ("flip", "flip", "cut", "cut", "older copy", "gone")
 OLDER_S = (1.2, 2.5)
-"""How old an older copy is, at least: by then the mark, written within a second, says that more was synced."""
+"""The range of a stale copy's age. The mark file is written every second, so it has advanced by then."""
 REFUSED = 2
 TURNS = 10
-"""So often another file is chosen when this cannot be done to one."""
+"""The number of files to try before falling back to a bit flip."""
 READMITTED_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A file, and how much of it is known to be kept."""
+    """A file, and how much of it is known to be durable."""
 
     path: Path
     kind: str
     flips_below: int
     cuts_below: int
     may_go: bool = True
-    """That it was there is known to be kept."""
+    """True if the file's existence is known to be durable."""
 
 
 def targets(directory: Path) -> list[Target]:
-    """What may be struck below a voter's data directory. Raises JournalDamaged for what is damaged already."""
+    """Return the files in a data directory that may be corrupted. Raises WalDamaged if it is damaged already."""
     log = directory / "log"
     found = [*_segments(recover(log, LOCAL_DISK))]
     for name, kind in ((VOTE_NAME, "vote"), (VOTER_STATUS_NAME, "seat"), (MARK_NAME, "mark")):
@@ -79,7 +78,7 @@ def _segments(found: Recovered) -> Iterator[Target]:
 
 
 def damage(target: Target, how: str, rng: random.Random, older: dict[Path, bytes]) -> str:
-    """Do it; what was done, empty when this cannot be done to this file."""
+    """Corrupt the file and return a description, or "" if this kind of damage does not apply to it."""
     data = target.path.read_bytes()
     if how == "flip":
         place = rng.randrange(target.flips_below)
@@ -99,15 +98,15 @@ def damage(target: Target, how: str, rng: random.Random, older: dict[Path, bytes
 
 
 class Damage:
-    """A disaster for one voter at a time, and so many tries on copies of its directory before."""
+    """Corrupts one voter at a time, after ``tries`` trials on copies of its directory."""
 
     def __init__(self, tries: int) -> None:
         self._tries = tries
 
     async def strike(self, cluster: Cluster) -> None:
-        """Copy, kill, damage, start, see what it makes of it."""
+        """Kill a voter, corrupt its directory, restart it and check the result."""
         rng = cluster.rng
-        await self._others_go_on(cluster)  # it takes writes at all: with all voters there
+        await self._others_go_on(cluster)  # First check that the intact cluster accepts writes.
         name = rng.choice(cluster.names)
         node = cluster.voters.nodes[name]
         how = rng.choice(HOW)
@@ -147,7 +146,7 @@ class Damage:
                 cluster.report([f"{node.node_id} would start after {target.path.name}: {done}: {faults}"])
 
     async def _refuses(self, cluster: Cluster, node: NodeProcess, said: str) -> bool:
-        """Whether it ended with the code for that. Anything else than this or going on is a fault."""
+        """Return whether the node refused to start. An unexpected exit code is a violation."""
         try:
             await node.ready()
         except NotReady as fault:
@@ -168,7 +167,7 @@ class Damage:
             await asyncio.sleep(POLL_S)
 
     async def _readmitted(self, cluster: Cluster, client: Client, name: str, said: str) -> None:
-        """It votes again, so that the next strike is on a minority too."""
+        """Wait until the node votes again, so that the next fault also affects only a minority."""
         url = cluster.voters.nodes[name].url
         try:
             async with asyncio.timeout(READMITTED_S):
@@ -185,7 +184,7 @@ class Damage:
 def strike_one(
     directory: Path, place: Path, how: str, rng: random.Random, older: dict[Path, bytes]
 ) -> tuple[Target, str]:
-    """Damage one file of ``place``, which is ``directory`` or a copy of it; what was struck, and how."""
+    """Corrupt one file in ``place``, which is ``directory`` or a copy. Returns the file and a description."""
     for turn in itertools.count():
         target = rng.choice(targets(directory))
         there = replace(target, path=place / target.path.relative_to(directory))
@@ -196,7 +195,7 @@ def strike_one(
 
 
 def copies(directory: Path) -> dict[Path, bytes]:
-    """The files of a log and its snapshots as they are now, of a voter that runs."""
+    """Copy the WAL and snapshot files of a running voter."""
     found = {}
     for path in (*directory.glob("log/*"), *directory.glob("snapshot*/snapshot-*")):
         with contextlib.suppress(FileNotFoundError):

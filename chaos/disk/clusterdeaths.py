@@ -1,8 +1,7 @@
-"""Nodes that die at a chosen system call, have it refused, or have no room left on their disk.
+"""Kills real voters at a chosen system call, makes the call fail, or fills their disk.
 
-At their start or under load. A voter whose log or snapshot was refused something has to stop taking
-part, say so and end; the others go on meanwhile. What it acknowledged before has to be there when all
-run again.
+Faults hit at start-up or under load. A voter whose WAL or snapshot write fails must log the failure and exit, while the
+others keep serving. Its acknowledged writes must be present after the restart.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ ERRORS = ("EIO", "ENOSPC")
 WHEN_MEAN = {
     "pwrite64": 20.0, "fdatasync": 8.0, "openat": 4.0, "fsync": 3.0, "rename": 2.0, "unlink": 2.0, "ftruncate": 0.5,
 }  # fmt: skip
-"""About how often each call is made in a second: most deaths come early, some late."""
+"""The approximate rate of each call per second. It is the mean of the call number at which a fault hits."""
 REACH_S = 1.0
-"""How long a voter may take to come to the call; then it is killed where it is."""
+"""The time that a voter has to reach the call. After that it is killed anyway."""
 END_S = 10.0
-"""How long a voter may take to end after a call of its log was refused."""
+"""The time that a voter has to exit after a WAL call has failed."""
 FULL_SHARE = 0.1
 STOPS = "action=consensus_failed"
 LOG_PLACES = ("/data/log", "/data/snapshot")
 
 
 class Injection(NamedTuple):
-    """What befalls a voter."""
+    """A fault for strace to inject."""
 
     call: str
     fault: str
@@ -50,18 +49,18 @@ class Injection(NamedTuple):
 
 
 class SystemCalls:
-    """A disaster at a system call of one voter, or of all."""
+    """Injects a fault at a system call of one voter or of all voters."""
 
     def __init__(self) -> None:
         self._numbers = itertools.count()
 
     async def strike(self, cluster: Cluster) -> None:
-        """Trace or fill, wait for the end, start again."""
+        """Inject the fault or fill the disk, wait for the voter to exit, and restart it."""
         rng = cluster.rng
         cluster.figures.strikes += 1
         names = cluster.names if rng.random() < 0.25 else [rng.choice(cluster.names)]
         if rng.random() < FULL_SHARE:
-            # One at a time: without a majority the others would write nothing and meet nothing.
+            # Only one voter: without a majority nothing would be written, so the fault would have no effect.
             names = names[:1]
             await self._fill(cluster, names[0])
         else:
@@ -75,7 +74,7 @@ class SystemCalls:
         await cluster.voters.start(names)
 
     async def _fill(self, cluster: Cluster, name: str) -> None:
-        """A disk without a free byte: its voter has to stop before it keeps half of something."""
+        """Fill a voter's disk and check that the voter stops."""
         node = cluster.voters.nodes[name]
         said_before = len(node.log.read_text("utf-8", "replace"))
         cluster.volumes[name].fill()
@@ -117,7 +116,7 @@ class SystemCalls:
     async def _must_stop(
         self, cluster: Cluster, node: NodeProcess, what: str, calls: list[str], said_before: int
     ) -> None:
-        """Its log was refused a call: it says so and ends by itself."""
+        """Check that a voter logs its failed write and exits."""
         await ended(node, END_S)
         if node.is_running:
             cluster.report([f"{node.node_id} goes on after {what}: {calls}"])
@@ -137,13 +136,13 @@ class SystemCalls:
 
 
 async def stopped(pid: int) -> None:
-    """Wait until a process that stops itself stands still."""
+    """Wait until a process has stopped itself with SIGSTOP."""
     async with asyncio.timeout(SETTLE_S):
         while not tracer.is_stopped(pid):  # noqa: ASYNC110 - nobody tells of it
             await asyncio.sleep(POLL_S)
 
 
 async def ended(node: NodeProcess, within_s: float) -> None:
-    """Wait for its end, at most so long."""
+    """Wait up to ``within_s`` for the node to exit."""
     if node.ended is not None:
         await asyncio.wait([node.ended], timeout=within_s)

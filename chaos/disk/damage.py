@@ -1,4 +1,4 @@
-"""Damage the disk of one running voter after the other, and see that nobody is told anything wrong.
+"""Corrupt the disk of one voter after another, and check that no client gets a wrong response.
 
 python -m chaos.disk.damage --strikes 100           # three voters under load
 """
@@ -23,23 +23,23 @@ EXIT_CANNOT = 2
 
 
 def arguments() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.damage", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--strikes", type=int, default=100, help="how often a voter's disk is damaged (100)")
     parser.add_argument("--tries", type=int, default=20, help="tries on copies of its directory before each (20)")
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="voters (3)")
-    parser.add_argument("--seed", type=int, default=None, help="of what is drawn; timing is the machine's (random)")
+    parser.add_argument("--seed", type=int, default=None, help="random seed; timing is not reproducible (random)")
     parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
     return parser.parse_args()
 
 
 def main() -> int:
-    """0 when nothing was wrong, 1 when something was, 2 when this machine cannot do it."""
+    """Return 0 on success, 1 on a violation, and 2 if this machine cannot run the test."""
     options = arguments()
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(2**32)
-    # A plain kill has to leave no mount and no process behind.
+    # SIGTERM must also clean up mounts and processes.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
         enter_own_mounts()

@@ -1,6 +1,6 @@
-"""End processes at chosen system calls, or have the calls refused, and see what was kept.
+"""Kill processes at chosen system calls, or make the calls fail, and check that durable data survives.
 
-python -m chaos.disk.deaths                          # a log, at every system call of its life
+python -m chaos.disk.deaths                          # a WAL alone, at each of its system calls
 python -m chaos.disk.deaths --nodes 3 --strikes 200  # real voters under load
 """
 
@@ -26,20 +26,20 @@ EXIT_CANNOT = 2
 
 
 def arguments() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.deaths", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--nodes", type=int, default=0, help="voters; 0 takes only a log, without a node (0)")
-    parser.add_argument("--every", type=int, default=1, help="without nodes: take every so many calls only (1)")
+    parser.add_argument("--every", type=int, default=1, help="without nodes: use only every Nth call (1)")
     parser.add_argument("--strikes", type=int, default=100, help="with nodes: how many deaths and refusals (100)")
-    parser.add_argument("--seed", type=int, default=None, help="of what is drawn (random)")
+    parser.add_argument("--seed", type=int, default=None, help="random seed (random)")
     parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
     return parser.parse_args()
 
 
 def main() -> int:
-    """0 when nothing was lost, 1 when something was, 2 when this machine cannot do it."""
+    """Return 0 on success, 1 on a violation, and 2 if this machine cannot run the test."""
     options = arguments()
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(2**32)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))

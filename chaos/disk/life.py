@@ -1,4 +1,4 @@
-"""One walk in a process of its own, forked so that a life costs milliseconds."""
+"""Runs one ``Walk`` in a forked process, which starts in milliseconds."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from chaos.disk.walk import Walk, tell_to
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 
 STEPS = 1_000
-"""More than a life lasts until it is ended."""
+"""More steps than a walk takes before it is killed."""
 EXIT_DISK_FAILED = 3
-"""The walk met a disk that refuses, said so and ended."""
+"""The walk exited after a disk error."""
 EXIT_BROKEN = 4
-"""The walk ended by an exception that it should not have met; its text is on stderr."""
+"""The walk raised an unexpected exception. The traceback is on stderr."""
 
 
 class Life:
@@ -51,7 +51,7 @@ class Life:
     def _live(
         directory: Path, seed: int, steps: int, writes: int, disk: Disk, prepare: Callable[[], object] | None
     ) -> None:
-        """The child's whole life; never returns."""
+        """Run the walk in the child process. Never returns."""
         code = EXIT_BROKEN
         walk = None
         try:
@@ -72,7 +72,7 @@ class Life:
             os._exit(code)
 
     def listen(self, until_s: float) -> bool:
-        """Take what it says until the monotonic clock shows ``until_s``; True when it ended by itself."""
+        """Collect the output until the monotonic time ``until_s``. Returns True if the process has exited."""
         while (left_s := until_s - time.monotonic()) > 0:
             if select.select([self._reads], [], [], left_s)[0]:
                 part = os.read(self._reads, 65536)
@@ -82,12 +82,12 @@ class Life:
         return False
 
     def kill(self) -> None:
-        """kill -9; nothing happens when it has ended."""
+        """Send SIGKILL, unless the process is gone."""
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, signal.SIGKILL)
 
     def wait(self) -> int:
-        """Take what is left of its words and its exit code, negative for a signal."""
+        """Collect the remaining output and return the exit code, which is negative for a signal."""
         while part := os.read(self._reads, 65536):
             self.said += part
         os.close(self._reads)

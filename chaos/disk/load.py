@@ -1,7 +1,7 @@
-"""Clients of a cluster whose disks die: adds and completions, each repeated with its key until answered.
+"""The client load of the disk tests: adds and completions, each retried until it gets a response.
 
-``Ledger`` keeps what was asked and what was acknowledged, and compares it with what a node holds.
-Adds name no work_id: a repeat that made a second item would be seen by its number.
+``Ledger`` records the requested and acknowledged operations and compares them with a node's items. Adds specify no
+work_id, so a retry that creates a second item shows up as a duplicate number.
 """
 
 from __future__ import annotations
@@ -19,30 +19,30 @@ CALL_S = 6.0
 PAUSE_S_MAX = 0.02
 CLAIM_ITEMS_MAX = 5
 FINAL_REFUSALS = ("stale_token", "already_final", "wrong_state")
-"""Answers to a completion after which another's counts."""
+"""Expected rejections of a completion, after which another worker's result counts."""
 
 
 @dataclass(slots=True)
 class Ledger:
-    """What clients know. ``number`` marks one add, whatever id the cluster gave it."""
+    """The operations that clients sent. A number identifies each add independently of its work_id."""
 
     added: dict[int, str] = field(default_factory=dict)
     """number: work_id, acknowledged."""
     asked: int = 0
-    """Numbers below this were asked for."""
+    """Adds with numbers below this were sent."""
     completed: dict[str, str] = field(default_factory=dict)
     """work_id: result, acknowledged."""
     results: dict[str, set[str]] = field(default_factory=dict)
-    """work_id: every result anybody tried to hand in."""
+    """work_id: every result that was submitted."""
     refusals: list[str] = field(default_factory=list)
-    """Answers that no call of these clients may get, such as "there is no such item"."""
+    """Unexpected rejections, such as ``not_found``."""
 
     @property
     def acknowledged(self) -> int:
         return len(self.added) + len(self.completed)
 
     def faults(self, held: Iterable[Mapping[str, Any]]) -> list[str]:
-        """What is wrong with these items, which are all that a node holds; empty when nothing is."""
+        """Return the violations in the complete list of a node's items."""
         items = {item["work_id"]: item for item in held}
         wrong = list(self.refusals)
         wrong += [f"acknowledged add {work_id} ({number}) is lost" for number, work_id in self.added.items()
@@ -70,7 +70,7 @@ class Ledger:
 
 
 class Load:
-    """Some adders and some workers, which may be held still."""
+    """Submitters and workers that can be paused."""
 
     def __init__(
         self, client: Client, ledger: Ledger, rng: random.Random, *, adders: int = 3, workers: int = 2
@@ -87,11 +87,11 @@ class Load:
         ]
 
     def go(self) -> None:
-        """Let calls begin."""
+        """Start or resume the calls."""
         self._may_begin.set()
 
     async def hold(self, within_s: float) -> None:
-        """Begin nothing more and wait for what is under way. TimeoutError when it does not end."""
+        """Pause new calls and wait for those in flight. Raises TimeoutError."""
         self._may_begin.clear()
         async with asyncio.timeout(within_s):
             while self._under_way:
@@ -108,7 +108,7 @@ class Load:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _call(self, path: str, body: Mapping[str, Any], key: str | None = None) -> Any:
-        """The answer, after as many tries as it takes; None for a refusal that stays."""
+        """Retry the call until it gets a response. Returns None for a non-retryable error."""
         await self._may_begin.wait()
         self._under_way += 1
         try:

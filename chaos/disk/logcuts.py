@@ -1,4 +1,4 @@
-"""Power cuts of one process that does nothing but drive a log: thousands of cuts in minutes."""
+"""Cuts the power of one process that only drives a WAL, which allows thousands of cuts in minutes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 LIFE_S_MAX = 0.2
 CUTS_PER_VOLUME = 50
-"""Then the file system is made anew, so that first starts are met again and again."""
+"""After this many cuts the file system is recreated, so that first starts are tested repeatedly."""
 
 
 def cut_log(folder: Path, *, cuts: int, seed: int, show: Callable[[Figures], None]) -> Figures:
-    """Cut the power of a walking log ``cuts`` times; a directory with a violation is not gone on with."""
+    """Cut the power ``cuts`` times during random walks. A directory with a violation is discarded."""
     done = Figures()
     rng = random.Random(seed)
     volume = Volume(folder, "log")

@@ -1,4 +1,4 @@
-"""A walking log that dies, or is refused, at every system call of its life."""
+"""Kills a ``Walk``, or fails its call, at each of its system calls in turn."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from ringraft.consensus.storage.recovery import WalDamaged
 from ringraft.consensus.storage.snapshot_store import SnapshotDamaged
 
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat", "ftruncate", "mkdir", "close")
-"""Every system call of a log that changes its disk, or decides what is changed next."""
+"""The WAL's system calls that change the disk or determine the next change."""
 REFUSED = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat")
 ERRORS = ("EIO", "ENOSPC")
 LIFE_S_MAX = 60.0
@@ -30,7 +30,7 @@ KILLED = -9
 
 
 def origin(path: Path, seed: int, lives: int) -> Path:
-    """A directory to begin in: so many lives were led there, each ended cleanly."""
+    """Prepare a starting directory by running ``lives`` walks to a clean end."""
     path.mkdir()
     account = Account()
     for number in range(lives):
@@ -43,7 +43,7 @@ def origin(path: Path, seed: int, lives: int) -> Path:
 
 
 def copy(origin: Path, target: Path) -> Account:
-    """The same directory elsewhere, and an account that begins there."""
+    """Copy the starting directory, and return an account of its content."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(origin, target)
     return Account.of(target / "data") if (target / "data").exists() else Account()
@@ -52,9 +52,9 @@ def copy(origin: Path, target: Path) -> Account:
 def die_everywhere(
     folder: Path, *, seed: int, every: int, show: Callable[[Figures], None], disk: Disk = LOCAL_DISK
 ) -> Figures:
-    """End lives at each system call in turn, at every ``every``-th of them, in a new directory and in a used one.
+    """Inject a fault at every ``every``-th system call, in a new directory and in a used one.
 
-    ``disk`` is what the log writes through; a careless one shows that it would be noticed.
+    The WAL writes through ``disk``. Pass a disk with a planted bug to prove that the test can fail.
     """
     done = Figures()
     rng = random.Random(seed)
@@ -83,7 +83,7 @@ def die_everywhere(
 
 
 def _end(folder: Path, begins: Path, disk: Disk, seed: int, injection: str, expected: int, done: Figures) -> bool:
-    """One life with an injection; False when it was over before the injection's turn."""
+    """Run one walk with an injected fault. Returns False if the walk ended before the fault."""
     place = folder / "life"
     account = copy(begins, place)
     held, go = os.pipe()
@@ -104,14 +104,14 @@ def _end(folder: Path, begins: Path, disk: Disk, seed: int, injection: str, expe
 
 
 def _wait_for(held: int, go: int) -> None:
-    """Stand still until the other side closes its end."""
+    """Block until the parent closes its end of the pipe."""
     os.close(go)
     os.read(held, 1)
     os.close(held)
 
 
 def _cut_short(folder: Path, begins: Path, disk: Disk, seed: int, limit: int, done: Figures) -> bool:
-    """A life whose writes end at byte ``limit`` of any file: the last one is short, then refused."""
+    """Run one walk with a file size limit, which causes a short write and then an error."""
     place = folder / "life"
     account = copy(begins, place)
     life = Life(

@@ -27,24 +27,24 @@ EXIT_CANNOT = 2
 
 
 def arguments() -> argparse.Namespace:
-    """The command line."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.power", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--cuts", type=int, default=100, help="how many power cuts (100)")
     parser.add_argument("--nodes", type=int, default=3, help="voters; 0 drives only a log, without a node (3)")
     parser.add_argument("--all-share", type=float, default=0.5, help="share of cuts that take all disks at once (0.5)")
-    parser.add_argument("--seed", type=int, default=None, help="of what is drawn; timing is the machine's (random)")
+    parser.add_argument("--seed", type=int, default=None, help="random seed; timing is not reproducible (random)")
     parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
     parser.add_argument("--mutant", choices=sorted(MUTANTS), default=None, help="plant a bug; it must be noticed")
     return parser.parse_args()
 
 
 def main() -> int:
-    """0 when nothing was lost, 1 when something was, 2 when this machine cannot do it."""
+    """Return 0 on success, 1 on a violation, and 2 if this machine cannot run the test."""
     options = arguments()
     seed = options.seed if options.seed is not None else random.SystemRandom().randrange(2**32)
-    # A plain kill has to leave no mount and no process behind.
+    # SIGTERM must also clean up mounts and processes.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
         enter_own_mounts()

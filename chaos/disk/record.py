@@ -1,4 +1,4 @@
-"""What a run counts, and the results file: one line per run, appended; tables come from it."""
+"""The counters of a disk test, and the results file, which has one line per run."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ class Figures:
     """The figures of a run."""
 
     strikes: int = 0
-    """Power cuts, deaths, refusals: whatever the run is about."""
+    """The number of injected faults."""
     kinds: dict[str, int] = field(default_factory=dict)
     acknowledged: int = 0
     lost: int = 0
-    """Acknowledged writes that were not there."""
+    """Acknowledged writes that were missing."""
     violations: list[str] = field(default_factory=list)
 
     def count(self, kind: str) -> None:
-        """One more of this kind."""
+        """Increment the counter of this kind."""
         self.kinds[kind] = self.kinds.get(kind, 0) + 1
 
     def verdict(self, took_s: float) -> str:
-        """One line."""
+        """Return a one-line summary."""
         kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(self.kinds.items()))
         return (
             f"{'FAILED' if self.violations else 'passed'}: {self.strikes} strikes ({kinds}), acknowledged "
@@ -40,7 +40,7 @@ class Figures:
 
 
 def append(path: Path | None, what: str, figures: Figures, **more: Any) -> None:
-    """Add a run: what was run, when, on which commit, by which command, and its figures."""
+    """Append a run's name, time, commit, command and figures to the results file."""
     if path is None:
         return
     line = {

@@ -1,4 +1,4 @@
-"""A run on the command line: a progress bar, the violations, a verdict, a line in the results file."""
+"""Runs a disk test from the command line: shows progress, prints the result and records it."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from chaos.disk.record import Figures
 from chaos.live.volume import folder
 
 Run = Callable[[Path, Callable[[Figures], None]], Figures]
-"""What is done in a directory of its own, and tells how far it is."""
+"""A test that takes a working directory and a progress callback."""
 
 
 def watched(what: str, run: Run, *, total: int | None, record: Path | None, **told: Any) -> int:
-    """Run it; 0 when nothing was wrong, else 1. ``total`` strikes are expected, None when nobody knows."""
-    # What a journal says about its torn tail is what this is about, some thousand times.
+    """Run the test and return its exit code. ``total`` is the expected number of faults, if known."""
+    # The WAL would log thousands of expected warnings about torn writes.
     logging.disable(logging.CRITICAL)
     began_s = time.monotonic()
     columns = (TextColumn(what), BarColumn(), MofNCompleteColumn(), TextColumn("{task.description}"))

@@ -1,4 +1,4 @@
-"""What a log makes of damage, tried on copies of a real voter's directory: many tries for one start of a voter."""
+"""Opens corrupted copies of a voter's directory, which is much faster than starting a voter for each."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PARTS = ("log", "snapshot")
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a voter would start from."""
+    """The state that a voter would start from."""
 
     seat: PersistedStatus
     vote: Vote
@@ -27,11 +27,11 @@ class Seen:
     snapshot_index: int
 
     def faults(self, damaged: Seen) -> list[str]:
-        """What ``damaged``, opened without a complaint, has lost or made up against this."""
+        """Return what ``damaged``, which opened without an error, has lost or gained compared with this state."""
         wrong = []
         if damaged.vote != self.vote:
             wrong.append(f"the vote is {damaged.vote} and was {self.vote}")
-        # An older seat that knows less is made good by the log; it must not give a part that there was not.
+        # The log corrects a stale voter status, but the status must not grant voting rights that the node lacked.
         if damaged.seat.standing is VoterState.MEMBER and self.seat.standing is not VoterState.MEMBER:
             wrong.append(f"the seat is {damaged.seat} and was {self.seat}")
         if damaged.seat.formation_id not in ("", self.seat.formation_id):
@@ -47,7 +47,7 @@ class Seen:
 
 
 def copied(directory: Path, place: Path) -> Path:
-    """A fresh copy of what the log keeps below ``directory``."""
+    """Copy the WAL and the snapshots from ``directory`` to ``place``."""
     shutil.rmtree(place, ignore_errors=True)
     for part in PARTS:
         if (directory / part).exists():
@@ -56,7 +56,7 @@ def copied(directory: Path, place: Path) -> Path:
 
 
 def seen(directory: Path) -> Seen | None:
-    """Open it as a voter does, which may put right what a crash can leave; None when it is refused."""
+    """Open the directory as a voter does, including crash recovery. Returns None if it is rejected as damaged."""
     try:
         seat = read_voter_status(LOCAL_DISK, directory / "log")
         store = SnapshotStore(directory / "snapshot")

@@ -1,4 +1,4 @@
-"""What voters said and kept about terms and votes, over all their lives."""
+"""Checks the terms and votes that voters report and store, across restarts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LEADERSHIP = re.compile(r"action=leadership node=(\S+) leader=(\S+) term=(\d+) r
 
 @dataclass(slots=True)
 class Votes:
-    """What the voters said and kept about terms, over all their lives."""
+    """The reported and stored terms and votes of all voters."""
 
     leaders: dict[int, str] = field(default_factory=dict)
     kept: dict[str, Vote] = field(default_factory=dict)
@@ -21,7 +21,7 @@ class Votes:
     _read_to: dict[str, int] = field(default_factory=dict)
 
     def read_log(self, name: str, log: Path) -> list[str]:
-        """Learn who led from a voter's own words; what contradicts others' words is returned."""
+        """Read leadership changes from a voter's process log, and return any term with two leaders."""
         wrong = []
         with log.open("rb") as file:
             file.seek(self._read_to.get(name, 0))
@@ -34,13 +34,13 @@ class Votes:
         return wrong
 
     def hear(self, name: str, term: int) -> list[str]:
-        """A voter said that it is in this term."""
+        """Record a term that a voter reported, and check that it did not decrease."""
         before = self.told.get(name, 0)
         self.told[name] = max(before, term)
         return [f"{name} was in term {before} and then in {term}"] if term < before else []
 
     def found(self, name: str, vote: Vote) -> list[str]:
-        """What a disk holds after a cut, before its voter starts."""
+        """Check the vote on a disk after a power cut, before its voter restarts."""
         wrong = []
         before = self.kept.get(name, Vote(0, None))
         self.kept[name] = vote
@@ -51,7 +51,7 @@ class Votes:
         return wrong
 
     def unelected(self, names: list[str]) -> list[str]:
-        """Leaders whose votes no majority of these disks carries; each read after one cut of all."""
+        """Report leaders whose votes are not on a majority of the disks. Call this after a power cut of all."""
         wrong = []
         for term, leader in self.leaders.items():
             for_it = [name for name in names if self._may_have_voted(name, term, leader)]

@@ -1,12 +1,11 @@
-"""One process's life on a real directory: everything a log does to its disk, in an order drawn from a seed.
+"""Runs a seeded random sequence of WAL and snapshot operations on a real directory.
 
-``Walk`` drives the real journal and snapshot store and tells what it is about to do and what was
-done, one line each, to a descriptor. ``Account`` keeps those lines and judges what is found after
-the process, or its disk, died: everything that was known to be kept has to be there, and nothing
-may be there that was never written.
+``Walk`` drives the real WAL and snapshot store, and writes one line to a descriptor before and after each operation.
+``Account`` reads these lines and checks the directory after a crash or a power cut: all durable data must be present,
+and nothing that was never written.
 
-Payloads and states follow from index and term alone, and the term rises with every start, so a
-stale byte cannot pass for the right one.
+Payloads and snapshots are derived from index and term, and the term increases at every start, so stale bytes cannot
+pass as correct ones.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ Tell = Callable[[list[Any]], None]
 
 
 def payload(index: int, term: int) -> bytes:
-    """What the entry at ``index`` of ``term`` holds."""
+    """Return the content of the entry with this index and term."""
     rng = random.Random(index * 1_000_003 + term)
     return b"%d.%d." % (index, term) + rng.randbytes(rng.choice((4, 40, 400, rng.randrange(PAYLOAD_BYTES_MAX))))
 
 
 def state_chunks(index: int, term: int) -> list[bytes]:
-    """What the snapshot at ``index`` holds."""
+    """Return the content of the snapshot at ``index``."""
     rng = random.Random(-index * 1_000_003 - term)
     return [
         b"state at %d of %d: " % (index, term) + rng.randbytes(rng.randrange(3000)) for _ in range(rng.randint(1, 4))
@@ -47,7 +46,7 @@ def state_chunks(index: int, term: int) -> list[bytes]:
 def open_log(
     directory: Path, disk: Disk = LOCAL_DISK, segment_bytes: int = 8192
 ) -> tuple[WriteAheadLog, Snapshot | None]:
-    """Start from what is in the directory, as a node does."""
+    """Open the directory as a node does."""
     store = SnapshotStore(directory / SNAPSHOTS, disk=disk)
     snapshot = store.latest(reach=oldest_index(directory / JOURNAL, disk=disk))
     base = snapshot.base if snapshot is not None else None
@@ -56,7 +55,7 @@ def open_log(
 
 
 def tell_to(descriptor: int) -> Tell:
-    """Lines to a pipe: what was said before the process dies can be read."""
+    """Return a function that writes lines to a pipe, unbuffered so that they survive a crash."""
     return lambda words: _write_line(descriptor, words)
 
 
@@ -77,7 +76,7 @@ class Walk:
         self._vote(self._journal.getCurrentTerm() + 1, rng.choice((None, "n1")))
 
     def steps(self, count: int) -> None:
-        """So many steps, then a clean end."""
+        """Run ``count`` random steps and close the WAL."""
         choices = (
             (self._add, 10), (self._sync, 4), (self._sync_beside, 4), (self._next_term, 2), (self._truncate, 2),
             (self._own_snapshot, 3), (self._install, 2), (self._mark, 2),
@@ -88,7 +87,7 @@ class Walk:
         self._journal.close()
 
     def stays_failed(self) -> None:
-        """After the journal's disk refused once, every further call has to be refused too."""
+        """Check that the WAL rejects every call after a disk error."""
         journal = self._journal
         if not journal._writer.has_failed:
             return
@@ -169,7 +168,7 @@ class Walk:
             return
         index = self._rng.randint(lowest, last)
         if self._journal.synced_index < index:
-            # Else a power cut could leave a snapshot of entries over an older, conflicting end of the log.
+            # Otherwise a power cut could leave the snapshot beside an older, conflicting log tail.
             self._sync()
         self._journal.setRaftCommitIndex(index)
         command, _, term = self._entry(index)
@@ -180,7 +179,7 @@ class Walk:
         self._journal.compact_to(index)
 
     def _install(self) -> None:
-        """A leader's snapshot: ahead of this log, inside it, or against it."""
+        """Install a leader's snapshot that is ahead of the log, matches it, or conflicts with it."""
         term, last = self._journal.getCurrentTerm(), self._journal.last_index
         commit_index = max(self._journal.getRaftCommitIndex(), self._snapshot, self._journal.first_index)
         if self._rng.random() < 0.5 and commit_index + 1 <= last:
@@ -192,7 +191,7 @@ class Walk:
         else:
             index = last + self._rng.randint(2, 20)
             entry_term, prev_term, command = term, term, payload(index, term)
-        # The term of a snapshot is kept before the snapshot is.
+        # A snapshot's term must be durable before the snapshot is.
         self._sync()
         writer = self._store.receive(index, entry_term, prev_term, b"", command=command)
         entry = self._journal.entry(index)

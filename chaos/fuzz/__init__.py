@@ -1,1 +1,1 @@
-"""Inputs that nobody would send, given to whatever reads them."""
+"""Fuzzing of the parsers for network messages and files."""

@@ -1,4 +1,4 @@
-"""``python -m chaos.fuzz``: odd inputs for every reader, for as long as there is time."""
+"""The ``python -m chaos.fuzz`` command: feeds mutated inputs to every parser for a given time."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from chaos.fuzz import files, network
 from chaos.fuzz.target import Broken, attack
 
 MEMORY = Path("/dev/shm")
-"""Where there is one: files are read from memory then, and nothing waits for a disk."""
+"""Files are kept here if the directory exists, to avoid waiting for a disk."""
 
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="[TARGET]…")
-@click.option("--seconds", type=float, default=60.0, show_default=True, help="In all, shared by the targets.")
-@click.option("--seed", type=int, help="Of the inputs; another one each time when left out.")
+@click.option("--seconds", type=float, default=60.0, show_default=True, help="Total time for all targets.")
+@click.option("--seed", type=int, help="Seed of the inputs; random by default.")
 def main(names: tuple[str, ...], seconds: float, seed: int | None) -> None:
-    """Try TARGETs (all when none is named): exit 1 with the input that one neither takes nor refuses, or stalls on."""
+    """Fuzz the TARGETs (default: all). If an input crashes or stalls one, save it and exit with 1."""
     seed = time.time_ns() % 1_000_000 if seed is None else seed
     with (
         tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as place,

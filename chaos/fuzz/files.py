@@ -1,4 +1,4 @@
-"""Readers of what lies on disks: the node's own files, backups and settings."""
+"""Fuzz targets for files: the WAL, snapshots, backups and settings."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def _machine() -> StateMachine:
 
 
 class Journals:
-    """A log's directory of which one file is other than it was written."""
+    """A WAL directory in which one file is replaced by the input."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory / "log"
@@ -58,7 +58,7 @@ class Journals:
         self._names = sorted(self._contents)
 
     def make(self, seed: int) -> Callable[[], bytes]:
-        """The first byte says which file it is."""
+        """Return an input generator. The first byte of an input selects the file."""
         rng = random.Random(seed)
         makers = [Mutator([self._contents[name]], rng) for name in self._names]
 
@@ -69,7 +69,7 @@ class Journals:
         return one
 
     def take(self, data: bytes) -> bool:
-        """Open it, and read every entry."""
+        """Open the WAL and read every entry."""
         changed = self._names[data[0] % len(self._names)] if data else ""
         shutil.rmtree(self._directory)
         self._directory.mkdir()
@@ -121,7 +121,7 @@ def _backups(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
 
 
 def _take_image(data: bytes) -> bool:
-    """What lies below the checksums: nothing but a fault of ours, or somebody who makes them fit, gets there."""
+    """Decode a snapshot without its checksums. Only a bug or a forged checksum lets bad data get this far."""
     try:
         StateMachine.restore([data])
     except CodecError:
@@ -155,7 +155,7 @@ def _settings(directory: Path) -> Callable[[bytes], bool]:
 
 @contextmanager
 def targets(directory: Path) -> Iterator[list[Target]]:
-    """All of them; they keep their files in ``directory``, best one in memory. Their own alarms are silent."""
+    """Yield the file targets, with logging disabled. They write to ``directory``, ideally on a tmpfs."""
 
     def of(samples: list[bytes]) -> Callable[[int], Callable[[], bytes]]:
         return lambda seed: Mutator(samples, random.Random(seed)).next
@@ -171,7 +171,7 @@ def targets(directory: Path) -> Iterator[list[Target]]:
             Target("backup", of([backup]), take_backup),
             Target("image", of([b"".join(_machine().snapshot())]), _take_image),
             Target("entry", of(_entries()), _take_entry),
-            # They are read before there is a loop that could stand still.
+            # Settings are read before the event loop starts, so they may take longer.
             Target(
                 "settings", of([(ROOT / name).read_bytes() for name in SETTINGS]), _settings(directory), stall_s=1.0
             ),

@@ -1,4 +1,4 @@
-"""``python -m chaos.fuzz.guided TARGET``: inputs led by coverage. Needs the extra ``fuzz`` (atheris)."""
+"""The ``python -m chaos.fuzz.guided TARGET`` command: coverage-guided fuzzing. Needs the ``fuzz`` extra (atheris)."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ import click
 from chaos.machine import commit
 
 CORPUS = 200
-"""Inputs to begin with, as the unguided run makes them."""
+"""The size of the initial corpus, which the unguided mutator generates."""
 STALL_S = 1
-"""What takes longer is a finding: coverage makes everything ten times as slow."""
+"""The time limit per input. Coverage instrumentation makes the code about ten times slower."""
 END = re.compile(r"^Done (\d+) runs in (\d+) second", re.MULTILINE)
-"""What libFuzzer says when its time is over and nothing was found."""
+"""The last line of libFuzzer when it reaches its time limit without a finding."""
 COVERED = re.compile(r"^#\d+\s+\w+\s+cov: (\d+)", re.MULTILINE)
 
 
 @click.command()
 @click.argument("name", metavar="TARGET")
 @click.option("--seconds", type=int, default=60, show_default=True)
-@click.option("--record", "path", type=click.Path(path_type=Path), help="Append what it came to as a line of JSON.")
+@click.option("--record", "path", type=click.Path(path_type=Path), help="Append the result as a line of JSON.")
 def main(name: str, seconds: int, path: Path | None) -> None:
-    """Let libFuzzer look for inputs of TARGET that reach new lines, until one breaks it."""
+    """Fuzz TARGET with libFuzzer until an input crashes it or the time is up."""
     if path is not None:
         sys.exit(record(path, name, seconds))
-    # Only what is imported here is counted, so nothing of ringraft may be there yet.
+    # Only modules first imported here are instrumented, so ringraft must not be imported earlier.
     with atheris.instrument_imports(include=["ringraft"]):
         from chaos.fuzz import files, network
     with tempfile.TemporaryDirectory() as place, files.targets(Path(place)) as on_disk:
@@ -49,7 +49,7 @@ def main(name: str, seconds: int, path: Path | None) -> None:
 
 
 def record(path: Path, name: str, seconds: int) -> int:
-    """Fuzz in a process of its own, since libFuzzer ends the one it runs in; its exit code."""
+    """Fuzz in a subprocess, because libFuzzer exits its process. Records the result and returns the exit code."""
     told = ["-m", "chaos.fuzz.guided", name, "--seconds", str(seconds)]
     done = subprocess.run([sys.executable, *told], stderr=subprocess.PIPE, text=True, errors="replace", check=False)
     sys.stderr.write(done.stderr)

@@ -1,4 +1,4 @@
-"""Samples turned into inputs that are nearly right: those get furthest."""
+"""Mutates valid samples into nearly valid inputs, which reach deepest into a parser."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 CHANGES_MAX = 6
-"""In one input; what has more is refused at its first byte."""
+"""The maximum mutations per input. Inputs with more are usually rejected at once."""
 WORDS = (b"\x00", b"\xff\xff\xff\xff", b"\x7f\xff\xff\xff", b"\x80", b"\xdf\xff\xff\xff\xff", b"\xc6\xff\xff\xff\xff",
          b"{", b"[" * 40, b'"', b"\\u0000", b"\\ud800", b"1e999", b"NaN", b"-0", b"null", b"\xed\xa0\x80", b"\xc0\xaf",
          b"&a *a", b"!!python/object/apply:os.system", b"../", b"\r\n", b"\x1b[2J")  # fmt: skip
-"""Bytes that have hurt readers before."""
+"""Byte sequences that commonly break parsers."""
 VALUES: tuple[Any, ...] = (
     None, True, False, 0, -1, 1, 2**53, -(2**53) - 1, 2**63, 2**64, 10**40, 0.5, -0.0, 1e-320, 1.7e308, "", " ",
     "a" * 70, "x" * 70_000, "\x00", "\u202e", "\u017f", "💥", "../..", "2026-01-31T12:00:00Z",
@@ -25,7 +25,7 @@ NAMES = ("work_id", "config", "items", "depends_on", "requirements", "gpu", "tok
 
 
 class Mutator:
-    """Makes inputs of ``samples``, the same ones for the same ``rng``."""
+    """Mutates byte strings deterministically for a given ``rng``."""
 
     def __init__(self, samples: Sequence[bytes], rng: random.Random) -> None:
         assert samples
@@ -36,7 +36,7 @@ class Mutator:
         )  # fmt: skip
 
     def next(self) -> bytes:
-        """One input."""
+        """Return the next input."""
         rng = self._rng
         data = bytearray(rng.choice(self._samples))
         for _ in range(rng.randint(0, CHANGES_MAX)):
@@ -75,7 +75,7 @@ class Mutator:
 
 
 class JsonMutator:
-    """The same for documents: most stay JSON, with odd values at odd places."""
+    """Mutates JSON documents. Most results are valid JSON with unexpected values."""
 
     def __init__(self, samples: Sequence[Any], rng: random.Random) -> None:
         self._texts = [json.dumps(one) for one in samples]
@@ -83,7 +83,7 @@ class JsonMutator:
         self._raw = Mutator([text.encode() for text in self._texts], rng)
 
     def next(self) -> bytes:
-        """One input."""
+        """Return the next input."""
         rng = self._rng
         if rng.random() < 0.2:
             return self._raw.next()

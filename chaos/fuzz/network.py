@@ -1,4 +1,4 @@
-"""Readers of what comes over the network."""
+"""Fuzz targets for network input: request bodies, peer messages, relay frames and gossip."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from ringraft.state.model import Command, Done, Entry, Epoch, Limits, Rejected
 
 DEPTH_MAX = 32
 INPUTS_PER_MACHINE = 5000
-"""Then a state machine begins anew, so that it stays small."""
+"""The state machine is reset after this many inputs, to keep it small."""
 NOBODY_LEADS = LeaderHint(None, 0)
 WORK = "/work/"
 
 
 class Bodies:
-    """The way of a body from its bytes into the state: read, checked, made a command, encoded, applied, answered.
+    """Takes a request body through parsing, validation, encoding, the state machine and the response.
 
-    The first byte of an input says for which route it is.
+    The first byte of an input selects the route.
     """
 
     def __init__(self) -> None:
@@ -44,11 +44,11 @@ class Bodies:
         self._applied = 0
 
     def samples(self) -> list[Any]:
-        """Each route's example, with everything that it may have."""
+        """Return each route's example body."""
         return [{**(route.body_example or {})} for route in self.routes]
 
     def make(self, seed: int) -> Callable[[], bytes]:
-        """Inputs for routes of all kinds, those of the queue more often."""
+        """Return an input generator for all routes, weighted towards the queue's."""
         rng = random.Random(seed)
         makers = [JsonMutator([sample], rng) for sample in self.samples()]
         queue = [number for number, route in enumerate(self.routes) if route.path.startswith(WORK)]
@@ -60,7 +60,7 @@ class Bodies:
         return one
 
     def take(self, data: bytes) -> bool:
-        """Whether it was well formed. What the queue refuses for its state is taken too."""
+        """Return whether the body was valid, even if the state machine then rejects the command."""
         number = data[0] % len(self.routes) if data else 0
         try:
             body = strictjson.parse(data[1:], depth_max=DEPTH_MAX)
@@ -151,7 +151,7 @@ BEAT = {**REPORT, "cluster_id": "c-1", "view": "n1/1/7", "heard": [{**REPORT, "a
 
 
 def _take_gossip(data: bytes) -> bool:
-    """What a node says of itself and of others: gossip and heartbeats."""
+    """Parse the input as a gossip message and as a heartbeat."""
     try:
         body = strictjson.parse(data, depth_max=DEPTH_MAX)
     except strictjson.NotStrict:
@@ -168,7 +168,7 @@ def _take_gossip(data: bytes) -> bool:
 
 
 def targets() -> list[Target]:
-    """All of them."""
+    """Return the network targets."""
     bodies = Bodies()
     frames, relayed = _peer_messages(), [frame.raw() for frame in RELAYED]
 

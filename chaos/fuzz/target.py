@@ -1,4 +1,4 @@
-"""One reader, its samples, and what became of the inputs it was given."""
+"""Defines a fuzz target and runs inputs through it."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 STALL_S = 0.1
-"""A loop that stands still for so long misses heartbeats."""
+"""An event loop that is blocked for this long misses heartbeats."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """``take`` reads one input: True when it was taken, False when it was refused as it should be.
+    """A parser under test. ``take`` returns True if it accepts an input, and False if it rejects it cleanly.
 
-    Anything that it raises is a fault. ``make`` gives inputs, the same for the same seed.
+    Any exception from ``take`` is a finding. ``make`` returns a deterministic input generator for a seed.
     """
 
     name: str
     make: Callable[[int], Callable[[], bytes]]
     take: Callable[[bytes], bool]
     stall_s: float = STALL_S
-    """Of processor; one input may take so long."""
+    """The CPU time limit per input."""
 
 
 class Broken(Exception):
-    """An input that a reader neither took nor refused, or that it read for too long."""
+    """An input made the parser raise an unexpected exception or exceed its time limit."""
 
     def __init__(self, target: str, number: int, seed: int, data: bytes, why: str) -> None:
         super().__init__(f"{target}: input {number} of seed {seed}: {why}: {data[:400]!r}")
@@ -35,7 +35,7 @@ class Broken(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Tried:
-    """What a run has shown."""
+    """The statistics of a fuzzing run."""
 
     target: str
     inputs: int
@@ -45,7 +45,7 @@ class Tried:
 
 
 def attack(target: Target, seed: int, *, inputs: int | None = None, until_s: float | None = None) -> Tried:
-    """Give a reader so many inputs, or inputs until a moment on the monotonic clock. Raises Broken."""
+    """Fuzz a target with ``inputs`` inputs, or until the monotonic time ``until_s``. Raises Broken."""
     make, count, taken, slowest_s = target.make(seed), 0, 0, 0.0
     begun_s = time.thread_time()
     while (inputs is None or count < inputs) and (until_s is None or time.monotonic() < until_s):
@@ -57,7 +57,7 @@ def attack(target: Target, seed: int, *, inputs: int | None = None, until_s: flo
             raise Broken(target.name, count, seed, data, f"{type(fault).__name__}: {fault}") from fault
         took_s = time.thread_time() - before_s
         if took_s > target.stall_s:
-            # Again, without what the collector had to do for everybody.
+            # Measure again, to exclude an unrelated garbage collection.
             gc.collect()
             before_s = time.thread_time()
             target.take(data)

@@ -1,1 +1,1 @@
-"""Real voters that are killed, paused and stopped under clients that lose answers."""
+"""Runs real nodes as processes, in environments that can inject process, network, disk and clock faults."""

@@ -1,4 +1,4 @@
-"""A build as it was before: this one's copy that knows nothing newer than the version before its own."""
+"""Makes a copy of this build that supports only the previous command version, for upgrade tests."""
 
 from __future__ import annotations
 
@@ -30,15 +30,14 @@ EDITS = (
 
 
 def older_build(directory: Path) -> Path:
-    """Write it into ``directory``, from which ``python -m ringraft.cli.voter`` starts it.
+    """Write the copy into ``directory``, where ``python -m ringraft.cli.voter`` starts it.
 
-    It announces the version before this one's, and takes commands and fields that came with this one's for
-    unknown, as a release from before would.
+    Like an older release, it announces the previous command version and does not know the newest commands and fields.
     """
     source = Path(ringraft.__file__).parent
     target = directory / "ringraft"
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__"), dirs_exist_ok=True)
-    # The settings' defaults lie beside a checkout's package, and inside an installed one.
+    # The default settings are beside the package in a checkout, and inside it when installed.
     beside = source.parent / "config"
     if beside.is_dir():
         shutil.copytree(beside, directory / "config", dirs_exist_ok=True)

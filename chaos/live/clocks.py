@@ -1,11 +1,10 @@
-"""Clocks of single processes that jump or run fast and slow, by libfaketime.
+"""Per-process clock jumps and clock drift, using libfaketime.
 
-The library fakes all clocks of a process alike, or the wall clock only. Nodes with an odd number have a
-wall clock that jumps while time itself goes on; those with an even number have clocks that all run at
-another rate, monotonic ones too, and that never go back.
+The library fakes either all clocks of a process or only its wall clock. Odd-numbered nodes get a wall clock that jumps.
+On even-numbered voters all clocks, including the monotonic one, run at a different rate and never go back.
 
-Where all clocks are faked, ``time.sleep`` is refused and a thread that waits for a lock with a timeout waits for
-good (0.9.10), so a voter must do neither.
+When all clocks are faked (libfaketime 0.9.10), ``time.sleep`` fails and a timed wait for a lock never times out, so a
+voter must use neither.
 """
 
 from __future__ import annotations
@@ -17,21 +16,21 @@ from pathlib import Path
 
 LIBRARY = "/usr/lib/*/faketime/libfaketimeMT.so.1"
 START_SPREAD_S = 0.1
-"""The library counts from its process's start, which is known to about this: a change of rate errs forwards."""
+"""The uncertainty of the process start time, from which the library counts. A rate change skips ahead by this."""
 
 
 def library() -> str | None:
-    """Where libfaketime is, None when it is not here."""
+    """Return the path of libfaketime, or None."""
     return next(iter(glob.glob(LIBRARY)), None)
 
 
 def missing() -> str:
-    """What this machine lacks for clocks of its own, empty when nothing."""
+    """Return the reason that this machine cannot fake clocks, or ""."""
     return "" if library() else "clocks need libfaketime (package faketime)"
 
 
 def runs_at_rates(name: str) -> bool:
-    """This node's clocks all run at a rate; else its wall clock jumps."""
+    """Return whether this node's clocks drift. Otherwise its wall clock jumps."""
     return name.startswith("n") and int(name[1:]) % 2 == 0
 
 
@@ -47,30 +46,30 @@ class Clock:
         self._write()
 
     def variables(self) -> Mapping[str, str]:
-        """The environment of the process that forks the node, which has to be started soon."""
+        """Return the environment variables for the node's fork server, which must be started promptly."""
         self._started_s = time.time()
         only_wall = {} if self.runs_at_rates else {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "DONT_FAKE_MONOTONIC": "1"}
         return only_wall | {
             "LD_PRELOAD": library() or "",
             "FAKETIME_NO_CACHE": "1",
-            # As packages build it, the library takes a timed wait for one by the wall clock although it is by the
-            # monotonic one: it ends at once, and threads that wait for the interpreter's lock do nothing but that.
+            # Packaged builds treat a monotonic timed wait as a wall-clock wait. It returns at once, so threads spin on
+            # the GIL.
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
             "FAKETIME_TIMESTAMP_FILE": str(self._file),
         }
 
     def now_s(self) -> float:
-        """What its wall clock shows, in seconds since 1970."""
+        """Return the node's wall clock, in seconds since 1970."""
         return self._started_s + self.offset_s + (time.time() - self._started_s) * self.rate
 
     def jump(self, seconds: float) -> None:
-        """Its wall clock shows so much more, or less."""
+        """Move the wall clock forwards or backwards."""
         assert not self.runs_at_rates
         self.offset_s += seconds
         self._write()
 
     def run_at(self, rate: float) -> None:
-        """All its clocks run so fast from here on."""
+        """Set the rate of all the node's clocks."""
         assert self.runs_at_rates
         self.offset_s += (time.time() - self._started_s) * (self.rate - rate) + START_SPREAD_S
         self.rate = rate
@@ -79,5 +78,5 @@ class Clock:
     def _write(self) -> None:
         new = self._file.with_suffix(".new")
         new.write_text(f"{self.offset_s:+.6f} x{self.rate:g}\n")
-        # In one step: it is read at every look at a clock.
+        # Replace the file atomically, because every clock read opens it.
         new.rename(self._file)

@@ -1,8 +1,7 @@
-"""Whether the machine had a core for who wanted one: a slow product and a busy machine look alike from outside.
+"""Measures CPU starvation, to distinguish a slow cluster from an overloaded machine.
 
-The kernel counts for each process how long it was ready to run and waited for a core (``/proc/PID/schedstat``;
-of its first thread, which is the one with the loop). Bounds on how long a cluster may take to come to rest leave
-that time out. What a promise says is never measured by it: a busy machine excuses nothing that is wrong.
+The kernel reports how long a process was runnable without a core (``/proc/PID/schedstat``, for the main thread, which
+runs the event loop). Liveness time-outs exclude that time. Safety checks never depend on it.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 STRETCH_MAX = 4.0
-"""So many times its length a bound may last, however little the machine gave."""
+"""A time-out is extended to at most this multiple of its length."""
 
 
 def waited_s(pid: int) -> float | None:
-    """How long a process has waited for a core so far; None when nobody knows."""
+    """Return the total time that a process has waited for a core, or None if unknown."""
     try:
         return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
     except (OSError, IndexError, ValueError):
@@ -25,10 +24,9 @@ def waited_s(pid: int) -> float | None:
 
 
 class Patience:
-    """A bound in seconds during which these processes and this one had a core when they wanted one.
+    """A time-out that excludes the time for which the given processes or this one waited for a core.
 
-    Asked again and again; of the time between two questions it leaves out what the process waited that waited
-    longest.
+    The caller polls ``is_over``. For each interval between polls, the longest wait of any process is excluded.
     """
 
     def __init__(
@@ -41,7 +39,7 @@ class Patience:
     ) -> None:
         self.seconds = seconds
         self.starved_s = 0.0
-        """What was left out so far."""
+        """The time excluded so far."""
         self._pids = pids
         self._now_s = now_s
         self._waited_s = waited_s
@@ -49,7 +47,7 @@ class Patience:
         self._before = self._waits()
 
     def is_over(self) -> bool:
-        """Whether that time has passed."""
+        """Return whether the time-out has expired."""
         now_s, waits = self._now_s(), self._waits()
         longest_s = max((wait - self._before[pid] for pid, wait in waits.items() if pid in self._before), default=0.0)
         self.starved_s += min(max(0.0, longest_s), now_s - self._asked_s)
@@ -58,7 +56,7 @@ class Patience:
         return took_s - self.starved_s > self.seconds or took_s > self.seconds * STRETCH_MAX
 
     def told(self) -> str:
-        """The bound, and what the machine took of it."""
+        """Describe the time-out and the excluded time."""
         took_s = self._asked_s - self._began_s
         return f"{self.seconds:g} s with a core ({took_s:.1f} s, of which {self.starved_s:.1f} s without one)"
 

@@ -1,7 +1,7 @@
-"""Where a cluster of real processes runs, and what can be done to it there.
+"""The interface of an environment in which a cluster of real processes runs.
 
-An environment starts the processes, says how clients reach them, and hands out what does harm. What a
-machine cannot do is known before anything starts (``abilities``), each with the reason.
+An environment starts the processes, tells clients how to reach them, and provides the means to inject faults.
+``abilities`` reports in advance which faults this machine cannot inject, and why.
 """
 
 from __future__ import annotations
@@ -21,36 +21,36 @@ from chaos.live.volume import Volume
 
 
 class Ability(StrEnum):
-    """Something that an environment can do to its nodes."""
+    """A kind of fault injection that an environment may support."""
 
     SIGNAL = "signal"
     """Kill, pause, stop a process."""
     FREEZE = "freeze"
-    """Stand a process still without its knowing, by the freezer of control groups."""
+    """Freeze a process with the cgroup freezer, without a signal."""
     CUT = "cut"
-    """Drop everything from one node to another, each direction for itself."""
+    """Drop all packets from one node to another, per direction."""
     LINK = "link"
     """Delay, jitter, loss, duplicates and reordering on links."""
     SHAPE = "shape"
-    """Less bandwidth."""
+    """Limit bandwidth."""
     RESET = "reset"
-    """End established connections."""
+    """Reset established connections."""
     CPU = "cpu"
-    """Less processor time."""
+    """Limit CPU time."""
     MEMORY = "memory"
-    """A limit of memory that ends the process."""
+    """Limit memory until the process is killed."""
     CLOCK = "clock"
-    """Clocks that jump and that run fast or slow, each process its own."""
+    """Make one process's clocks jump or drift."""
     TRACE = "trace"
-    """System calls that fail, take long, or end the process."""
+    """Fail or delay system calls, or kill the process at one."""
     VOLUME = "volume"
-    """A disk of its own for each node: power cuts, full, read-only."""
+    """Give each node its own disk, which can lose power, fill up or become read-only."""
     BUILD = "build"
-    """Another build of the package to start nodes from."""
+    """Start nodes from another build of the package."""
 
 
 class CannotDo(Exception):
-    """The environment has no such ability, or was not asked to prepare it; the message says why."""
+    """The environment lacks an ability, or was not set up with it. The message says why."""
 
     def __init__(self, ability: Ability, reason: str) -> None:
         super().__init__(f"{ability}: {reason}")
@@ -59,19 +59,19 @@ class CannotDo(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What runs."""
+    """The cluster to start."""
 
     voters: int = 3
     workers: int = 0
     settings: Mapping[str, str] = field(default_factory=dict)
-    """``--set`` of every node."""
+    """The ``--set`` options of every node."""
     worker_settings: Mapping[str, str] = field(default_factory=dict)
     prepare: frozenset[Ability] = frozenset()
-    """What has to be at hand although it costs something: a disk each, a clock each, slower links."""
+    """The abilities to set up. Volumes, fake clocks and link emulation have a cost, so they are opt-in."""
     mutant: str | None = None
     """A planted bug (``chaos.mutants``)."""
     first_build: Path | None = None
-    """A directory whose ``ringraft`` the voters begin with; whoever starts again runs the one beside this program."""
+    """A directory with the ``ringraft`` package that voters first run. After a restart they run the current build."""
 
     @property
     def voter_names(self) -> list[str]:
@@ -83,7 +83,7 @@ class Setup:
 
 
 class Environment(Protocol):
-    """One cluster's surroundings, from ``start`` to ``stop``.
+    """The environment of one cluster, from ``start`` to ``stop``.
 
     >>> async with environment:
     ...     await environment.start(Setup(voters=3, workers=2))
@@ -94,49 +94,49 @@ class Environment(Protocol):
 
     @property
     def nodes(self) -> Mapping[str, NodeProcess]:
-        """Every process by node id: pid, log, directory, kill, start again."""
+        """The processes, by node id."""
         ...
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """What a client sends with every request: credentials, where they are needed."""
+        """The headers that clients send with every request, such as credentials."""
         ...
 
     @property
     def token(self) -> str | None:
-        """The credential in them, for ``ringraft.client.Client(token=…)``."""
+        """The API token in ``headers``, for ``ringraft.client.Client(token=…)``."""
         ...
 
     def abilities(self) -> Mapping[Ability, str]:
-        """Every ability with what is missing for it; an empty text when nothing is."""
+        """Map each ability to the reason that it is unavailable, or to "" if it is available."""
         ...
 
     @property
     def network(self) -> Network:
-        """The hosts and what is between them. CannotDo where all share one."""
+        """The network between the nodes. Raises CannotDo if they share one host."""
         ...
 
     @property
     def groups(self) -> Groups:
-        """The nodes' control groups. CannotDo where there are none."""
+        """The nodes' control groups. Raises CannotDo if there are none."""
         ...
 
     @property
     def volumes(self) -> Mapping[str, Volume]:
-        """Each node's own disk. CannotDo where they have none."""
+        """Each node's own disk. Raises CannotDo if there are none."""
         ...
 
     @property
     def clocks(self) -> Mapping[str, Clock]:
-        """Each node's clocks. CannotDo where all go by the machine's."""
+        """Each node's fake clocks. Raises CannotDo if there are none."""
         ...
 
     async def start(self, setup: Setup) -> None:
-        """Start all nodes and wait until they listen. NotReady, or CannotDo for what was to be prepared."""
+        """Start all nodes and wait until they listen. Raises NotReady, or CannotDo for ``setup.prepare``."""
         ...
 
     async def stop(self) -> None:
-        """End every process and take everything away. Does nothing a second time."""
+        """Kill every process and clean up. Idempotent."""
         ...
 
     async def start_node(self, name: str) -> None:
@@ -144,11 +144,11 @@ class Environment(Protocol):
         ...
 
     async def pause(self, name: str, is_frozen: Callable[[], bool]) -> bool:
-        """SIGSTOP; True once it stands still, or is frozen, which comes to the same; False when it is not there."""
+        """Send SIGSTOP. Returns True once the process is stopped or frozen, and False if it is not running."""
         ...
 
     async def resume(self, name: str) -> None:
-        """SIGCONT. Nothing happens when it is not there."""
+        """Send SIGCONT, if the process is running."""
         ...
 
     async def __aenter__(self) -> Environment: ...
@@ -159,6 +159,6 @@ class Environment(Protocol):
 
 
 def can(environment: Environment, *needs: Ability) -> str:
-    """Empty when an environment has all of these abilities, else the first reason why not."""
+    """Return "" if the environment has all these abilities, or else the reason for the first missing one."""
     abilities = environment.abilities()
     return next((f"{need}: {abilities[need]}" for need in needs if abilities[need]), "")

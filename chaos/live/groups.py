@@ -1,7 +1,6 @@
-"""Control groups (version 1) of nodes: stood still by the freezer, short of processor time, short of memory.
+"""Control groups (version 1) for freezing nodes and limiting their CPU and memory.
 
-They outlive a harness that is killed. Their names carry its pid, and ``make`` ends what those left behind
-that do not live any more.
+The groups outlive a killed harness. Their names contain its pid, so ``make`` can remove the groups of dead harnesses.
 """
 
 from __future__ import annotations
@@ -20,16 +19,16 @@ PERIOD_US = 100_000
 FROZEN_S = 5.0
 EMPTY_S = 5.0
 POLL_S = 0.005
-"""Between two looks: killed processes leave a group one by one, and nothing says when the last one has."""
+"""The polling interval. cgroup v1 has no notification that a group is frozen or empty."""
 NO_LIMIT = "-1"
 
 
 class CannotHaveGroups(Exception):
-    """The message says what failed."""
+    """A control group operation failed."""
 
 
 def missing(controller: str) -> str:
-    """What this machine lacks for a controller, empty when nothing."""
+    """Return the reason that a controller is unavailable, or ""."""
     if os.geteuid() != 0:
         return "control groups need root"
     if not (ROOT / controller / "cgroup.procs").exists():
@@ -38,10 +37,10 @@ def missing(controller: str) -> str:
 
 
 class Groups:
-    """For each node a group in each controller, called prefix-pid.node."""
+    """One group per node and controller, named prefix-pid.node."""
 
     def __init__(self, prefix: str, names: Sequence[str], owner: int | None = None) -> None:
-        """``owner`` is the pid of who made them; this process, unless told."""
+        """``owner`` is the pid of the process that created the groups; by default this process."""
         self._prefix = prefix
         self._owner = os.getpid() if owner is None else owner
         self._names = names
@@ -50,11 +49,11 @@ class Groups:
         return ROOT / controller / f"{self._prefix}-{self._owner}.{name}"
 
     def paths(self, name: str) -> list[Path]:
-        """What a process has to enter to be in them."""
+        """Return the groups that the node's process must join."""
         return [self.path(controller, name) for controller in CONTROLLERS]
 
     def make(self) -> None:
-        """Empty groups; those of dead harnesses go first, with the processes in them."""
+        """Create empty groups, after removing those of dead harnesses and killing their processes."""
         for left in {path.name.partition(".")[0] for path in (ROOT / "freezer").glob(f"{self._prefix}-*.*")}:
             owner = left.removeprefix(f"{self._prefix}-")
             if owner.isdecimal() and not Path("/proc", owner).exists():
@@ -64,13 +63,13 @@ class Groups:
                 path.mkdir()
 
     def close(self) -> None:
-        """End what is in them, and remove them."""
+        """Kill the processes in the groups and remove the groups."""
         remove(f"{self._prefix}-{self._owner}")
 
     # Freezer
 
     async def freeze(self, name: str) -> bool:
-        """True once everything in it stands still."""
+        """Freeze the node's group and wait for it. Returns whether the group holds any process."""
         state = self.path("freezer", name) / "freezer.state"
         state.write_text("FROZEN")
         async with asyncio.timeout(FROZEN_S):
@@ -93,35 +92,35 @@ class Groups:
         (self.path("cpu", name) / "cpu.cfs_quota_us").write_text(NO_LIMIT)
 
     def throttled(self, name: str) -> int:
-        """How many periods it was made to wait in, so far."""
+        """Return the number of periods in which the group was throttled."""
         lines = (self.path("cpu", name) / "cpu.stat").read_text().splitlines()
         return int(dict(line.split() for line in lines)["nr_throttled"])
 
     # Memory
 
     def limit_memory(self, name: str, headroom_bytes: int) -> None:
-        """So much more than it uses now; below zero it has to give back, or is ended."""
+        """Limit memory to the current usage plus ``headroom_bytes``. A negative value forces reclaim or an OOM kill."""
         group = self.path("memory", name)
         used = int((group / "memory.usage_in_bytes").read_text())
         limit = max(used + headroom_bytes, 4096)
         with contextlib.suppress(OSError):
-            # Refused while more is in use that cannot be given back; the next page ends the process all the same.
+            # The write fails if too little memory can be reclaimed.
             (group / "memory.limit_in_bytes").write_text(str(limit))
 
     def unlimit_memory(self, name: str) -> None:
         (self.path("memory", name) / "memory.limit_in_bytes").write_text(NO_LIMIT)
 
     def out_of_memory(self, name: str) -> int:
-        """How often its limit was met, so far."""
+        """Return how often the group has hit its memory limit."""
         return int((self.path("memory", name) / "memory.failcnt").read_text())
 
 
 def remove(owned: str) -> None:
-    """End every process in the groups of one harness and remove them. CannotHaveGroups when they stay."""
+    """Kill the processes in one harness's groups and remove the groups. Raises CannotHaveGroups on failure."""
     for controller in CONTROLLERS:
         for group in (ROOT / controller).glob(f"{owned}.*"):
             if controller == "freezer":
-                # A frozen process does not even die.
+                # A frozen process cannot exit.
                 (group / "freezer.state").write_text("THAWED")
             _end(group)
             group.rmdir()

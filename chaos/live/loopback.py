@@ -1,4 +1,4 @@
-"""All processes on 127.0.0.1, without root: what signals, clocks and tracing can do, and no network faults."""
+"""An environment with all processes on 127.0.0.1. It needs no root and has no network faults."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ NOT_HERE: Mapping[Ability, str] = {
 
 
 class Loopback:
-    """The environment that works everywhere."""
+    """The environment that works on any machine."""
 
     name = "loopback"
     headers: Mapping[str, str] = {}
@@ -124,11 +124,11 @@ class Loopback:
 
 
 async def pause(node: NodeProcess, is_frozen: Callable[[], bool]) -> bool:
-    """``Environment.pause`` of a process of this machine."""
+    """Implement ``Environment.pause`` for a local process."""
     if not node.signal(signal.SIGSTOP):
         return False
     async with asyncio.timeout(STAND_STILL_S):
-        # What is frozen comes to the signal once it is thawed.
+        # A frozen process handles the signal only after it is thawed.
         while node.is_running and not node.is_stopped and not is_frozen():  # noqa: ASYNC110 - nobody tells of it
             await asyncio.sleep(POLL_S)
     return node.is_running

@@ -1,4 +1,4 @@
-"""Network namespaces without names: open descriptors of this process, gone with it, however it ends."""
+"""Anonymous network namespaces, held by file descriptors so that they disappear with this process."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ COMMAND_S = 30.0
 
 
 class CannotHaveNetwork(Exception):
-    """This machine cannot do it; the message says what failed."""
+    """A network namespace operation failed or is unavailable."""
 
 
 def missing() -> str:
-    """What this machine lacks for networks of its own, empty when nothing."""
+    """Return the reason that network namespaces are unavailable, or ""."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     for command, package in (("ip", "iproute2"), ("nsenter", "util-linux"), ("nft", "nftables")):
@@ -37,11 +37,11 @@ class Namespace:
     """One network namespace."""
 
     def __init__(self) -> None:
-        """A new and empty one; only ``lo``, which is down. Raises CannotHaveNetwork."""
+        """Create a namespace with only ``lo``, which is down. Raises CannotHaveNetwork."""
         made: list[int] = []
 
         def make() -> None:
-            # In a thread of its own, which ends here: the process stays where it is.
+            # This runs in a temporary thread, so the rest of the process keeps its namespace.
             if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) == 0:
                 made.append(os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC))
 
@@ -54,16 +54,16 @@ class Namespace:
 
     @property
     def path(self) -> str:
-        """For commands that ask for a namespace by a path, as long as this process lives."""
+        """A path to the namespace, valid while this process runs."""
         return f"/proc/{os.getpid()}/fd/{self._descriptor}"
 
     @property
     def wrapper(self) -> list[str]:
-        """What to put before a command so that it runs in here."""
+        """The command prefix that runs a command in this namespace."""
         return ["nsenter", f"--net={self.path}", "--"]
 
     def run(self, *command: str, given: str | None = None) -> str:
-        """Run a command in here: what it printed. Raises CannotHaveNetwork with its own words."""
+        """Run a command in this namespace and return its stdout. Raises CannotHaveNetwork with its stderr."""
         done = subprocess.run(
             [*self.wrapper, *command], input=given, capture_output=True, text=True, timeout=COMMAND_S, check=False
         )
@@ -72,19 +72,19 @@ class Namespace:
         return done.stdout
 
     async def call(self, *command: str, given: str | None = None) -> str:
-        """``run`` beside the event loop."""
+        """Call ``run`` in a thread."""
         return await asyncio.to_thread(self.run, *command, given=given)
 
     def ip(self, lines: Iterable[str]) -> None:
-        """Lines of ``ip -batch``."""
+        """Run ``ip -batch`` with these lines."""
         self.run("ip", "-batch", "-", given="\n".join(lines) + "\n")
 
     def enter(self) -> None:
-        """Have this thread, and what it starts from here on, live in here."""
+        """Move this thread, and the threads and processes that it starts later, into this namespace."""
         set_namespace(self._descriptor)
 
     def do(self, act: Callable[[], None]) -> None:
-        """Call it in here, in a thread of its own that ends with it. Raises what it raises."""
+        """Call ``act`` in a temporary thread in this namespace, and re-raise its OS and namespace errors."""
         failed: list[Exception] = []
 
         def run() -> None:
@@ -101,18 +101,18 @@ class Namespace:
             raise error
 
     def close(self) -> None:
-        """It ends when the last process in it does."""
+        """Close the descriptor. The namespace disappears with its last process."""
         with contextlib.suppress(OSError):
             os.close(self._descriptor)
 
 
 def set_namespace(descriptor: int) -> None:
-    """Move this thread. Raises CannotHaveNetwork."""
+    """Move this thread into a namespace. Raises CannotHaveNetwork."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.setns(descriptor, CLONE_NEWNET) != 0:
         raise CannotHaveNetwork(f"setns: {os.strerror(ctypes.get_errno())}")
 
 
 def own_namespace() -> int:
-    """A descriptor of the one this thread lives in, to come back to."""
+    """Open this thread's current namespace, in order to return to it later."""
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)

@@ -1,7 +1,7 @@
-"""Each node on a host of its own, with root: networks, control groups, disks, clocks, traced system calls.
+"""An environment with each node in its own network namespace. It needs root and supports all faults.
 
-Namespaces and mounts belong to this process and go with it, however it ends; a start ends and removes what
-earlier runs that were killed left in control groups and in temporary directories.
+Namespaces and mounts disappear with this process. At start-up it removes the control groups and temporary directories
+that killed runs have left.
 """
 
 from __future__ import annotations
@@ -30,10 +30,9 @@ PORT = 8770
 
 
 class Netns:
-    """The environment that can do nearly everything.
+    """The environment that supports all faults.
 
-    From ``start`` to ``stop`` the thread that called lives in the clients' namespace, and so do the
-    sockets that it opens.
+    From ``start`` to ``stop``, the calling thread and the sockets that it opens are in the clients' namespace.
     """
 
     name = "netns"
@@ -124,7 +123,7 @@ class Netns:
         self._network = Network(names, has_weather=Ability.LINK in setup.prepare)
         self._network.make()
         self._stack.callback(self._network.close)
-        # The faults are what is tried here, and clients of every kind; encryption would only hide what is on the way.
+        # TLS is off: it is not under test here, and it would hide the traffic.
         settings = {"auth.secret_file": str(self._secret(folder)), "auth.insecure_transport": "true"}
         addresses = {name: f"{self._network.address(name)}:{PORT}" for name in names}
         first = {}
@@ -148,7 +147,7 @@ class Netns:
         await self._nodes.ready()
 
     def _make_volumes(self, folder: Path, names: list[str]) -> None:
-        """In a mount namespace of this thread and what it starts from here on."""
+        """Create the volumes in a private mount namespace, which this thread's children inherit."""
         enter_own_mounts()
         for name in names:
             self._volumes[name] = Volume(folder, name)
@@ -156,7 +155,7 @@ class Netns:
             self._volumes[name].make()
 
     def _secret(self, folder: Path) -> Path:
-        """Nodes that listen beyond 127.0.0.1 want one."""
+        """Create the cluster secret, which nodes need to listen beyond 127.0.0.1."""
         self.token = secrets.token_hex(32)
         path = folder / "secret"
         path.touch(0o600)

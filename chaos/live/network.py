@@ -1,8 +1,7 @@
-"""Hosts on a bridge of their own: cuts in any direction, resets, less bandwidth, cables pulled.
+"""A private network of hosts on a bridge, with partitions, resets, bandwidth limits and link failures.
 
-Each host is a network namespace with one interface ``eth0``; the bridge lies in a namespace besides, so
-nothing of it touches the machine. The driver and its clients are a host as well, which no cut parts
-from the nodes.
+Each host is a network namespace with one interface, ``eth0``. The bridge has its own namespace, so the machine's
+network is untouched. The driver and its clients are on another host, which partitions never separate from the nodes.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ CLIENT_NUMBER = 250
 FIRST_NUMBER = 11
 DISCARD_PORT = 9
 Direction = tuple[str, str]
-"""From one host to another."""
+"""(source host, target host)."""
 TABLE = """\
 table bridge chaos {
   set cut {
@@ -57,14 +56,14 @@ table inet {table} {{
   }}
 }}
 """
-"""At one host: who comes is sent away, and nothing leaves but that."""
+"""Firewall rules for one host: reset incoming TCP from the others, and drop all other packets to them."""
 
 
 class Network:
     """The hosts of one cluster and the bridge between them."""
 
     def __init__(self, hosts: Sequence[str], *, has_weather: bool = False) -> None:
-        """With weather a process of ours switches the frames instead of the kernel: slower, and links can be bad."""
+        """With ``has_weather``, a user-space switch replaces the kernel bridge. It is slower but can degrade links."""
         self._has_weather = has_weather
         self._switch: SwitchProcess | None = None
         self._weather: dict[int, tuple[list[Direction], Weather]] = {}
@@ -74,10 +73,10 @@ class Network:
         self._bridge: Namespace
         self.held: Counter[Direction] = Counter()
         self._dropped: Counter[Direction] = Counter()
-        """By cuts that are over."""
+        """The packets dropped by cuts that have healed."""
         self._one = asyncio.Lock()
         self._shaping = asyncio.Lock()
-        """One at a time looks at how interfaces are limited and changes that."""
+        """Serializes changes to the bandwidth limits."""
 
     def address(self, host: str) -> str:
         return f"{SUBNET}.{self.numbers[host]}"
@@ -107,7 +106,7 @@ class Network:
             self._bridge.run("nft", "-f", "-", given=TABLE)
 
     def close(self) -> None:
-        """The namespaces end with the last process in them."""
+        """Release the namespaces. Each disappears with its last process."""
         if self._switch is not None:
             self._switch.close()
         for namespace in self.hosts.values():
@@ -117,7 +116,7 @@ class Network:
     # Cuts
 
     async def cut(self, directions: Iterable[Direction]) -> None:
-        """Drop what goes these ways from here on, in one step; as often as it is healed."""
+        """Atomically start dropping packets in these directions. Each cut needs its own ``heal``."""
         async with self._one:
             chosen = list(directions)
             new = [way for way in dict.fromkeys(chosen) if not self.held[way]]
@@ -125,13 +124,13 @@ class Network:
             await self._change("add", new)
 
     async def heal(self, directions: Iterable[Direction]) -> None:
-        """Undo a cut of these."""
+        """Undo one cut of these directions."""
         async with self._one:
             chosen = list(directions)
             self.held.subtract(chosen)
             gone = [way for way in dict.fromkeys(chosen) if self.held[way] == 0]
             for way, packets in (await self._counted()).items():
-                # The switch counts on; the kernel's counters go with the cut.
+                # The switch keeps its counters, but the kernel's are deleted with the cut.
                 self._dropped[way] += packets if way in gone and self._switch is None else 0
             await self._change("delete", gone)
 
@@ -147,10 +146,10 @@ class Network:
             ways = ", ".join(f'"sw{self.numbers[a]}" . "sw{self.numbers[b]}"' for a, b in directions)
             await self._bridge.call("nft", "-f", "-", given=f"{verb} element bridge chaos cut {{ {ways} }}\n")
 
-    # Weather
+    # Link degradation
 
     async def worsen(self, directions: Iterable[Direction], weather: Weather) -> int:
-        """Make links bad in these directions; what ``improve`` takes to undo it."""
+        """Degrade the links in these directions, and return a ticket for ``improve``."""
         async with self._one:
             ticket = next(self._tickets)
             self._weather[ticket] = list(directions), weather
@@ -206,7 +205,7 @@ class Network:
         return found
 
     async def probe(self, directions: Iterable[Direction]) -> int:
-        """Send one datagram each of these ways, to nobody: how many could be sent."""
+        """Send one datagram to the discard port in each direction, and return the number sent."""
         return await asyncio.to_thread(self._probe, list(directions))
 
     def _probe(self, directions: Sequence[Direction]) -> int:
@@ -221,10 +220,10 @@ class Network:
             self.hosts[sender].do(partial(send, to))
         return sent
 
-    # Of one host
+    # Faults of one host
 
     async def reset(self, host: str, others: Iterable[str]) -> int:
-        """End the established connections between a host and others: how many."""
+        """Reset the established connections between a host and ``others``, and return their number."""
         ended = 0
         for other in others:
             out = await self.hosts[host].call(
@@ -234,14 +233,14 @@ class Network:
         return ended
 
     async def reject(self, host: str, others: Sequence[str]) -> str:
-        """Have a host's firewall answer what others send by resets and drop what it sends them; the rules' name."""
+        """Make a host reset connections from ``others`` and drop its packets to them. Returns the table name."""
         table = f"reject{next(self._tickets)}"
         addresses = ", ".join(self.address(other) for other in others)
         await self.hosts[host].call("nft", "-f", "-", given=REJECT.format(table=table, others=addresses))
         return table
 
     async def accept(self, host: str, table: str) -> int:
-        """Undo ``reject``: how many packets met its rules."""
+        """Undo ``reject``, and return the number of packets that its rules matched."""
         told: dict[str, Any] = json.loads(await self.hosts[host].call("nft", "-j", "list", "table", "inet", table))
         rules = [one["rule"] for one in told["nftables"] if "rule" in one]
         met = [part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part]
@@ -249,13 +248,13 @@ class Network:
         return sum(met)
 
     async def limit(self, host: str, kbit_per_s: int) -> None:
-        """Send no faster than this from here on."""
+        """Limit a host's outgoing bandwidth."""
         shape = f"tbf rate {kbit_per_s}kbit burst 16kb latency 200ms"
         async with self._shaping:
             await self.hosts[host].call("tc", "qdisc", "replace", "dev", "eth0", "root", *shape.split())
 
     async def unlimit(self, host: str) -> int | None:
-        """Undo ``limit``: how many packets it delayed or dropped; None when nothing limits it."""
+        """Undo ``limit``, and return the number of packets delayed or dropped, or None if there was no limit."""
         async with self._shaping:
             told = json.loads(await self.hosts[host].call("tc", "-j", "-s", "qdisc", "show", "dev", "eth0"))
             shapes = [one for one in told if one["kind"] == "tbf"]
@@ -264,7 +263,7 @@ class Network:
         return sum(int(one["overlimits"] + one["drops"]) for one in shapes) if shapes else None
 
     async def plug(self, host: str, *, is_in: bool) -> bool:
-        """Put its cable in or pull it: whether the interface says so."""
+        """Set a host's interface up or down, and return whether the change took effect."""
         await self.hosts[host].call("ip", "link", "set", "eth0", "up" if is_in else "down")
         told = json.loads(await self.hosts[host].call("ip", "-j", "link", "show", "eth0"))
         return ("UP" in told[0]["flags"]) == is_in

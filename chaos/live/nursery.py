@@ -1,13 +1,12 @@
-"""Forks nodes: the imports are done once, so that a node that starts again costs what it does itself.
+"""A fork server for nodes. It imports the package once, so restarts are fast.
 
-Started by ``processes.Nursery``; takes one JSON line per order on stdin and answers on stdout:
-``{"start": [arguments], "kind": "voter", "out": path, "log": path, "groups": [paths], "held": false}`` is
-answered by ``{"started": pid}`` (a held node stands still until it gets SIGCONT; ``groups`` are control
-groups that it enters first), and the end of a node is told as ``{"ended": pid, "code": exit code or
--signal}``. Its end is that of all.
+``processes.Nursery`` starts it. It reads one JSON request per line on stdin and responds on stdout. ``{"start":
+[arguments], "kind": "voter", "out": path, "log": path, "groups": [paths], "held": false}`` returns ``{"started":
+pid}``. A held node waits for SIGCONT, and ``groups`` are the control groups that the node joins first. A node's exit is
+reported as ``{"ended": pid, "code": exit code or -signal}``. All nodes end with the server.
 
-``--mutant`` names a bug of ``chaos.mutants`` to plant in every node, to show that it would be noticed;
-``--package`` is a directory whose ``ringraft`` is forked instead of this checkout's.
+``--mutant`` names a bug from ``chaos.mutants`` to plant in every node. ``--package`` is a directory whose ``ringraft``
+is used instead of this checkout's.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from typing import Any
 
 
 def serve() -> None:
-    """Until stdin ends."""
+    """Serve requests until stdin is closed."""
     wakes, woken = os.pipe()
     os.set_blocking(woken, False)
     signal.set_wakeup_fd(woken)
@@ -85,14 +84,14 @@ def _start(order: dict[str, Any]) -> int:
 
 
 def main() -> None:
-    """Import what nodes need, plant what is asked for, serve."""
+    """Import the package, plant the mutant if any, and serve."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--mutant")
     parser.add_argument("--package")
     options = parser.parse_args()
     if options.package:
         sys.path.insert(0, options.package)
-    # By name, and only here: the line above decides which build of the package it is.
+    # Import late, because the line above selects the build.
     importlib.import_module("ringraft.node.run")
     planted: Any = contextlib.nullcontext()
     if options.mutant:

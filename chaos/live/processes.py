@@ -1,4 +1,4 @@
-"""Nodes as processes that may be killed, paused, started again and have their disks taken away."""
+"""Nodes as real processes that can be killed, paused and restarted."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ READY_S = 30.0
 POLL_S = 0.01
 LINE_BYTES_MAX = 65_536
 STOPPED_STATES = "Tt"
-"""Of /proc: stopped by a signal, or by a tracer."""
+"""The /proc states of a process that is stopped by a signal or by a tracer."""
 
 
 class NotReady(Exception):
-    """A node ended before it was ready, or took too long; with the end of its log."""
+    """A node exited or timed out before it was ready. The message includes the end of its log."""
 
 
 class Nursery:
-    """The process that forks nodes (``nursery.py``)."""
+    """A client of the fork server in ``nursery.py``."""
 
     def __init__(
         self,
@@ -40,10 +40,9 @@ class Nursery:
         wrapper: Iterable[str] = (),
         variables: Mapping[str, str] | None = None,
     ) -> None:
-        """``mutant`` names a planted bug that every node has; ``package`` is a directory with another build.
+        """``mutant`` names a bug to plant in every node. ``package`` is a directory with another build.
 
-        ``wrapper`` is a command that starts the rest of its line somewhere else, in a namespace for
-        instance; ``variables`` are added to the environment.
+        ``wrapper`` is a command prefix, for example to enter a namespace. ``variables`` are added to the environment.
         """
         self._command = [*wrapper, sys.executable, "-m", "chaos.live.nursery"]
         self._command += ["--mutant", mutant] if mutant else []
@@ -99,7 +98,7 @@ class Nursery:
         groups: Iterable[Path] = (),
         is_held: bool = False,
     ) -> tuple[int, asyncio.Future[int]]:
-        """Fork a node: its pid, and its exit code once it ended (negative: the signal)."""
+        """Fork a node. Returns its pid and a future for its exit code, which is negative for a signal."""
         assert self._process.stdin is not None
         order: dict[str, Any] = {"start": arguments, "kind": kind, "out": str(out), "log": str(log)}
         order |= {"groups": [str(group) for group in groups], "held": is_held}
@@ -118,11 +117,11 @@ class NodeProcess:
 
     node_id: str
     kind: str
-    """``voter`` or ``worker``: which command starts it."""
+    """The command that starts the node: ``voter`` or ``worker``."""
     address: str
     directory: Path
     aside: Path
-    """Where what it writes to stdout and stderr is kept, out of reach of its disk's power."""
+    """The directory for stdout and stderr, which disk faults do not affect."""
     arguments: list[str]
     nursery: Nursery
     groups: list[Path] = field(default_factory=list)
@@ -131,7 +130,7 @@ class NodeProcess:
     starts: int = 0
     ended: asyncio.Future[int] | None = None
     killed_pid: int = 0
-    """The process that ``kill`` was sent to last."""
+    """The pid that ``kill`` last signalled."""
 
     @property
     def url(self) -> str:
@@ -151,18 +150,17 @@ class NodeProcess:
 
     @property
     def is_stopped(self) -> bool:
-        """It stands still because of a signal."""
+        """True if the process is stopped by a signal or a tracer."""
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             state = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()[0]
             return self.is_running and state in STOPPED_STATES
         return False
 
     async def start(self, *, is_held: bool = False, nursery: Nursery | None = None) -> None:
-        """Fork it; ``ready`` waits until it listens. A held one stands still at its first instant.
+        """Fork the node; use ``ready`` to wait until it listens. A held node stops itself at once.
 
-        ``nursery`` forks it this time instead of its own: of another build, for instance. Who is cancelled
-        meanwhile goes on only once it is forked: else a process would have the node's port and disk, and
-        nobody would know of it.
+        ``nursery`` overrides the fork server for this start, for example to run another build. Cancellation waits for
+        the fork, because an untracked process would otherwise hold the node's port and disk.
         """
         starting = asyncio.create_task(self._start(is_held, nursery or self.nursery))
         try:
@@ -181,7 +179,7 @@ class NodeProcess:
         self.killed_pid = 0
 
     async def ready(self) -> None:
-        """Wait for its ready line. Raises NotReady."""
+        """Wait for the node's ready line. Raises NotReady."""
         patience = Patience(READY_S, lambda: [self.pid])
         while self.is_running and not patience.is_over():
             if self.is_ready:
@@ -192,17 +190,17 @@ class NodeProcess:
 
     @property
     def is_ready(self) -> bool:
-        """It runs and has said that it listens."""
+        """True if the node is running and has reported that it listens."""
         return self.is_running and self.out.exists() and '"ready"' in self.out.read_text("utf-8", "replace")
 
     def log_tail(self, lines: int = 3) -> str:
-        """The last lines of its log, as one."""
+        """Return the last lines of the node's log, joined into one."""
         if not self.log.exists():
             return "no log"
         return " / ".join(self.log.read_text("utf-8", "replace").strip().splitlines()[-lines:])
 
     def signal(self, number: signal.Signals) -> bool:
-        """Send it a signal; False when it is not there."""
+        """Send a signal. Returns False if the process is not running."""
         if self.is_running:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, number)
@@ -211,19 +209,19 @@ class NodeProcess:
 
     @property
     def was_killed(self) -> bool:
-        """``kill`` was sent to its present process, or to its last one: a -9 is nobody else's."""
+        """True if ``kill`` signalled the current or last process, which explains an exit code of -9."""
         return self.pid != 0 and self.killed_pid == self.pid
 
     def kill(self) -> bool:
-        """kill -9; it may still be ending when this returns. False when it is not there."""
+        """Send SIGKILL without waiting for the exit. Returns False if the process is not running."""
         is_sent = self.signal(signal.SIGKILL)
         if is_sent:
             self.killed_pid = self.pid
         return is_sent
 
     async def wait(self) -> int | None:
-        """Its exit code once it ended, None if it was never started."""
-        # Others wait for the same end: who is cancelled must not take it from them.
+        """Wait for the exit code. Returns None if the node was never started."""
+        # Other tasks await the same future, so a cancellation must not cancel it.
         return None if self.ended is None else await asyncio.shield(self.ended)
 
 
@@ -244,7 +242,7 @@ class Nodes:
         workers: int = 0,
         worker_settings: Mapping[str, str] | None = None,
     ) -> Nodes:
-        """On free ports of this machine; ``n1`` keeps its data in ``folder/n1/data``."""
+        """Configure nodes on free local ports. ``n1`` keeps its data in ``folder/n1/data``."""
         names = [*(f"n{number}" for number in range(1, voters + 1)), *(f"w{n}" for n in range(1, workers + 1))]
         addresses = {name: f"{LOCALHOST}:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
         of_workers = {**settings, **(worker_settings or {})}
@@ -258,7 +256,7 @@ class Nodes:
         )  # fmt: skip
 
     async def start(self, names: list[str] | None = None, first: Mapping[str, Nursery] | None = None) -> None:
-        """Start these, all by default, without waiting until they are ready. ``first`` fork theirs this time."""
+        """Start these nodes (default: all) without waiting for them. ``first`` overrides their fork servers."""
         for name in names or list(self.nodes):
             await self.nodes[name].start(nursery=(first or {}).get(name))
 
@@ -267,7 +265,7 @@ class Nodes:
         await asyncio.gather(*(node.ready() for node in self.nodes.values()))
 
     async def kill(self, names: list[str] | None = None) -> None:
-        """kill -9 at once, then wait for their end."""
+        """Kill these nodes (default: all) together, and wait until they have exited."""
         chosen = [self.nodes[name] for name in names or list(self.nodes)]
         for node in chosen:
             node.kill()
@@ -281,10 +279,10 @@ class Nodes:
 def node_process(
     name: str, addresses: Mapping[str, str], folder: Path, nursery: Nursery, settings: Mapping[str, str]
 ) -> NodeProcess:
-    """The node of this name among ``addresses``: those that begin with w are workers, the rest votes."""
+    """Configure one node. Names that start with w are workers, and the others are voters."""
     voters = {name: address for name, address in addresses.items() if not name.startswith("w")}
     directory = folder / name / "data"
-    # /dev/null as a settings file: one that lies in the present directory is not for this cluster.
+    # Use /dev/null as the settings file, so that a file in the working directory is ignored.
     arguments = ["--node-id", name, "--bind", addresses[name], "--data-dir", str(directory), "--config", os.devnull]
     if name not in voters:
         arguments += ["--join", ",".join(voters.values())]

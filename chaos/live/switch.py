@@ -1,11 +1,11 @@
-"""A switch in a process of its own, where the kernel has no emulation of bad links: slow, but it can do anything.
+"""A user-space Ethernet switch that emulates bad links on kernels without netem.
 
-Frames arrive at and leave by one raw socket a port, and wait in a heap for their time. Run in the namespace
-where the ports are; takes one JSON line per order on stdin and answers each with one line:
-``{"ways": {"1>2": {"cut": true, "delay_ms": 25, …}}}`` says how each direction between ports is from here on
-(those left out are whole), ``{}`` changes nothing; the answer counts, by direction, what befell its frames.
+Each port is a raw socket, and frames wait in a heap until they are due. The switch runs in the namespace of the ports.
+It reads one JSON request per line on stdin. ``{"ways": {"1>2": {"cut": true, "delay_ms": 25, …}}}`` sets the conditions
+of each direction between ports; omitted directions are healthy. ``{}`` changes nothing. Each response counts the
+affected frames per direction.
 
-A host's own offloads have to be off, or frames arrive without checksums: ``turn_offloads_off``.
+The hosts must disable offloading (``turn_offloads_off``), or their frames arrive without checksums.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ ETH_P_ALL = 3
 PACKET_OUTGOING = 4
 FRAME_BYTES_MAX = 65_536
 HELD_MAX = 20_000
-"""Frames that wait; more are dropped, as by any switch."""
+"""The queue limit. Further frames are dropped."""
 SIOCETHTOOL = 0x8946
 OFFLOADS = (0x17, 0x1F, 0x24, 0x2C)
 """ETHTOOL_STXCSUM, STSO, SGSO, SGRO."""
@@ -43,17 +43,17 @@ ANSWER_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """How a link is in one direction. Chances are for each frame."""
+    """The conditions of one direction of a link. Probabilities are per frame."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
     loss: float = 0.0
     duplicate: float = 0.0
     reorder: float = 0.0
-    """Of being held back so long that others overtake it."""
+    """The probability that a frame is delayed so that later frames overtake it."""
 
     def and_(self, other: Weather) -> Weather:
-        """Both at once: delays add up, the worse chance counts."""
+        """Combine two conditions: delays add up, and the higher probability applies."""
         return Weather(
             self.delay_ms + other.delay_ms,
             self.jitter_ms + other.jitter_ms,
@@ -64,7 +64,7 @@ class Weather:
 
 
 class Switch:
-    """Ports by number, and what waits to leave by them."""
+    """The switch's ports and its queue of delayed frames."""
 
     def __init__(self, ports: list[int]) -> None:
         self._rng = random.Random()
@@ -74,7 +74,7 @@ class Switch:
             one.bind((f"sw{port}", 0))
             one.setblocking(False)
         self._where: dict[bytes, int] = {}
-        """Which port an address was last heard at."""
+        """The port on which each MAC address was last seen."""
         self._ways: dict[str, dict[str, Any]] = {}
         self._counts: dict[str, Counter[str]] = {}
         self._held: list[tuple[float, int, int, str, bytes]] = []
@@ -82,7 +82,7 @@ class Switch:
         self._newest: Counter[str] = Counter()
 
     def serve(self) -> None:
-        """Until stdin ends."""
+        """Forward frames and serve requests until stdin is closed."""
         ports = {one.fileno(): port for port, one in self._sockets.items()}
         poll = select.epoll()
         for descriptor in (0, *ports):
@@ -152,21 +152,21 @@ class Switch:
                 self._counts.setdefault(way, Counter())["reordered"] += 1
             self._newest[way] = max(self._newest[way], number)
             with contextlib.suppress(BlockingIOError, OSError):
-                # A cable that is out, or a full queue: the frame is lost.
+                # The frame is lost if the interface is down or its queue is full.
                 self._sockets[other].send(frame)
 
 
 class SwitchProcess:
-    """The driver's end of a switch."""
+    """Controls a switch process."""
 
     def __init__(self, namespace: Namespace, ports: list[int]) -> None:
         command = [*namespace.wrapper, sys.executable, "-m", "chaos.live.switch", *map(str, ports)]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        # It has its sockets before the first host speaks.
+        # Wait until the switch has opened its sockets.
         self.tell({})
 
     def tell(self, ways: dict[str, dict[str, Any]] | None) -> dict[str, dict[str, int]]:
-        """How each direction is from here on, None for no change: what befell frames so far."""
+        """Set the conditions of all directions (None for no change), and return the frame counters."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.write(json.dumps({} if ways is None else {"ways": ways}).encode() + b"\n")
         self._process.stdin.flush()
@@ -174,7 +174,7 @@ class SwitchProcess:
         return told
 
     def close(self) -> None:
-        """It ends with its input."""
+        """Stop the switch by closing its stdin."""
         assert self._process.stdin is not None and self._process.stdout is not None
         self._process.stdin.close()
         self._process.wait(ANSWER_S)
@@ -182,12 +182,12 @@ class SwitchProcess:
 
 
 def rules(weather: Weather, *, is_cut: bool) -> dict[str, Any]:
-    """As the switch takes them."""
+    """Encode link conditions for the switch."""
     return asdict(weather) | {"cut": is_cut}
 
 
 def turn_offloads_off(interface: str) -> None:
-    """Of an interface in this thread's namespace: each frame leaves whole, with its checksum."""
+    """Disable checksum and segmentation offloading on an interface in this thread's namespace."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         for command in OFFLOADS:
             value = ctypes.create_string_buffer(struct.pack("II", command, 0))

@@ -1,7 +1,6 @@
-"""A process whose system calls die or fail, by strace: attached to one that stands still or runs.
+"""Injects faults into the system calls of a running or stopped process, using strace.
 
-The counts of ``when`` are strace's: of one call, in one thread. A call at which the process dies is
-not executed; one that fails is not either.
+strace counts ``when`` per system call and per thread. A call that fails or kills the process is not executed.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from pathlib import Path
 ATTACH_S = 10.0
 DETACH_S = 3.0
 POLL_S = 0.002
-"""Between two looks: strace does not say when it has attached."""
+"""The polling interval. strace does not report when it has attached."""
 TAMPERED = ("(INJECTED)", "(DELAYED)")
 
 
@@ -25,7 +24,7 @@ class CannotTrace(Exception):
 
 
 def missing() -> str | None:
-    """What this machine lacks, None when it has everything."""
+    """Return the reason that strace is unavailable, or None."""
     if shutil.which("strace") is None:
         return "death at chosen system calls needs the command strace"
     if os.geteuid() != 0:
@@ -34,9 +33,9 @@ def missing() -> str | None:
 
 
 def attach(pid: int, injection: str, out: Path | None = None) -> subprocess.Popen[bytes]:
-    """Have strace watch ``pid`` with an injection such as ``fsync:signal=KILL:when=3``; returns once it does.
+    """Attach strace to ``pid`` with an injection such as ``fsync:signal=KILL:when=3``, and wait until it is attached.
 
-    With ``out`` every call that was tampered with is a line there, with the paths of its files.
+    With ``out``, the traced calls and their file paths are written to that file.
     """
     call = injection.partition(":")[0]
     command = ["strace", "-f", "-qq", "-y", "-p", str(pid), "-e", f"trace={call}", "-e", f"inject={injection}"]
@@ -54,19 +53,19 @@ def attach(pid: int, injection: str, out: Path | None = None) -> subprocess.Pope
 
 
 def detach(tracer: subprocess.Popen[bytes]) -> None:
-    """Let the process go; nothing happens when it is dead already."""
+    """Detach strace, unless it has exited."""
     if tracer.poll() is None:
         tracer.send_signal(signal.SIGTERM)
     try:
         tracer.wait(DETACH_S)
     except subprocess.TimeoutExpired:
-        # It waits for ever for a process that was killed under it.
+        # strace hangs if its process was killed while traced.
         tracer.kill()
         tracer.wait()
 
 
 def tracer_of(pid: int) -> int:
-    """Who traces ``pid``; 0 when nobody does. CannotTrace when it is gone."""
+    """Return the pid that traces ``pid``, or 0. Raises CannotTrace if the process is gone."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -75,10 +74,10 @@ def tracer_of(pid: int) -> int:
 
 
 def is_stopped(pid: int) -> bool:
-    """It stands still because of a signal."""
+    """Return whether a signal has stopped the process."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
 def tampered(out: Path) -> list[str]:
-    """The calls that were made to fail or to take longer."""
+    """Return the calls that strace failed or delayed."""
     return [line for line in out.read_text("utf-8", "replace").splitlines() if any(word in line for word in TAMPERED)]

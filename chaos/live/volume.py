@@ -1,11 +1,9 @@
-"""A small disk of its own: an ext4 image, mounted by loop, whose power can be cut.
+"""A loop-mounted ext4 image whose power can be cut.
 
-A cut is ext4's shutdown without a flush of its journal: from that instant nothing reaches the image
-any more, and what was written but not synced is gone at the next mount, as after a loss of power.
-The file system replays its journal then; nothing is checked or repaired by hand.
+A power cut is an ext4 shutdown without a journal flush. No further write reaches the image, and unsynced data is
+missing at the next mount. That mount replays the journal; fsck is not run.
 
-The mounts live in a mount namespace of this process, so that none is left behind on the machine,
-however the process ends.
+The mounts are in this process's private mount namespace, so none remains after the process ends.
 """
 
 from __future__ import annotations
@@ -33,11 +31,11 @@ COMMAND_S = 30.0
 
 
 class CannotCutPower(Exception):
-    """This machine cannot do it; the message says what is missing."""
+    """This machine cannot simulate power cuts. The message says what is missing."""
 
 
 def missing() -> str | None:
-    """What this machine lacks for power cuts, None when it has everything."""
+    """Return the reason that power cuts are unavailable, or None."""
     if os.geteuid() != 0:
         return "power cuts need root, to mount file systems"
     for command in ("mkfs.ext4", "mount", "umount"):
@@ -49,7 +47,7 @@ def missing() -> str | None:
 
 
 def run(*command: str | Path) -> None:
-    """Run a command of the system; its own words in the exception when it fails."""
+    """Run a command. Raises CannotCutPower with its stderr if it fails."""
     done = subprocess.run(
         [str(word) for word in command], capture_output=True, text=True, timeout=COMMAND_S, check=False
     )
@@ -58,7 +56,7 @@ def run(*command: str | Path) -> None:
 
 
 def enter_own_mounts() -> None:
-    """Mount nothing that others see. Before threads are started. Raises CannotCutPower."""
+    """Enter a private mount namespace. Call this before starting threads. Raises CannotCutPower."""
     reason = missing()
     if reason is not None:
         raise CannotCutPower(reason)
@@ -69,7 +67,7 @@ def enter_own_mounts() -> None:
 
 @contextmanager
 def folder() -> Iterator[Path]:
-    """A directory for volumes, gone at the end with all that is mounted in it; those of dead processes go first."""
+    """Yield a temporary directory for volumes, after removing those that dead processes have left."""
     base = Path(tempfile.gettempdir())
     for left in base.glob(FOLDER_PREFIX + "*"):
         owner = left.name.removeprefix(FOLDER_PREFIX).partition("-")[0]
@@ -91,7 +89,7 @@ def remove_folder(path: Path) -> None:
 
 
 class Volume:
-    """One image, mounted at ``path`` or not."""
+    """One ext4 image and its mount point."""
 
     def __init__(self, folder: Path, name: str, size_bytes: int = VOLUME_BYTES) -> None:
         self.path = folder / name
@@ -101,7 +99,7 @@ class Volume:
         self._is_mounted = False
 
     def make(self) -> None:
-        """An empty file system, mounted. One that was there before is gone."""
+        """Create and mount an empty file system, replacing any previous one."""
         self.unmount()
         self.path.mkdir(exist_ok=True)
         self._image.unlink(missing_ok=True)
@@ -111,16 +109,15 @@ class Volume:
         self.mount()
 
     def mount(self) -> None:
-        """Bring it back, as when the machine starts again."""
+        """Mount the image, as after a reboot."""
         run("mount", "-o", "loop,errors=remount-ro", self._image, self.path)
         self._is_mounted = True
 
     def cut(self) -> None:
-        """Cut its power: what was not synced is lost, and every write fails until it is mounted again.
+        """Cut the power: unsynced data is lost, and all writes fail until the next mount.
 
-        The processes on it are killed just before, not after: a sync that is under way during ext4's
-        shutdown may return success without having kept anything, and no machine without power would
-        let its process say so. From kill -9 on none says anything, while such a sync is still cut short.
+        Kill the processes on the volume just before this call. An fsync in progress during the shutdown can report
+        success for lost data, which a process on a machine without power could never acknowledge.
         """
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -130,16 +127,16 @@ class Volume:
             os.close(descriptor)
 
     def fail(self) -> None:
-        """Have ext4 find an error in itself: from here on it lets nothing be written, also to open files.
+        """Trigger an ext4 error, which makes the file system read-only, including its open files.
 
-        What Linux does to a disk that it trusts no more. What was not synced may be gone at the next mount.
+        Linux treats a failing disk in the same way. Unsynced data may be missing at the next mount.
         """
         mounts = [line.split()[:2] for line in Path("/proc/self/mounts").read_text().splitlines()]
         device = next(Path(source).name for source, path in mounts if path == str(self.path))
         Path(f"/sys/fs/ext4/{device}/trigger_fs_error").write_text("1")
 
     def is_read_only(self) -> bool:
-        """Nothing can be written to it, because it failed."""
+        """Return whether writes fail because of a file system error."""
         try:
             self._filler.touch()
         except OSError as refused:
@@ -147,7 +144,7 @@ class Volume:
         return False
 
     def is_dead(self) -> bool:
-        """Nothing can be written to it, because its power is cut."""
+        """Return whether writes fail because the power is cut."""
         try:
             self._filler.touch()
         except OSError as refused:
@@ -155,7 +152,7 @@ class Volume:
         return False
 
     def fill(self) -> None:
-        """Take every free byte, so that the next that somebody wants is refused."""
+        """Allocate all free space."""
         with self._filler.open("ab") as filler:
             for bits in range(26, 8, -1):
                 with contextlib.suppress(OSError):
@@ -164,11 +161,11 @@ class Volume:
                         os.posix_fallocate(filler.fileno(), size, 1 << bits)
 
     def free(self) -> None:
-        """Give back what ``fill`` took."""
+        """Free the space that ``fill`` allocated."""
         self._filler.unlink(missing_ok=True)
 
     def unmount(self) -> None:
-        """Take it away; nobody may have a file open on it."""
+        """Unmount the volume. No file on it may be open."""
         if self._is_mounted:
             run("umount", self.path)
             self._is_mounted = False

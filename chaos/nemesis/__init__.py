@@ -1,1 +1,1 @@
-"""What befalls real nodes: each fault an object that begins, heals and proves that it bit."""
+"""Faults for real nodes. Each fault can start, heal, and report whether it had an effect."""

@@ -1,4 +1,4 @@
-"""What a fault is, whom it hits, and what all faults of a run share."""
+"""The interface of a fault, the selection of targets, and the state that the faults of a run share."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from chaos.live.environment import Ability, Environment, Setup
 from chaos.live.processes import NodeProcess
 
 LEADER = "leader"
-"""As a target: whoever leads when the fault begins."""
+"""Targets the leader at the start of the fault."""
 FOLLOWER = "follower"
-"""As a target: a voter that does not lead when the fault begins."""
+"""Targets a voter that is not the leader at the start of the fault."""
 ASK_S = 0.5
 POLL_S = 0.01
 REVIVE_EVERY_S = 0.05
 END_S = 10.0
-"""How long a node may take to end by itself after a fault that explains it."""
+"""How long after a fault's end it still explains a node's exit."""
 
 
 class Family(StrEnum):
-    """What a user names on the command line: ``--faults kill,pause``."""
+    """A group of faults, as named on the command line: ``--faults kill,pause``."""
 
     KILL = "kill"
     PAUSE = "pause"
@@ -49,23 +49,23 @@ class Family(StrEnum):
 
 
 class Harm(StrEnum):
-    """What a fault may take away for good, which decides how many nodes it may hit in one run."""
+    """The permanent loss that a fault can cause, which limits the nodes that it may target."""
 
     NONE = "none"
-    """Every promise holds, whoever is hit: all nodes at once, if need be."""
+    """No data is lost, so the fault may hit all nodes at once."""
     DISK = "disk"
-    """What a node keeps is wrong or gone: only ever a minority of the voters, the same in the whole run."""
+    """Durable data is lost or corrupted, so the fault hits only one fixed minority of the voters per run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """How often a fault bit. One that never did fails the run, unless something else explains it."""
+    """How often a fault had an effect. A fault without effect and without an excuse can fail the run."""
 
     count: int
     what: str
-    """Of what: ``packets dropped``, ``calls refused``, ``processes ended by signal 9``."""
+    """The unit of ``count``, such as ``packets dropped``."""
     excuse: str = ""
-    """Why it could not: its node was down already, by another fault of the same schedule."""
+    """The reason for a missing effect, for example that another fault had already stopped the node."""
 
     @property
     def is_missing(self) -> bool:
@@ -77,51 +77,51 @@ class Effect:
 
 @dataclass(slots=True)
 class Excuse:
-    """A fault that explains why a node ends by itself, or what it says of it. Times on the driver's clock."""
+    """An interval, on the driver's clock, in which a fault explains a node's exit or error messages."""
 
     node: str
     kind: Family
     begin_s: float
     end_s: float = math.inf
-    """``END_S`` after the fault is over: what is under way may still meet what it did."""
+    """``END_S`` after the fault's end, because operations in progress may still be affected."""
 
 
 class Nemesis(Protocol):
-    """One fault. A dataclass: its fields are its parameters and are JSON values."""
+    """One fault. Implementations are dataclasses whose fields are JSON-serializable parameters."""
 
     name: ClassVar[str]
     number: ClassVar[str]
-    """N1 to N24, the list in ``chaos/README.md``."""
+    """The fault's numbers (N1 to N24), as shown by ``ringraft-chaos list``."""
     family: ClassVar[Family]
     needs: ClassVar[frozenset[Ability]]
     harm: ClassVar[Harm]
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
-        """One with parameters drawn for a cluster like this."""
+        """Return an instance with random parameters for this cluster."""
         ...
 
     async def start(self, arena: Arena) -> None:
-        """Begin. Returns once it is in force."""
+        """Start the fault, and return once it is active."""
         ...
 
     async def heal(self, arena: Arena) -> None:
-        """End it and undo what it did; nothing happens when it did not begin."""
+        """Undo the fault. Does nothing if it was not started."""
         ...
 
     def effect(self) -> Effect:
-        """How it bit, complete once it healed."""
+        """Return the fault's effect, which is complete after ``heal``."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """What a draw has to know of the run."""
+    """The nodes from which a fault's targets are drawn."""
 
     voters: Sequence[str]
     workers: Sequence[str]
     breakable: Sequence[str]
-    """The voters whose disks may come to harm: a minority, the same in the whole run."""
+    """The fixed minority of voters whose disks may lose data."""
 
     @classmethod
     def of(cls, setup: Setup, rng: random.Random) -> Scene:
@@ -138,17 +138,17 @@ class Scene:
         return tuple(sorted(rng.sample(list(self.voters), size)))
 
     def one(self, rng: random.Random, leader: float = 0.5) -> tuple[str, ...]:
-        """The leader with that chance, or any one voter."""
+        """Return the leader with probability ``leader``, and otherwise a random voter."""
         return (LEADER,) if rng.random() < leader else (rng.choice(list(self.voters)),)
 
 
 def short(rng: random.Random, low: float, high: float) -> float:
-    """Between the two, more often near the first."""
+    """Draw a value between ``low`` and ``high``, biased towards ``low``."""
     return round(low + (high - low) * rng.random() ** 2, 3)
 
 
 class Arena:
-    """The cluster under attack, as every fault of one run sees it."""
+    """The cluster under test, shared by all faults of a run."""
 
     def __init__(
         self,
@@ -157,16 +157,16 @@ class Arena:
         *,
         say: Callable[[str], None] = lambda _text: None,
     ) -> None:
-        """``say`` is told what happens, for people."""
+        """``say`` receives progress messages."""
         self.environment = environment
         self.rng = rng
         self.say = say
         self.faults: list[str] = []
-        """What a node did that no fault explains: it ended by itself, or not when it was told to."""
+        """Unexplained behaviour: a node exited on its own, or did not exit when asked."""
         self.excuses: list[Excuse] = []
-        """What explains ends and error lines, as far as it has happened."""
+        """The intervals so far in which faults explain exits and error messages."""
         self.stopping: set[str] = set()
-        """Nodes that were told to end and have not yet."""
+        """Nodes that received SIGTERM and have not exited yet."""
         self._replaced: set[str] = set()
         self._numbers = itertools.count()
         self._unpowered: Counter[str] = Counter()
@@ -176,12 +176,12 @@ class Arena:
         self._paused: Counter[str] = Counter()
         self._frozen: Counter[str] = Counter()
         self.starting = asyncio.Lock()
-        """Held by whoever starts nodes, ends them, or changes what a node that is down has kept."""
+        """Held while starting or killing nodes, or changing the data of a stopped node."""
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Arena:
         timeout = aiohttp.ClientTimeout(ASK_S)
-        # A connection of its own for every question: none may survive the fault that comes next.
+        # Use a new connection per request, so that none is left broken by the next fault.
         connector = aiohttp.TCPConnector(force_close=True)
         self._session = aiohttp.ClientSession(headers=self.environment.headers, timeout=timeout, connector=connector)
         return self
@@ -203,13 +203,13 @@ class Arena:
         return [name for name, node in self.nodes.items() if node.kind == "worker"]
 
     def pids(self) -> list[int]:
-        """The processes that run."""
+        """Return the pids of the running nodes."""
         return [node.pid for node in self.nodes.values() if node.is_running]
 
-    # Whom it hits
+    # Targets
 
     async def resolve(self, targets: Iterable[str]) -> list[str]:
-        """Names for what a fault is aimed at, in the state that things are in."""
+        """Resolve targets to node names, using the current leader."""
         found: list[str] = []
         for target in targets:
             if target == LEADER:
@@ -222,7 +222,7 @@ class Arena:
         return list(dict.fromkeys(found))
 
     async def leader(self) -> str | None:
-        """Whoever says that it leads, of the newest term; None when nobody does."""
+        """Return the node that reports itself as the leader of the highest term, or None."""
         answers = await asyncio.gather(*(self.get(name, "/raft/status") for name in self.voters))
         leading = [
             (answer["term"], name)
@@ -232,13 +232,13 @@ class Arena:
         return max(leading)[1] if leading else None
 
     async def get(self, name: str, path: str) -> dict[str, Any] | None:
-        """What a node answers, None when it does not."""
+        """Send a GET request to a node. Returns None on failure."""
         return await self.ask(name, "GET", path)
 
     async def ask(
         self, name: str, method: str, path: str, body: Any = None, *, within_s: float = ASK_S
     ) -> dict[str, Any] | None:
-        """What a node answers in time, None when it does not or refuses."""
+        """Send a request to a node. Returns None on a time-out or an error."""
         assert self._session is not None
         timeout = aiohttp.ClientTimeout(within_s)
         with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
@@ -249,7 +249,7 @@ class Arena:
         return None
 
     async def date_s(self, name: str) -> float | None:
-        """The wall clock that a node's answer shows, in seconds since 1970; None when it does not answer."""
+        """Return a node's wall clock from its Date header, in seconds since 1970, or None."""
         assert self._session is not None
         with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, KeyError):
             async with self._session.get(self.nodes[name].url + "/health") as answer:
@@ -257,14 +257,14 @@ class Arena:
         return None
 
     async def until_ready(self, name: str) -> None:
-        """Wait until a node listens that others may kill or pause meanwhile; forever, if they keep it so."""
+        """Wait until a node listens or exits. There is no time-out, because other faults may pause it."""
         while self.nodes[name].is_running and not self.nodes[name].is_ready:  # noqa: ASYNC110 - nobody tells of it
             await asyncio.sleep(POLL_S)
 
-    # A node that ends by itself
+    # Expected exits
 
     def may_end(self, name: str, kind: Family) -> None:
-        """From here on a fault explains that this node ends by itself; then it stays down until ``must_run``."""
+        """Declare that a fault may make this node exit. If it does, it stays down until ``must_run``."""
         self.excuses.append(Excuse(name, kind, now_s()))
 
     def must_run(self, name: str, kind: Family) -> None:
@@ -273,11 +273,11 @@ class Arena:
         next(open_ones).end_s = now_s() + END_S
 
     def _excused_s(self, name: str) -> float:
-        """Until when an end of this node is explained; without end while a fault is in force that does."""
+        """Return the time until which an exit of this node is explained; infinite while such a fault is active."""
         return max((one.end_s for one in self.excuses if one.node == name), default=0.0)
 
     def begin_replacing(self, name: str) -> None:
-        """One replacement of a node at a time; from here on it may end by itself."""
+        """Mark a node as being replaced, which allows it to exit."""
         self._replaced.add(name)
         self.may_end(name, Family.MEMBERSHIP)
 
@@ -286,11 +286,11 @@ class Arena:
         self.must_run(name, Family.MEMBERSHIP)
 
     def is_replaced(self, name: str) -> bool:
-        """It is on its way out or back in."""
+        """Return whether the node is being removed or is rejoining."""
         return name in self._replaced
 
     async def revive(self) -> None:
-        """Start again what ended by itself, as a supervisor would; without an explanation it is a fault."""
+        """Restart nodes that have exited, as a supervisor would, and record unexplained exits."""
         for name, node in self.nodes.items():
             async with self.starting:
                 excused_s = self._excused_s(name)
@@ -303,41 +303,41 @@ class Arena:
                     await self._start(name)
 
     async def keep_alive(self) -> None:
-        """``revive`` again and again, until it is cancelled."""
+        """Call ``revive`` repeatedly until cancelled."""
         while True:
             await self.revive()
             await asyncio.sleep(REVIVE_EVERY_S)
 
-    # What two faults hold down stays down until both are over.
+    # Overlapping faults: a node stays down until all of them have healed.
 
     def is_down(self, name: str) -> bool:
-        """A fault of this run keeps it down."""
+        """Return whether a fault keeps the node down."""
         return self._down[name] > 0
 
     def is_paused(self, name: str) -> bool:
-        """A fault of this run makes it stand still."""
+        """Return whether a fault keeps the node paused."""
         return self._paused[name] > 0
 
     def hold_down(self, name: str) -> None:
-        """Nobody starts it until ``let_go`` was called as often."""
+        """Prevent the node from starting until a matching ``let_go``."""
         self._down[name] += 1
 
     async def take_down(self, name: str) -> None:
-        """Like ``hold_down``, and it is dead: nothing of it touches its disk until it is let go."""
+        """Hold the node down and kill it, so that nothing touches its disk until ``let_go``."""
         self.hold_down(name)
         async with self.starting:
-            # A start that was under way has a process by now, and no other begins.
+            # With the lock held, any start in progress has its process, and no other can begin.
             self.nodes[name].kill()
         await self.nodes[name].wait()
 
     async def let_go(self, name: str) -> None:
-        """Start it again, unless another fault keeps it down."""
+        """Restart the node, unless another fault keeps it down."""
         async with self.starting:
             self._down[name] -= 1
             if self.is_down(name):
                 return
             if self.nodes[name].was_killed:
-                # It may still be ending: a fault met it as it started, or nobody has told of its end yet.
+                # The process may not have exited yet, or its exit may not have been reported.
                 await self.nodes[name].wait()
             if not self.nodes[name].is_running:
                 await self._start(name)
@@ -345,37 +345,37 @@ class Arena:
     async def _start(self, name: str) -> None:
         await self.environment.start_node(name)
         if self.is_down(name):
-            # A fault that began meanwhile found nothing to kill.
+            # A fault that began during the start found no process to kill.
             self.nodes[name].kill()
 
     async def pause(self, name: str) -> bool:
-        """Have it stand still; False when it was not there."""
+        """Pause the node. Returns False if it is not running."""
         self._paused[name] += 1
         return await self.environment.pause(name, lambda: self._frozen[name] > 0)
 
     # Disks
 
     async def cut_power(self, names: Sequence[str]) -> int:
-        """Of these nodes and their disks at one instant: how many disks refuse to write afterwards."""
+        """Cut the power of these nodes and their disks at once. Returns the number of disks that were cut."""
         new = [name for name in names if not self._unpowered[name]]
         for name in names:
             self._unpowered[name] += 1
             self.hold_down(name)
         async with self.starting:
-            # A start that was under way has a process by now, which would else have the disk open at its next mount.
+            # With the lock held, any start in progress has a process to kill, which would otherwise keep the disk open.
             for name in new:
                 self.nodes[name].kill()
             for name in new:
                 self.environment.volumes[name].cut()
         for name in new:
             if self._frozen[name]:
-                # A frozen process does not even die.
+                # A frozen process cannot exit.
                 self.environment.groups.thaw(name)
             await self.nodes[name].wait()
         return sum(self.environment.volumes[name].is_dead() for name in new)
 
     async def restore_power(self, name: str) -> None:
-        """Mount its disk as it is and start it, unless another fault keeps it down."""
+        """Remount the node's disk and restart the node, unless another fault keeps it down."""
         self._unpowered[name] -= 1
         if not self._unpowered[name]:
             volume = self.environment.volumes[name]
@@ -388,7 +388,7 @@ class Arena:
         await self.let_go(name)
 
     def fail_disk(self, name: str) -> bool:
-        """Let nothing be written to its disk any more; False when that has no power, or failed already."""
+        """Make the node's disk read-only. Returns False if it has no power or has already failed."""
         self._failed[name] += 1
         if self._unpowered[name] or self._failed[name] > 1:
             return False
@@ -396,7 +396,7 @@ class Arena:
         return self.environment.volumes[name].is_read_only()
 
     async def mend_disk(self, name: str) -> None:
-        """End its node and mount its disk anew, unless another fault has it failed or without power."""
+        """Restart the node, and remount its disk unless another fault keeps it failed or without power."""
         await self.take_down(name)
         self._failed[name] -= 1
         if not self._failed[name] and not self._unpowered[name]:
@@ -408,7 +408,7 @@ class Arena:
         await self.let_go(name)
 
     def fill(self, name: str) -> bool:
-        """Leave no room on its disk; False when that has no power, or lets nothing be written."""
+        """Fill the node's disk. Returns False if it has no power or is read-only."""
         self._full[name] += 1
         if self._unpowered[name] or self._failed[name]:
             return False
@@ -416,28 +416,28 @@ class Arena:
         return True
 
     def free(self, name: str) -> None:
-        """Give the room back, unless another fault takes it."""
+        """Free the disk space, unless another fault keeps the disk full."""
         self._full[name] -= 1
         if not self._full[name] and not self._unpowered[name] and not self._failed[name]:
             self.environment.volumes[name].free()
 
     def next_number(self) -> int:
-        """For names of files aside."""
+        """Return a unique number for the name of a trace file."""
         return next(self._numbers)
 
     async def freeze(self, name: str) -> bool:
-        """Have the freezer hold it; False when nothing of it is there."""
+        """Freeze the node's control group. Returns False if the group is empty."""
         self._frozen[name] += 1
         return await self.environment.groups.freeze(name)
 
     def thaw(self, name: str) -> None:
-        """Let it go on, unless another fault has it frozen."""
+        """Thaw the node, unless another fault keeps it frozen."""
         self._frozen[name] -= 1
         if not self._frozen[name]:
             self.environment.groups.thaw(name)
 
     async def resume(self, name: str) -> None:
-        """Have it go on, unless another fault has it stand still."""
+        """Resume the node, unless another fault keeps it paused."""
         self._paused[name] -= 1
         if not self.is_paused(name):
             await self.environment.resume(name)
@@ -445,7 +445,7 @@ class Arena:
 
 @dataclass(slots=True)
 class Bites:
-    """Counts how often a fault bit, and why it could not."""
+    """Counts a fault's effects, and collects the reasons for missing effects."""
 
     what: str
     count: int = 0
@@ -456,5 +456,5 @@ class Bites:
 
 
 def now_s() -> float:
-    """The driver's one monotonic clock, in seconds: the clock of histories and of every event."""
+    """Return the driver's monotonic time in seconds, which histories and events use."""
     return time.monotonic()

@@ -41,7 +41,7 @@ def of_families(families: Iterable[Family]) -> list[type[Nemesis]]:
 def possible(
     nemeses: Iterable[type[Nemesis]], abilities: Mapping[Ability, str]
 ) -> tuple[list[type[Nemesis]], dict[str, str]]:
-    """Those that can be done with these abilities; the others by name, each with what is missing."""
+    """Return the faults that these abilities support, and the missing abilities of each other fault."""
     done, missing = [], {}
     for nemesis in nemeses:
         lacks = [f"{need} ({abilities[need]})" for need in sorted(nemesis.needs) if abilities[need]]
@@ -63,7 +63,7 @@ def parameters(nemesis: Nemesis) -> dict[str, Any]:
 
 
 def build(name: str, given: Mapping[str, Any]) -> Nemesis:
-    """The fault of this name. ValueError that says what is wrong with it."""
+    """Build a fault from its name and parameters. Raises ValueError if they are invalid."""
     if name not in CATALOGUE:
         raise ValueError(f"no fault is called {name!r}; there are {', '.join(sorted(CATALOGUE))}")
     values: dict[str, Any] = {key: tuple(value) if isinstance(value, list) else value for key, value in given.items()}

@@ -1,4 +1,4 @@
-"""Clocks that jump, that jump to and fro, and that run fast or slow."""
+"""Clock faults: jumps, strobing and drift."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene, short
 CLOCK = frozenset({Ability.CLOCK})
 LOOKS = 3
 SEEN_S = 2.5
-"""A node's answer says its wall clock in whole seconds."""
+"""The tolerance when comparing clocks. A Date header has whole seconds."""
 
 
 @dataclass(slots=True)
 class Seen:
-    """Whether a node's answers show the clock that it was given."""
+    """Checks that a node's responses show its faked clock."""
 
     count: int = 0
     excuses: list[str] = field(default_factory=list)
@@ -28,7 +28,7 @@ class Seen:
     async def look(self, arena: Arena, name: str) -> None:
         clock = arena.environment.clocks[name]
         for _ in range(LOOKS):
-            # Another fault may turn the same clock between the answer and the comparison.
+            # Another fault may change the clock between the response and the comparison.
             date_s = await arena.date_s(name)
             if date_s is None:
                 self.excuses.append(f"{name} did not answer")
@@ -80,7 +80,7 @@ class ClockJump:
 
 @dataclass(slots=True)
 class ClockStrobe:
-    """The wall clock jumps to and fro, many times."""
+    """The wall clock jumps back and forth repeatedly."""
 
     targets: tuple[str, ...]
     seconds: float
@@ -130,7 +130,7 @@ class ClockStrobe:
 
 @dataclass(slots=True)
 class ClockRate:
-    """All clocks of a node run at a rate, from half to double; after it they run right, from where they are."""
+    """All clocks of a node run at half to double speed. Healing restores the rate but keeps the offset."""
 
     targets: tuple[str, ...]
     rate: float

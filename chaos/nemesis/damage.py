@@ -1,8 +1,7 @@
-"""What a disk kept is wrong or gone, on a minority of the voters only.
+"""Faults that corrupt or erase durable data, on a minority of the voters only.
 
-A node that finds the damage refuses to start; then, as an operator would, its data is taken away and it
-comes back empty. What was written in the last seconds before the damage is left alone: damage there looks
-like the torn end of a write that nobody was promised.
+A node that detects the damage refuses to start. Its directory is then wiped, as an operator would do. Recently written
+files are skipped, because damage there looks like a torn, unacknowledged write.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
 SIGNAL = frozenset({Ability.SIGNAL})
 OLD_ENOUGH_S = 3.0
 REFUSES_S = 15.0
-"""How long a damaged node may take to listen or to refuse."""
+"""The time that a damaged node has to become ready or to refuse to start."""
 PATTERNS = ("log/journal-*", "log/vote", "snapshot*/snapshot-*")
 How = Literal["flip", "cut"]
 
 
 @dataclass(slots=True)
 class Damage:
-    """A bit of an old file of a node's log flips, or the file ends early, while the node is down."""
+    """Flips a bit in an old log file, or truncates the file, while the node is down."""
 
     targets: tuple[str, ...]
     how: How
@@ -80,7 +79,7 @@ class Damage:
 
 @dataclass(slots=True)
 class Wipe:
-    """A node loses all that it kept and comes back empty."""
+    """Erases a node's data directory."""
 
     targets: tuple[str, ...]
 
@@ -111,9 +110,9 @@ class Wipe:
 
 
 async def empty_if_refused(arena: Arena, name: str) -> None:
-    """Wait until a node listens, or has refused what it kept, which is taken away then.
+    """Wait until a node is ready, or wipe its directory if it refuses to start.
 
-    Other faults that keep it down are waited for: nobody else knows that its disk is not to be trusted.
+    This waits for other faults that keep the node down, because only this fault knows that the disk is damaged.
     """
     node = arena.nodes[name]
     patience = Patience(REFUSES_S, arena.pids)
@@ -125,7 +124,7 @@ async def empty_if_refused(arena: Arena, name: str) -> None:
                 wipe(node.directory)
                 return
         if has_ended:
-            # Another fault ended it before it had said anything.
+            # Another fault killed the node before it could start or refuse.
             arena.hold_down(name)
             await arena.let_go(name)
         if arena.is_down(name):
@@ -134,14 +133,14 @@ async def empty_if_refused(arena: Arena, name: str) -> None:
 
 
 def damage(directory: Path, how: How, rng: random.Random) -> str:
-    """Change one old file below ``directory``: what was done, empty when there was none to change."""
+    """Corrupt one old file in ``directory``. Returns a description, or "" if no file qualifies."""
     old_s = time.time() - OLD_ENOUGH_S
     found = [path for pattern in PATTERNS for path in sorted(directory.glob(pattern)) if path.stat().st_mtime < old_s]
     if not found:
         return ""
     path = rng.choice(found)
     data = bytearray(path.read_bytes())
-    # Not in what is reserved and empty, where nothing would show.
+    # Skip preallocated space, where damage has no effect.
     used = len(data.rstrip(b"\0"))
     if used == 0:
         return ""

@@ -1,4 +1,4 @@
-"""Disks that are slow, refuse, are full, lose their power or what they kept; processes that die in a system call."""
+"""Disk faults: slow, failing, full and read-only disks, power cuts, and crashes at system calls."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ TRACE = frozenset({Ability.TRACE})
 SYNCS = "fsync,fdatasync"
 CALLS = ("pwrite64", "fdatasync", "fsync", "rename", "unlink", "openat")
 COMES_TO = {"pwrite64": 40, "fdatasync": 20, "openat": 8, "fsync": 6, "rename": 3, "unlink": 2}
-"""About how many of each a node under load makes in two seconds."""
+"""The approximate number of each call that a loaded node makes in two seconds."""
 
 
 @dataclass(slots=True)
 class Tracing:
-    """strace on some nodes, and the lines of what it did."""
+    """Runs strace on some nodes and collects its output."""
 
     outs: list[Path] = field(default_factory=list)
     excuses: list[str] = field(default_factory=list)
@@ -36,27 +36,27 @@ class Tracing:
                 self._tracers.append(await asyncio.to_thread(tracer.attach, node.pid, injection, out))
                 self.outs.append(out)
             except tracer.CannotTrace as fault:
-                # It is down, or another fault traces it: a process has one tracer.
+                # The node is down, or another fault is tracing it. A process can have only one tracer.
                 self.excuses.append(str(fault))
 
     async def off(self) -> None:
         while self._tracers:
             tracing = self._tracers.pop()
             if tracing.poll() is None:
-                # It watched to the end, and nothing that it watches for came: one that leads nobody syncs nothing.
+                # strace ran to the end, but the node may never have made the call.
                 self.excuses.append("the call was watched for and may not have been made")
             else:
                 self.excuses.append("its process ended meanwhile")
             await asyncio.to_thread(tracer.detach, tracing)
 
     def count(self) -> int:
-        """Calls that were tampered with."""
+        """Return the number of calls that were failed or delayed."""
         return sum(len(tracer.tampered(out)) for out in self.outs if out.exists())
 
 
 @dataclass(slots=True)
 class SlowSync:
-    """Each sync takes so much longer."""
+    """Delays every fsync."""
 
     targets: tuple[str, ...]
     longer_ms: int
@@ -85,7 +85,7 @@ class SlowSync:
 
 @dataclass(slots=True)
 class FailingCall:
-    """A system call is refused once, and the disk is healthy again: what it did not keep must count as lost."""
+    """Fails one system call. The disk then works again, but the node must treat the failed write as lost."""
 
     targets: tuple[str, ...]
     call: str
@@ -122,7 +122,7 @@ class FailingCall:
 
 @dataclass(slots=True)
 class DeathInCall:
-    """The process dies at the k-th system call of a kind, which is not executed."""
+    """Kills the process at the k-th system call of a kind, before the call executes."""
 
     targets: tuple[str, ...]
     call: str
@@ -162,7 +162,7 @@ class DeathInCall:
 
 @dataclass(slots=True)
 class PowerCut:
-    """Nodes and their disks lose power at one instant: what was not synced is gone."""
+    """Cuts the power of nodes and their disks at once, which loses unsynced data."""
 
     targets: tuple[str, ...]
 
@@ -193,7 +193,7 @@ class PowerCut:
 
 @dataclass(slots=True)
 class FullDisk:
-    """Not a byte is free on a node's disk: it has to stop taking part, or to refuse; later there is room again."""
+    """Fills a node's disk. The node must exit or reject writes until space is freed."""
 
     targets: tuple[str, ...]
 
@@ -227,9 +227,9 @@ class FullDisk:
 
 @dataclass(slots=True)
 class ReadOnlyDisk:
-    """A disk that failed: from one instant on nothing can be written to it, though files are open; later it is mended.
+    """Makes a node's disk read-only, including its open files.
 
-    Mending ends the node: what it has in memory and could not write is no part of the disk that it comes back to.
+    Healing restarts the node, because its unwritten state in memory does not match the remounted disk.
     """
 
     targets: tuple[str, ...]

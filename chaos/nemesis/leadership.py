@@ -1,4 +1,4 @@
-"""Leadership that is handed around, and voters that leave the cluster and come back."""
+"""A fault that forces repeated leadership changes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SIGNAL = frozenset({Ability.SIGNAL})
 
 @dataclass(slots=True)
 class TransferStorm:
-    """Leadership is handed to any voter, or an election is asked for, again and again."""
+    """Repeatedly transfers leadership to a random voter, or requests an election."""
 
     every_s: float
 
@@ -52,7 +52,7 @@ class TransferStorm:
             await asyncio.gather(self._task, return_exceptions=True)
 
     def effect(self) -> Effect:
-        # Without a majority, or to where it is already, it is rightly refused.
+        # A transfer is correctly rejected without a majority, or if the target is already the leader.
         return Effect(
             self._done, f"hand-overs done of {self._asked}", "all were refused" if self._asked else "too short"
         )

@@ -1,4 +1,4 @@
-"""Voters that leave the cluster and come back as new ones, with nothing kept."""
+"""A fault that replaces voters through membership changes."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from chaos.live.processes import NodeProcess
 from chaos.nemesis.base import FOLLOWER, Arena, Effect, Family, Harm, Scene, now_s
 
 CHANGE_S = 3.0
-"""How long a change of the voters may take to be answered."""
+"""The time-out of a membership change request."""
 BACK_S = 60.0
-"""How long a node may take to vote again, with all that befalls the others."""
+"""The time that a node has to become a voter again, allowing for other faults."""
 AGAIN_S = 0.2
 
 
 @dataclass(slots=True)
 class Replace:
-    """A voter is removed, its data is taken away, and it joins again when it heals."""
+    """Removes a voter. On healing, the node is wiped and joins again."""
 
     targets: tuple[str, ...]
 
@@ -57,7 +57,7 @@ class Replace:
         name, self._node = self._node, None
         if name is None:
             return
-        # A removal that nobody answered may still be under way.
+        # A removal without a response may still be in progress.
         await asyncio.sleep(0.0 if self._removed else max(0.0, self._asked_s + CHANGE_S - now_s()))
         try:
             await self._back(arena, name)
@@ -95,12 +95,12 @@ class Replace:
         join(node, [arena.nodes[other].address for other in others])
 
     def effect(self) -> Effect:
-        # Where too few would be left to answer, the removal is rightly refused.
+        # A removal is correctly rejected if too few reachable voters would remain.
         return Effect(self._removed, "voters removed", "removing it may be refused")
 
 
 def join(node: NodeProcess, addresses: list[str]) -> None:
-    """From its next start on it knows no list of voters, only whom to ask."""
+    """Make the node use ``--join`` with these addresses from its next start on."""
     known = ",".join(addresses)
     if "--peers" in node.arguments:
         place = node.arguments.index("--peers")

@@ -1,4 +1,4 @@
-"""Connections that end, links that are slow."""
+"""Network faults: connection resets, degraded links and bandwidth limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene, short
 
 @dataclass(slots=True)
 class Resets:
-    """Established connections between a node and the other voters end, again and again."""
+    """Repeatedly resets the connections between a node and the other voters."""
 
     targets: tuple[str, ...]
     every_s: float
@@ -62,10 +62,10 @@ class Resets:
 
 @dataclass(slots=True)
 class BadLinks:
-    """Links of some nodes, or all, delay, lose, double and disorder what goes over them."""
+    """Delays, drops, duplicates and reorders frames on the links of some or all nodes."""
 
     targets: tuple[str, ...]
-    """Whose links, in both directions; none stands for all."""
+    """The nodes whose links are affected, in both directions. Empty means all nodes."""
     delay_ms: float
     jitter_ms: float
     loss: float
@@ -113,7 +113,7 @@ class BadLinks:
 
 @dataclass(slots=True)
 class Narrow:
-    """A node may send only so much."""
+    """Limits a node's outgoing bandwidth."""
 
     targets: tuple[str, ...]
     kbit_per_s: int
@@ -133,7 +133,7 @@ class Narrow:
 
     async def start(self, arena: Arena) -> None:
         for name in await arena.resolve(self.targets):
-            # One shape an interface: who comes second changes it, and who heals first takes it away.
+            # An interface has one limit: a second fault replaces it, and the first to heal removes it.
             await arena.environment.network.limit(name, self.kbit_per_s)
             self._held.append(name)
             self._was_up |= arena.nodes[name].is_ready

@@ -1,8 +1,7 @@
-"""One file of a log is replaced by a copy from seconds before, or is gone, while its node is down.
+"""A fault that replaces a log file with a stale copy, or deletes it, while its node is down.
 
-Only where what is left on the disk tells of it: a journal that ends before the place that its mark states as
-synced, a file that was there before later ones. Nothing on a disk tells of an older vote that agrees with the
-journal, nor of a write that nothing said was synced; nobody is promised to be told of those.
+Only detectable changes are made: a WAL segment that ends before the offset in the mark file, or a missing file that
+other files prove existed. A stale vote that agrees with the WAL, or the loss of an unsynced write, cannot be detected.
 """
 
 from __future__ import annotations
@@ -25,9 +24,9 @@ How = Literal["older", "gone"]
 
 @dataclass(slots=True)
 class OlderFile:
-    """A file of the journal or a snapshot is as it was when this began, or is gone; then the node starts again.
+    """On healing, reverts a WAL segment or a snapshot to its content at the fault's start, or deletes it.
 
-    It has to refuse its directory, which is emptied then, or to go on with all that it had.
+    The node must restart with all its data, or refuse to start, in which case its directory is wiped.
     """
 
     targets: tuple[str, ...]
@@ -51,7 +50,7 @@ class OlderFile:
             try:
                 self._copies[name] = copies(arena.nodes[name].directory)
             except OSError as fault:
-                # Another fault has its disk.
+                # Another fault has made the disk unreadable.
                 self._excuses.append(f"{name}: {fault.strerror}")
 
     async def heal(self, arena: Arena) -> None:
@@ -77,7 +76,7 @@ class OlderFile:
 
 
 def replaced(directory: Path, older: Mapping[Path, bytes], how: How, rng: random.Random) -> str:
-    """Do it to one file; why it cannot be done, empty when it was. Raises OSError, WalDamaged."""
+    """Revert or delete one file. Returns "" on success, or else the reason. Raises OSError, WalDamaged."""
     found = [target for target in targets(directory) if target.kind in KINDS and _tells(target, older, how)]
     if not found:
         return "no file of which anything else tells that it is newer" if how == "older" else "no file to miss"
@@ -93,5 +92,5 @@ def _tells(target: Target, older: Mapping[Path, bytes], how: How) -> bool:
     if how == "gone":
         return target.may_go
     held = older.get(target.path)
-    # What is reserved and empty holds nothing.
+    # Ignore preallocated space.
     return held is not None and len(held.rstrip(b"\0")) < target.cuts_below and held != target.path.read_bytes()

@@ -1,4 +1,4 @@
-"""Networks that part: who does not hear whom. Every packet dropped is counted."""
+"""Network partitions. Each counts the packets that it drops."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NodeRoute = Literal["both", "in", "out"]
 
 @dataclass(slots=True)
 class Cut:
-    """What is dropped while a partition holds, and how much it was."""
+    """The directions that a partition blocks, and the number of packets dropped."""
 
     ways: list[Direction] = field(default_factory=list)
     packets: int = 0
@@ -33,14 +33,14 @@ class Cut:
         self._before = await self._dropped(arena)
         await arena.environment.network.cut(self.ways)
         self.is_on = True
-        # Some links are silent for seconds; a probe shows that this one is cut.
+        # A link may be idle for seconds, so send a probe to prove that it is cut.
         if not await arena.environment.network.probe(self.ways):
             self.excuses.append("no host could send, their cables were out")
 
     async def off(self, arena: Arena) -> None:
         if self.is_on:
             self.is_on = False
-            # Counted while it still holds: what another cut of the same links drops later is not this one's.
+            # Count before healing, to exclude what a later cut of the same links drops.
             self.packets += await self._dropped(arena) - self._before
             await arena.environment.network.heal(self.ways)
 
@@ -60,7 +60,7 @@ def both(ones: Iterable[str], others: Iterable[str]) -> list[Direction]:
 
 @dataclass(slots=True)
 class Isolate:
-    """One node is parted from all others, both ways or one: it can send and hears nothing, or the reverse."""
+    """Isolates one node from all others, in one direction or both."""
 
     targets: tuple[str, ...] = (LEADER,)
     way: NodeRoute = "both"
@@ -94,10 +94,10 @@ class Isolate:
 
 @dataclass(slots=True)
 class Reject:
-    """A firewall at one node answers the others with resets and drops what the node sends, while clients reach it.
+    """A firewall resets peer connections to one node and drops its packets to peers. Clients still reach it.
 
-    To the others its process seems gone, so they elect anew at once; the node itself hears nothing of it, and takes
-    itself for the leader until an election time-out has passed.
+    The peers consider the node dead and elect a new leader at once. The node considers itself the leader until an
+    election time-out has passed.
     """
 
     targets: tuple[str, ...] = (LEADER,)
@@ -121,7 +121,7 @@ class Reject:
             self._tables[name] = await network.reject(name, others)
             if not arena.nodes[name].is_ready or arena.is_paused(name):
                 self._bites.excuses.append(f"{name} was down or stood still")
-            # What the others have open would tell them only at their next word.
+            # Otherwise the peers would notice only at their next write.
             await asyncio.gather(*(network.reset(other, [name]) for other in others))
 
     async def heal(self, arena: Arena) -> None:
@@ -134,7 +134,7 @@ class Reject:
 
 @dataclass(slots=True)
 class Halves:
-    """Two sides that do not hear each other; workers stand on either."""
+    """Partitions the cluster into two sides. Workers may be on either side."""
 
     side: tuple[str, ...]
 
@@ -164,7 +164,7 @@ class Halves:
 
 @dataclass(slots=True)
 class Ring:
-    """Each voter hears only its neighbours in a ring: with five voters every one still sees a majority."""
+    """Connects each voter only to its neighbours in a ring. With five voters, each still sees a majority."""
 
     order: tuple[str, ...]
 
@@ -191,9 +191,9 @@ class Ring:
 
 
 def apart(order: Sequence[str], reach: int) -> list[Direction]:
-    """Directions between those that are more than ``reach`` apart in the ring.
+    """Return the directions between nodes that are more than ``reach`` apart in the ring.
 
-    With three in a ring nobody is far from anybody: reach 0 parts the first from the others' links but one.
+    In a ring of three all nodes are neighbours, so the link between the first and the last is cut.
     """
     count = len(order)
     if count == 3:
@@ -208,10 +208,10 @@ def apart(order: Sequence[str], reach: int) -> list[Direction]:
 
 @dataclass(slots=True)
 class Bridge:
-    """Two sides that hear only one voter between them."""
+    """Partitions the voters into two sides that only one voter connects."""
 
     order: tuple[str, ...]
-    """The first is the bridge, the others are dealt to the sides in turn."""
+    """The first voter is the bridge. The others alternate between the sides."""
 
     name: ClassVar[str] = "bridge"
     number: ClassVar[str] = "N6"
@@ -238,7 +238,7 @@ class Bridge:
 
 @dataclass(slots=True)
 class FlappingLink:
-    """One link, both ways or one, that is cut and whole in turns."""
+    """Repeatedly cuts and heals one link, in one direction or both."""
 
     first: str
     second: str
@@ -279,7 +279,7 @@ class FlappingLink:
             await change(arena)
 
     async def heal(self, arena: Arena) -> None:
-        # Not cancelled: in the middle of a change nobody knows whether the link is cut, and it would stay so.
+        # Do not cancel the task: an interrupted change could leave the link cut.
         self._is_over.set()
         if self._task is not None:
             await asyncio.gather(self._task, return_exceptions=True)
@@ -291,7 +291,7 @@ class FlappingLink:
 
 @dataclass(slots=True)
 class CableOut:
-    """A node's interface is down: what it sends fails at once on its own host, too."""
+    """Takes a node's interface down, so its own sends fail at once."""
 
     targets: tuple[str, ...]
 

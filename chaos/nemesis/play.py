@@ -1,4 +1,4 @@
-"""A schedule played on an environment: every fault begun and healed in time, and seen to have bitten."""
+"""Executes a schedule: starts and heals each fault on time, and records its effect."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.nemesis.schedule import Schedule, Strike
 
 @dataclass(slots=True)
 class Played:
-    """What became of one strike. Times on the driver's clock, None as long as it did not come to that."""
+    """The execution of one scheduled fault. Times are on the driver's clock, and None until they occur."""
 
     number: int
     strike: Strike
@@ -28,16 +28,13 @@ class Play:
     schedule: Schedule
     arena: Arena
     see: Callable[[Played], None] = lambda _played: None
-    """Called when a fault began and when it healed."""
+    """Called when a fault starts and when it has healed."""
     events: list[Played] = field(default_factory=list, init=False)
     _running: dict[int, Nemesis] = field(default_factory=dict, init=False)
     _tasks: dict[int, asyncio.Task[None]] = field(default_factory=dict, init=False)
 
     async def run(self) -> None:
-        """Until every fault healed and every node was started again. Faults overlap as the schedule says.
-
-        What the runner has to look at afterwards: ``faultless``.
-        """
+        """Run until all faults have healed and all nodes were restarted. Check ``faultless`` afterwards."""
         began_s = now_s()
         self.events = [Played(number, strike) for number, strike in enumerate(self.schedule.strikes)]
         reviving = asyncio.create_task(self.arena.keep_alive())
@@ -46,7 +43,7 @@ class Play:
                 await asyncio.sleep(max(0.0, began_s + step.at_s - now_s()))
                 before = self._tasks.get(step.strike)
                 act = self._start if step.do == "start" else self._heal
-                # Each strike's heal waits for its own start only: one that takes long delays no other.
+                # Healing waits only for the same fault's start, so a slow fault delays no other.
                 self._tasks[step.strike] = asyncio.create_task(act(step.strike, before))
             await asyncio.gather(*self._tasks.values())
         finally:
@@ -56,7 +53,7 @@ class Play:
         await self.arena.revive()
 
     def faultless(self) -> list[str]:
-        """What is wrong with the faults themselves: those without effect, and ends that nothing explains."""
+        """Return the faults that had no effect, and the unexplained exits of nodes."""
         silent = [
             f"{played.strike.told()} at {played.strike.at_s:g} s had no effect: {played.effect.told()}"
             for played in self.events
@@ -86,7 +83,7 @@ class Play:
         self.arena.say(f"▲ {played.strike.name}: {played.effect.told()}")
 
     async def _heal_all(self) -> None:
-        """Also after a failure: nothing stays broken."""
+        """Heal all active faults, also after an error."""
         for task in self._tasks.values():
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Processes that are killed, stand still, are stopped in order, or are all restarted at once."""
+"""Process faults: kills, pauses, graceful stops and restarts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Kill:
 
     targets: tuple[str, ...]
     spread_s: float = 0.0
-    """How far apart the kills of several nodes may lie."""
+    """The maximum interval between the kills of several nodes."""
 
     name: ClassVar[str] = "kill"
     number: ClassVar[str] = "N1"
@@ -61,7 +61,7 @@ class Kill:
 
 @dataclass(slots=True)
 class Pause:
-    """SIGSTOP until it heals: its port still answers, and nobody behind it."""
+    """Sends SIGSTOP until healed. The node's port still accepts connections."""
 
     targets: tuple[str, ...]
 
@@ -95,7 +95,7 @@ class Pause:
 
 @dataclass(slots=True)
 class Flap:
-    """Short pauses of any voters, one after the other, until it heals."""
+    """Briefly pauses one random voter after another until healed."""
 
     shortest_s: float
     longest_s: float
@@ -139,7 +139,7 @@ class Flap:
 
 @dataclass(slots=True)
 class Stop:
-    """SIGTERM: the node hands over and ends in order, with exit code 0; it starts again when it heals."""
+    """Sends SIGTERM. The node must transfer leadership and exit with 0. It restarts on healing."""
 
     targets: tuple[str, ...]
 
@@ -171,10 +171,10 @@ class Stop:
 
 @dataclass(slots=True)
 class RollingRestart:
-    """Each voter in turn is stopped in order and started again, the next once it is ready."""
+    """Gracefully restarts each voter in turn, waiting until it is ready."""
 
     pause_s: float
-    """Between one and the next."""
+    """The pause between two restarts."""
 
     name: ClassVar[str] = "rolling_restart"
     number: ClassVar[str] = "N21"
@@ -192,7 +192,7 @@ class RollingRestart:
         self._task = asyncio.create_task(self._roll(arena))
 
     async def heal(self, arena: Arena) -> None:
-        """Waits for the round under way: a rolling restart that stops half way is another fault."""
+        """Wait for the rolling restart to finish."""
         if self._task is not None:
             await self._task
             self._task = None
@@ -214,12 +214,12 @@ class RollingRestart:
 
 @dataclass(slots=True)
 class RestartAll:
-    """Every voter is killed at one instant and all start cold, now and then killed again before they are ready."""
+    """Kills all voters at once and restarts them, sometimes killing them again during start-up."""
 
     again: int = 0
     """How often all are killed again while they start."""
     gap_s: float = 0.3
-    """How long after their start."""
+    """The time from a restart to the next kill."""
 
     name: ClassVar[str] = "restart_all"
     number: ClassVar[str] = "N24"
@@ -267,10 +267,10 @@ class RestartAll:
 
 
 async def stop_in_order(arena: Arena, name: str, bites: Bites) -> None:
-    """SIGTERM, and the end; a fault of the product when it does not end in time or not with 0."""
+    """Send SIGTERM and wait. A time-out or an unexpected exit code is recorded as a failure."""
     node = arena.nodes[name]
     if name in arena.stopping:
-        # A second SIGTERM would have it end at once, with another exit code.
+        # A second SIGTERM would make the node exit at once, with a different code.
         bites.excuses.append(f"{name} was being stopped")
         await node.wait()
         return
@@ -298,7 +298,7 @@ async def _stop_in_order(arena: Arena, name: str, bites: Bites) -> None:
             arena.faults.append(f"{name} did not end within {patience.told()} of SIGTERM: {node.log_tail()}")
         node.kill()
     code = await node.wait()
-    # A process that is told to end before it listens to signals ends by the signal; others kill it meanwhile.
+    # A process without signal handlers yet dies of the SIGTERM. Another fault may also kill it meanwhile.
     if code in (0, -signal.SIGTERM):
         bites.count += 1
     elif code == -signal.SIGKILL:

@@ -1,4 +1,4 @@
-"""Too little processor time, too little memory, and standing still without knowing."""
+"""Control group faults: CPU limits, memory limits and freezing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SQUEEZE_S = 0.05
 
 @dataclass(slots=True)
 class SlowCpu:
-    """A node gets only a share of one processor: it answers, and late."""
+    """Limits a node to a share of one CPU."""
 
     targets: tuple[str, ...]
     share: float
@@ -53,7 +53,7 @@ class SlowCpu:
 
 @dataclass(slots=True)
 class Freeze:
-    """The freezer of control groups: everything of a node stands still, and no signal tells of it."""
+    """Freezes all processes of a node with the cgroup freezer, without a signal."""
 
     targets: tuple[str, ...]
 
@@ -86,7 +86,7 @@ class Freeze:
 
 @dataclass(slots=True)
 class OutOfMemory:
-    """A node gets no page more than it has: the next one ends it."""
+    """Limits a node to its current memory, so that the next allocation kills it."""
 
     targets: tuple[str, ...]
 
@@ -114,7 +114,7 @@ class OutOfMemory:
         self._task = asyncio.create_task(self._squeeze(arena))
 
     async def _squeeze(self, arena: Arena) -> None:
-        """What it gives back is gone."""
+        """Keep lowering the limit as the node frees memory."""
         while True:
             await asyncio.sleep(SQUEEZE_S)
             for name in self._held:

@@ -1,4 +1,4 @@
-"""Which fault begins and heals when: drawn from a seed, saved, replayed, shortened."""
+"""The schedule of a run's faults: generated from a seed, and saved as JSON for replay and shrinking."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ WARM_UP_S = 2.0
 FAULT_EVERY_S = (1.5, 5.0)
 """The mean time between faults is drawn from here."""
 LASTS_S = (0.1, 0.3, 1.0, 2.5, 6.0, 12.0)
-"""Shorter than a heartbeat, about an election, longer than a lease."""
+"""Fault durations, from about a heartbeat to longer than a lease."""
 DARK_S_MAX = 3.0
-"""How long all voters at once are down: while nobody answers nothing can go wrong, and these come often."""
+"""The longest downtime of all voters at once. These faults are frequent, and downtime tests nothing."""
 RESOLUTION_S = 0.001
 BETWEEN_VOTERS = frozenset({Family.PARTITION, Family.NETWORK, Family.MEMBERSHIP})
 REPLACE_EVERY_S, REPLACED_S = 8.0, 0.5
 REPEAT_SHARE = 0.25
 REPEAT_WITHIN_S = 1.5
-"""So soon after it healed the same fault comes again, in the middle of the recovery."""
+"""A repeated fault starts within this time after healing, during the recovery."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,27 +42,27 @@ class Strike:
     """Its parameters, JSON values."""
 
     def nemesis(self) -> Nemesis:
-        """A fresh fault. ValueError when the name or a parameter is unknown."""
+        """Build a new instance of the fault. Raises ValueError for an unknown name or parameter."""
         return build(self.name, self.given)
 
     def told(self) -> str:
-        """For people."""
+        """Format the fault as one readable line."""
         words = [f"{key}={','.join(value) if isinstance(value, list) else value}" for key, value in self.given.items()]
         return " ".join([self.name, *words])
 
 
 class Step(NamedTuple):
-    """What is due next."""
+    """The start or the healing of one fault."""
 
     at_s: float
     do: Literal["start", "heal"]
     strike: int
-    """Its number in the schedule."""
+    """The fault's index in the schedule."""
 
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """All that befalls a cluster. ``notes`` is the runner's: mode, sizes, workload; kept as it is."""
+    """The faults of a run. ``notes`` holds the runner's options, such as mode and workloads, unchanged."""
 
     seed: int
     seconds: float
@@ -76,19 +76,19 @@ class Schedule:
         return sorted(steps)
 
     def with_strikes(self, strikes: Sequence[Strike]) -> Schedule:
-        """The same with other faults, for shortening it."""
+        """Return a copy with different faults."""
         return replace(self, strikes=tuple(strikes))
 
     def also(self, strikes: Sequence[Strike]) -> Schedule:
-        """The same with these among its faults."""
+        """Return a copy with these faults added."""
         return self.with_strikes(sorted((*self.strikes, *strikes), key=lambda one: one.at_s))
 
     def prepare(self) -> frozenset[Ability]:
-        """All that its faults need, for ``Setup.prepare``: disks, clocks and slow links cost something."""
+        """Return the abilities that the faults need, for ``Setup.prepare``."""
         return frozenset(need for strike in self.strikes for need in CATALOGUE[strike.name].needs)
 
     def as_json(self) -> str:
-        """The saved form."""
+        """Serialize the schedule."""
         strikes = [
             {"at_s": strike.at_s, "for_s": strike.for_s, "fault": strike.name, "given": dict(strike.given)}
             for strike in self.strikes
@@ -98,7 +98,7 @@ class Schedule:
 
     @classmethod
     def from_json(cls, text: str) -> Schedule:
-        """Raises ValueError that names what is wrong."""
+        """Parse a schedule. Raises ValueError if it is invalid."""
         try:
             raw = json.loads(text)
             if raw["format"] != FORMAT:
@@ -116,7 +116,7 @@ class Schedule:
 
 
 def fitting(nemeses: Iterable[type[Nemesis]], setup: Setup) -> tuple[list[type[Nemesis]], dict[str, str]]:
-    """Those that such a cluster can have; the others by name, each with what is missing."""
+    """Return the faults that apply to this cluster, and the reason that each other fault does not."""
     fit, unfit = list[type[Nemesis]](), dict[str, str]()
     for nemesis in nemeses:
         if setup.voters == 1 and nemesis.family in BETWEEN_VOTERS:
@@ -138,10 +138,9 @@ def draw(
     *,
     fault_every_s: float | None = None,
 ) -> Schedule:
-    """The schedule of this seed: of these faults, with a restart of all voters and repeats in the recovery.
+    """Generate a seed's schedule from these faults, plus a restart of all voters and repeats during recovery.
 
-    Each seed has a mix of its own. Faults that take what a disk kept hit only a minority of the voters,
-    the same in the whole run.
+    Each seed has its own mix of faults. Faults that lose durable data hit only one fixed minority of the voters.
     """
     if not nemeses:
         raise ValueError("no fault to draw from")
@@ -157,7 +156,7 @@ def draw(
         strikes.append(_strike(rng, scene, rng.choices(chosen, weights)[0], at_s, seconds))
         if rng.random() < REPEAT_SHARE:
             strikes += _repeats(rng, strikes[-1], seconds)
-    # Not so late that nothing could come after it.
+    # Leave time for operations after the restart.
     at_s = rng.uniform(min(WARM_UP_S, seconds / 4), seconds * 0.6)
     strikes.append(_strike(rng, scene, RestartAll, at_s, seconds * 0.8))
     repeatable = [strike for strike in strikes if strike.at_s + strike.for_s < seconds * 0.9]
@@ -165,7 +164,7 @@ def draw(
     struck = {CATALOGUE[strike.name].family for strike in strikes}
     for family in dict.fromkeys(nemesis.family for nemesis in nemeses):
         if family not in struck:
-            # Who asks for a family gets at least one of it, whatever the seed's mix is.
+            # Every requested family gets at least one fault.
             nemesis = rng.choice([nemesis for nemesis in nemeses if nemesis.family is family])
             strikes.append(
                 _strike(rng, scene, nemesis, rng.uniform(min(WARM_UP_S, seconds / 4), seconds * 0.8), seconds)
@@ -175,7 +174,7 @@ def draw(
 
 
 def replacements(seconds: float) -> list[Strike]:
-    """A follower, the leader, a follower, …: removed, emptied and joined again, all the time."""
+    """Return regular voter replacements that alternate between a follower and the leader."""
     count = max(1, int(seconds / REPLACE_EVERY_S))
     return [
         Strike(
@@ -197,7 +196,7 @@ def _strike(rng: random.Random, scene: Scene, nemesis: type[Nemesis], at_s: floa
 
 
 def _repeats(rng: random.Random, strike: Strike, seconds: float) -> list[Strike]:
-    """The same once or twice more, each soon after the one before healed, as far as there is time."""
+    """Repeat a fault once or twice, each time soon after it has healed, if time remains."""
     found: list[Strike] = []
     for _ in range(rng.randint(1, 2)):
         healed_s = strike.at_s + strike.for_s

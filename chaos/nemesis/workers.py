@@ -1,4 +1,4 @@
-"""Workers that die, and workers that sleep beyond their lease and then report."""
+"""Worker faults: kills, and pauses that outlast a lease."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SIGNAL = frozenset({Ability.SIGNAL})
 
 @dataclass(slots=True)
 class WorkerDeath:
-    """kill -9 of workers, with what they run; they start again when it heals."""
+    """Kills workers and their tasks. They restart on healing."""
 
     targets: tuple[str, ...]
 
@@ -53,7 +53,7 @@ class WorkerDeath:
 
 @dataclass(slots=True)
 class WorkerZombie:
-    """Workers stand still, beyond their leases when it lasts long enough, and then go on as if nothing were."""
+    """Pauses workers, possibly beyond their leases, and then resumes them."""
 
     targets: tuple[str, ...]
 
@@ -88,6 +88,6 @@ class WorkerZombie:
 
 
 def some(rng: random.Random, scene: Scene) -> tuple[str, ...]:
-    """One worker or more, none when there is none."""
+    """Draw one or more workers, if there are any."""
     workers = list(scene.workers)
     return tuple(sorted(rng.sample(workers, rng.randint(1, len(workers))))) if workers else ()

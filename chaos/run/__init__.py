@@ -1,1 +1,1 @@
-"""A cluster of real processes, broken for as long as one likes, and the verdict whether anything was lost."""
+"""Runs workloads and faults against a cluster of real processes, and checks the result."""

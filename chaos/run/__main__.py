@@ -1,4 +1,4 @@
-"""``ringraft-chaos``: break a real cluster, and say whether anything was lost."""
+"""The ``ringraft-chaos`` command: injects faults into a real cluster and checks its guarantees."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _names(known: tuple[str, ...]) -> Callable[[click.Context, click.Parameter, 
 
 @click.group()
 def main() -> None:
-    """Break a real cluster for as long as you like, and say whether anything was lost."""
+    """Inject faults into a real cluster and check that nothing is lost."""
 
 
 report_option = click.option("--report", type=click.Path(path_type=Path), help="Where the HTML report goes.")
@@ -77,20 +77,18 @@ record_option = click.option("--record", type=click.Path(path_type=Path), help="
 
 
 @main.command()
-@click.option(
-    "--mode", type=click.Choice(MODES), default="raft", show_default=True, help="How it is decided who leads."
-)
+@click.option("--mode", type=click.Choice(MODES), default="raft", show_default=True, help="The consensus mode.")
 @click.option("--nodes", type=click.Choice(["1", "3", "5"]), default="3", show_default=True, help="Voters.")
 @click.option("--workers", type=click.IntRange(0, 16), default=0, show_default=True, help="Real workers.")
 @click.option("--faults", default=",".join(FAULTS), show_default=True, callback=_names(tuple(Family)), help="Families.")
 @click.option(
-    "--duration", "duration_s", default="60s", show_default=True, callback=_duration, help="Of the faults: 90s, 5m, 1h."
+    "--duration", "duration_s", default="60s", show_default=True, callback=_duration, help="Fault phase: 90s, 5m, 1h."
 )
-@click.option("--seed", type=int, help="Of all that is drawn; otherwise a new one, which the verdict names.")
+@click.option("--seed", type=int, help="Random seed; by default a new one, printed with the result.")
 @click.option("--env", type=click.Choice(ENVIRONMENTS), help="netns where root allows it, else loopback.")
 @click.option(
     "--workload", "workloads", default="queue,zombies", show_default=True, callback=_names(WORKLOADS),
-    help="Of the clients.",
+    help="Client workloads, separated by commas.",
 )  # fmt: skip
 @click.option(
     "--build",
@@ -101,14 +99,16 @@ record_option = click.option("--record", type=click.Path(path_type=Path), help="
 @click.option(
     "--schedule",
     type=click.Path(exists=True, path_type=Path),
-    help="Faults from a file, not from the seed, in the run that its notes describe; options go before notes.",
+    help="Read the faults and run options from a file; command-line options take precedence.",
 )
 @report_option
 @json_option
 @record_option
 def run(schedule: Path | None, report: Path | None, as_json: bool, record: Path | None, **options: Any) -> None:
-    """One run: warm up, faults, heal, wait, drain, read every node, judge. Exit 0: nothing is wrong; 1: something is;
-    2: this machine cannot do it."""
+    """Inject faults under load, heal, drain the queue, and check every node.
+
+    Exits with 0 on success, 1 on a violation, and 2 if this machine cannot do the run.
+    """
     options["nodes"] = int(options["nodes"])
     if schedule is None:
         options["seed"] = random.SystemRandom().randrange(2**32) if options["seed"] is None else options["seed"]
@@ -134,7 +134,7 @@ def run(schedule: Path | None, report: Path | None, as_json: bool, record: Path 
 @main.command("list")
 @json_option
 def list_faults(as_json: bool) -> None:
-    """Every fault, what it needs, and whether this machine can do it."""
+    """List the faults, their requirements, and whether this machine supports them."""
     places: list[Environment] = [Loopback(), Netns()]
     missing = {place.name: possible(ALL, place.abilities())[1] for place in places}
     rows = [
@@ -158,23 +158,23 @@ def list_faults(as_json: bool) -> None:
 
 @main.command()
 @click.argument("file", type=click.Path(exists=True, path_type=Path))
-@click.option("--env", type=click.Choice(ENVIRONMENTS), help="Another one than it was run in.")
+@click.option("--env", type=click.Choice(ENVIRONMENTS), help="Override the recorded environment.")
 @report_option
 @json_option
 @record_option
 def replay(file: Path, env: str | None, report: Path | None, as_json: bool, record: Path | None) -> None:
-    """The faults of a REPORT or a saved schedule again, at the same times. Calls and timing are the machine's."""
+    """Replay the faults of a report or saved schedule. Client calls and their timing are not reproduced."""
     plan = read_plan(file)
     sys.exit(_carry_out(replace(plan, env=env or plan.env), report, as_json=as_json, record=record))
 
 
 @main.command()
 @click.argument("file", type=click.Path(exists=True, path_type=Path))
-@click.option("--runs", type=int, default=30, show_default=True, help="How many runs it may take.")
+@click.option("--runs", type=int, default=30, show_default=True, help="Maximum number of runs.")
 @click.option("--tries", type=int, default=2, show_default=True, help="Runs of one schedule before it counts as clean.")
 @click.option("--save", type=click.Path(path_type=Path), help="Save the shortest schedule.")
 def shrink(file: Path, runs: int, tries: int, save: Path | None) -> None:
-    """The shortest part of a REPORT's or schedule's faults that breaks the same rule; exit 1 when there is one."""
+    """Find the shortest part of a schedule that violates the same rule; exit with 1 if there is one."""
     plan = read_plan(file)
     shortest = find_shortest(plan, lambda one: carry_out(one)[0], runs_max=runs, tries=tries, told=click.echo)
     if shortest is None:
@@ -203,14 +203,14 @@ reports_option = click.option(
 @reports_option
 @record_option
 def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Path | None) -> None:
-    """The schedules over the modes that a change has to pass; exit 1 when one fails, 2 when one cannot run."""
+    """Run the standard suite over all modes; exit with 1 if a run fails, and 2 if one cannot run."""
     sys.exit(_run_all(list(plans(env or _best(), SUITE_RUNS, duration)), jobs, reports, record))
 
 
 @main.command()
 @click.option("--runs", type=click.IntRange(1), default=20, show_default=True, help="Over the modes and sizes.")
 @click.option("--duration", default="300s", show_default=True, callback=_duration, help="Of each: 90s, 5m, 1h.")
-@click.option("--again", is_flag=True, help="Also those that the results file has.")
+@click.option("--again", is_flag=True, help="Repeat runs that have already passed.")
 @jobs_option
 @env_option
 @reports_option
@@ -218,7 +218,7 @@ def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Pa
 def profile(
     runs: int, duration: float, again: bool, jobs: int, env: str | None, reports: Path, record: Path
 ) -> None:  # fmt: skip
-    """Longer runs of the same kinds, which may be made in parts: what passed and is in the results file is left out."""
+    """Do longer runs of the suite's kinds, skipping those that the results file records as passed."""
     wanted = list(plans(env or _best(), runs, duration))
     todo = wanted if again else left(wanted, record)
     click.echo(f"{len(todo)} of {runs} runs to do, the others have passed and are in {record}")
@@ -228,7 +228,7 @@ def profile(
 @main.command()
 @click.argument("file", type=click.Path(exists=True, path_type=Path), default=RESULTS)
 def table(file: Path) -> None:
-    """What a results file comes to, or a directory of scenarios has found, as a table for people."""
+    """Print a results file, or the bugs in a directory of scenarios, as a table."""
     click.echo(bugs(file) if file.is_dir() else render(rows(file)))
 
 
@@ -242,12 +242,12 @@ def _run_all(runs: list[RunPlan], jobs: int, reports: Path, record: Path | None)
 
 
 def _best() -> str:
-    """The environment that can do more, where it can."""
+    """Return netns if this machine supports it, and otherwise loopback."""
     return "loopback" if any(Netns().abilities()[need] for need in ALL[0].needs) else "netns"
 
 
 def read_plan(file: Path) -> RunPlan:
-    """What a report or a saved schedule says, its faults included. ClickException when it is neither."""
+    """Read the plan and faults from a report or a saved schedule. Raises ClickException for any other file."""
     text = file.read_text("utf-8")
     try:
         if text.lstrip().startswith("<"):
@@ -263,8 +263,8 @@ def read_plan(file: Path) -> RunPlan:
 
 
 def carry_out(plan: RunPlan) -> tuple[Outcome, Schedule]:
-    """One run in a directory that goes with it. CannotRun."""
-    # What the driver's own libraries say of connections that break is what this is about.
+    """Execute one run in a temporary directory. Raises CannotRun."""
+    # The driver's libraries would log many expected warnings about broken connections.
     logging.disable(logging.WARNING)
     with tempfile.TemporaryDirectory(prefix="ringraft-chaos-") as folder, Screen(console) as screen:
         trial = Trial(plan, Path(folder), screen.show)

@@ -1,4 +1,4 @@
-"""The faults of one run: given, or drawn from its seed among those that can be made here."""
+"""Selects a run's faults: a given schedule, or one generated from the faults that this machine supports."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ ROLL_PAUSE_S = 0.5
 
 
 class CannotRun(Exception):
-    """This machine cannot do what was asked; the message says what is missing."""
+    """This machine cannot do the requested run. The message says what is missing."""
 
 
 def scheduled(plan: RunPlan, setup: Setup, abilities: Mapping[Ability, str]) -> tuple[Schedule, dict[str, str]]:
-    """What befalls the cluster, and what was asked for and is left out: by name, each with why. Raises CannotRun."""
+    """Return the schedule, and the reason for each requested fault that is skipped. Raises CannotRun."""
     skipped: dict[str, str] = {}
     if plan.schedule is not None:
         schedule = Schedule.from_json(json.dumps(plan.schedule))
@@ -41,12 +41,12 @@ def scheduled(plan: RunPlan, setup: Setup, abilities: Mapping[Ability, str]) -> 
 def makeable(
     plan: RunPlan, setup: Setup, abilities: Mapping[Ability, str]
 ) -> tuple[list[type[Nemesis]], dict[str, str]]:
-    """The faults of the plan's families that can be made, and the others by name, each with why not."""
+    """Return the supported faults of the plan's families, and the reason that each other fault is skipped."""
     nemeses, missing = possible(of_families(Family(name) for name in plan.faults), abilities)
     nemeses, unfit = fitting(nemeses, setup)
     skipped = missing | unfit
     if "membership" in plan.workloads or Replace in nemeses:
-        # A voter away and another's disk gone are more than a minority: nobody may have to survive that.
+        # A removed voter plus another voter's lost disk would exceed a minority.
         harmful = [nemesis for nemesis in nemeses if nemesis.harm is Harm.DISK]
         skipped |= {one.name: "voters are replaced in this run" for one in harmful}
         nemeses = [nemesis for nemesis in nemeses if nemesis not in harmful]

@@ -1,4 +1,4 @@
-"""What every node holds at the end, read from the node itself, and the waiting until it holds still."""
+"""Waits for the cluster to become quiescent, and reads each voter's final state."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ CALL_S = 10.0
 
 
 class NotSettled(Exception):
-    """After healing the cluster did not come to rest in time; the message says how it stands."""
+    """The cluster did not become quiescent in time after healing. The message describes its state."""
 
 
 async def listening(nodes: Mapping[str, NodeProcess], patience: Patience) -> None:
-    """Wait until every node listens; somebody starts again those that end meanwhile. NotSettled."""
+    """Wait until every node listens. The caller restarts nodes that exit. Raises NotSettled."""
     while left := [node for node in nodes.values() if not node.is_ready]:
         if patience.is_over():
             told = "; ".join(f"{node.node_id}: {node.log_tail()}" for node in left)
@@ -33,10 +33,10 @@ async def listening(nodes: Mapping[str, NodeProcess], patience: Patience) -> Non
 
 
 async def serving(client: Client, patience: Patience) -> None:
-    """Wait until a write is answered. NotSettled."""
+    """Wait until a write succeeds. Raises NotSettled."""
     while True:
         try:
-            # Empty for certain, and nothing stays of it.
+            # This claim matches no item and leaves no state.
             body = {"node_id": "chaos-probe", "work_types": ["chaos-nothing"], "max_items": 1}
             await client.post("/work/claim", body, deadline_s=2.0)
             return
@@ -47,11 +47,11 @@ async def serving(client: Client, patience: Patience) -> None:
 
 
 async def drained(client: Client, patience: Patience, told: Callable[[int], None]) -> None:
-    """Wait until every item is final; ``told`` hears how many are not. NotSettled."""
+    """Wait until every item is final, passing the remaining count to ``told``. Raises NotSettled."""
     while True:
         left = {"?": 1}
         try:
-            # By default a node tells what it holds itself, and one that lost its disk holds nothing.
+            # The default read is local, and a node that lost its disk would report an empty queue.
             status = await client.get("/work/status", params={"consistency": "linearizable"}, deadline_s=CALL_S)
             counts: dict[str, int] = status["by_status"]
             left = {state: count for state, count in counts.items() if state not in FINAL and count}
@@ -66,13 +66,13 @@ async def drained(client: Client, patience: Patience, told: Callable[[int], None
 
 
 async def finals(client: Client, urls: Mapping[str, str], patience: Patience) -> list[FinalState]:
-    """What each voter holds once all stand at one index with one leader. NotSettled."""
+    """Read each voter's state once all have the same index and leader. Raises NotSettled."""
     views: list[dict[str, Any]] = []
     while not patience.is_over():
         with contextlib.suppress(ClientError):
             views = [await client.get("/raft/status", address=url, deadline_s=CALL_S) for url in urls.values()]
             if len({tuple(view[key] for key in STANDING) for view in views}) == 1 and views[0]["leader_id"]:
-                # All at once: what finished long ago is forgotten meanwhile, and every time the index rises.
+                # Read concurrently, because the retirement of old items keeps advancing the index.
                 found = await asyncio.gather(*(_final(client, name, url) for name, url in urls.items()))
                 if len({state.index for state in found}) == 1:
                     return found

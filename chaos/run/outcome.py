@@ -1,4 +1,4 @@
-"""What a run came to: what broke, what was done meanwhile, and the figures of its verdict line."""
+"""The result of a run: its violations, observations and summary figures."""
 
 from __future__ import annotations
 
@@ -12,32 +12,31 @@ from chaos.run.plan import RunPlan
 from chaos.run.watch import Look, Weight
 
 STARVED_S = 0.15
-"""Half of the shortest election time-out: a leader that waits so long for a core, and then as long for its turn
-of the loop, is given up rightly."""
+"""Half the shortest election time-out. A leader that is starved of CPU for this long may rightly be replaced."""
 
 
 @dataclass(frozen=True, slots=True)
 class Struck:
-    """One fault as it was made. Times are seconds since the run began."""
+    """One injected fault. Times are seconds since the start of the run."""
 
     begin_s: float
     end_s: float
     kind: str
     told: str
     effect: str = ""
-    """What was counted to show that it took effect."""
+    """The measured effect of the fault."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """One run."""
+    """The result of one run."""
 
     plan: RunPlan
     began_s: float
-    """On the driver's monotonic clock, which the operations' times are of."""
+    """The start time on the driver's monotonic clock, which also times the operations."""
     violations: list[Violation] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
-    """Faults that were asked for and cannot be made here, by name, each with why."""
+    """The reason for each requested fault that this machine cannot inject."""
     struck: list[Struck] = field(default_factory=list)
     looks: list[Look] = field(default_factory=list)
     weights: list[Weight] = field(default_factory=list)
@@ -52,25 +51,25 @@ class Outcome:
     """How long the driver itself waited for a core."""
     took_s: float = 0.0
     entered: list[tuple[str, float]] = field(default_factory=lambda: [("start", 0.0)])
-    """Each phase, with when it began: seconds since the run did."""
+    """Each phase and its start, in seconds since the start of the run."""
 
     @property
     def lost(self) -> int:
-        """Acknowledged adds and completions that are not there."""
+        """The number of acknowledged adds and completions that are missing."""
         return sum(one.rule in ("lost_add", "lost_completion") for one in self.violations)
 
     @property
     def doubled(self) -> int:
-        """Results that count twice, and keys with two effects."""
+        """The number of double completions and of idempotency keys with two effects."""
         return sum(one.rule in ("double_completion", "key_forgotten") for one in self.violations)
 
     @property
     def terms(self) -> int:
-        """Terms that somebody was seen to lead."""
+        """The number of terms in which a leader was observed."""
         return len({(look.generation, look.term) for look in self.looks if look.role == "leader"})
 
     def terms_after(self, at_s: float) -> int:
-        """Terms first seen led after then."""
+        """Return the number of terms whose leader was first observed after ``at_s``."""
         first: dict[tuple[int, int], float] = {}
         for look in self.looks:
             if look.role == "leader":
@@ -78,11 +77,11 @@ class Outcome:
         return sum(seen_s > at_s for seen_s in first.values())
 
     def starved_after(self, at_s: float) -> int:
-        """At how many looks since then a process had waited so long for a core that an election may follow."""
+        """Return the number of samples after ``at_s`` with enough CPU starvation to cause an election."""
         return sum(look.at_s > at_s and look.starved_s > STARVED_S for look in self.looks)
 
     def starved_s(self) -> float:
-        """How long the process waited for a core that waited longest, this one included."""
+        """Return the longest total CPU starvation of any node or of the driver."""
         waits = {"": self.watcher_starved_s}
         for look in self.looks:
             waits[look.node] = waits.get(look.node, 0.0) + look.starved_s
@@ -94,13 +93,13 @@ class Outcome:
         return {name: round(end_s - at_s, 1) for (name, at_s), end_s in zip(self.entered, ends, strict=True)}
 
     def gap_s(self) -> float:
-        """The longest time without an answered write, from the first to the last one."""
+        """Return the longest interval between two successful writes."""
         return max((later - before for before, later in pairwise(self._writes_s())), default=0.0)
 
     def served_gap_s(self) -> float:
-        """The longest time without an answered write in which a majority of the voters answered at every look.
+        """Return the longest interval without a successful write while a majority of voters responded to polls.
 
-        Whether they reached each other nobody asks here.
+        The voters may have been partitioned from each other during that interval.
         """
         longest_s = 0.0
         dark_s = self._dark_s()
@@ -117,7 +116,7 @@ class Outcome:
         )
 
     def _dark_s(self) -> list[float]:
-        """Whenever fewer than a majority had answered when they were last asked."""
+        """Return the sample times at which fewer than a majority of voters responded."""
         found, answers = [], dict[str, bool]()
         for look in sorted(self.looks, key=lambda one: one.at_s):
             if not look.node.startswith("n"):
@@ -128,7 +127,7 @@ class Outcome:
         return found
 
     def figures(self) -> dict[str, Any]:
-        """What the results file keeps."""
+        """Return the figures for the results file."""
         endings = Counter(op.ending.value for op in self.ops)
         return {
             "strikes": len(self.struck),
@@ -153,7 +152,7 @@ class Outcome:
         }
 
     def verdict(self) -> str:
-        """One line."""
+        """Return a one-line summary."""
         kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(Counter(s.kind for s in self.struck).items()))
         skipped = f", skipped {', '.join(sorted(self.skipped))}" if self.skipped else ""
         return (

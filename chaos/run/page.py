@@ -1,4 +1,4 @@
-"""A run as one page that needs no network: who led when, the faults, what got done, what broke and how to repeat it."""
+"""Renders a run as a self-contained HTML report: leaders, faults, throughput and violations."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ VIOLATIONS_SHOWN = 20
 
 
 def html(outcome: Outcome, schedule: str, repeat: str) -> str:
-    """The page. ``schedule`` is the saved form of what was done, ``repeat`` the command that does it again."""
+    """Render the report. ``schedule`` is the serialized schedule, and ``repeat`` the command that replays it."""
     verdict = outcome.verdict()
     is_good = not outcome.violations
     parts = [
@@ -52,7 +52,7 @@ def html(outcome: Outcome, schedule: str, repeat: str) -> str:
 
 
 def embedded(page: str, name: str) -> str:
-    """The document that a page carries under this id. ValueError when there is none."""
+    """Return the JSON document embedded under this id. Raises ValueError if there is none."""
     opening = f'<script type="application/json" id="{name}">'
     _, found, rest = page.partition(opening)
     if not found:
@@ -89,7 +89,7 @@ def _faults_table(outcome: Outcome) -> str:
 
 
 def svg(outcome: Outcome) -> str:
-    """The picture alone."""
+    """Render the timeline as SVG."""
     last_s = max([1.0, *(look.at_s for look in outcome.looks), *(one.end_s for one in outcome.struck)])
     frame = _Frame(last_s)
     parts = _legend()
@@ -112,7 +112,7 @@ def svg(outcome: Outcome) -> str:
 
 
 class _Frame:
-    """Seconds to places."""
+    """Maps times to x coordinates."""
 
     def __init__(self, last_s: float) -> None:
         self.last_s = last_s
@@ -131,7 +131,7 @@ def _legend() -> list[str]:
 
 
 def _lane(frame: _Frame, node: str, looks: list[Look], y: float) -> list[str]:
-    """What the node was from look to look, and the number of each term that it began to lead."""
+    """Draw a node's roles over time, and label each term that it led."""
     parts = [f'<text x="10" y="{y + LANE / 2 + 4}">{escape(node)}</text>']
     led = -1
     ends_s = [look.at_s for look in looks[1:]] + [frame.last_s]
@@ -176,7 +176,7 @@ def _throughput(frame: _Frame, outcome: Outcome, y: float) -> list[str]:
 
 
 def _strikes(parts: list[str], frame: _Frame, struck: list[Struck], y: float) -> float:
-    """Each fault in the first row that has room; the place below them."""
+    """Draw each fault in the first row that has room, and return the y coordinate below them."""
     rows: list[float] = []
     parts.append(f'<text x="10" y="{y + 10}">faults</text>')
     for one in sorted(struck, key=lambda one: one.begin_s):

@@ -1,4 +1,4 @@
-"""What a run is asked to be, in full: the same plan draws the same faults and the same calls."""
+"""The complete options of a run. The same plan generates the same faults."""
 
 from __future__ import annotations
 
@@ -29,10 +29,10 @@ class RunPlan:
     mutant: str | None = None
     schedule: dict[str, Any] | None = field(default=None, compare=False)
     build: str | None = None
-    """A directory with the ``ringraft`` that the voters of ``upgrade`` begin with."""
+    """A directory with the ``ringraft`` package that voters start with in the ``upgrade`` workload."""
 
     def command(self) -> str:
-        """The command that draws this plan again; a schedule of its own is replayed from its file instead."""
+        """Return the command that regenerates this plan. An explicit schedule must be replayed from its file."""
         words = ["bin/ringraft-chaos", "run", "--mode", self.mode, "--nodes", str(self.nodes)]
         words += ["--workers", str(self.workers)] if self.workers else []
         words += ["--faults", ",".join(self.faults), "--duration", f"{self.duration_s:g}s", "--seed", str(self.seed)]
@@ -41,12 +41,12 @@ class RunPlan:
         return shlex.join(words + (["--mutant", self.mutant] if self.mutant else []))
 
     def as_json(self) -> str:
-        """One document that ``from_json`` reads."""
+        """Serialize the plan for ``from_json``."""
         return json.dumps(asdict(self), sort_keys=True)
 
     @classmethod
     def from_json(cls, text: str) -> RunPlan:
-        """ValueError names what is wrong."""
+        """Parse a plan. Raises ValueError if it is invalid."""
         try:
             found = json.loads(text)
             unknown = found.keys() - {one.name for one in fields(cls)}

@@ -1,4 +1,4 @@
-"""What a run shows while it goes on: one line a phase without a terminal, a live panel with one."""
+"""Shows a run's progress: a live panel on a terminal, and otherwise one line per phase."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from chaos.run.trial import Trial
 
 
 class Screen:
-    """Follows one trial."""
+    """The progress display of one run."""
 
     def __init__(self, console: Console) -> None:
         self._console = console

@@ -1,7 +1,7 @@
-"""The shortest schedule of faults that still breaks the same rule on real processes.
+"""Finds the shortest fault schedule that still violates the same rule on real processes.
 
-Timing is the machine's, so a schedule counts as clean only after several runs, and a shorter one is kept only when
-it was seen to break the very rule of the first run.
+Timing is not reproducible, so a schedule counts as clean only after several runs. A shorter schedule is kept only if it
+violates the same rule as the original.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from chaos.run.plan import RunPlan
 
 @dataclass(slots=True)
 class Shrunk:
-    """The shortest found."""
+    """The shortest schedule found."""
 
     schedule: Schedule
     rule: str
@@ -33,7 +33,7 @@ def shrink(
     tries: int,
     told: Callable[[str], None] = lambda _line: None,
 ) -> Shrunk | None:
-    """Leave out halves, quarters, … single faults of ``plan.schedule``; None when nothing breaks."""
+    """Omit halves, quarters and finally single faults of ``plan.schedule``. Returns None without a violation."""
     assert plan.schedule is not None, "a plan to shrink has a schedule"
     search = _Search(plan, carry_out, runs_max, tries)
     best = Schedule.from_json(json.dumps(plan.schedule))
@@ -65,7 +65,7 @@ class _Search:
         self._tries = tries
 
     def broken(self, schedule: Schedule, wanted: str | None) -> str | None:
-        """The rule that it breaks: ``wanted`` if it is among them, else the first."""
+        """Run the schedule, and return ``wanted`` if it is violated. If ``wanted`` is None, any rule counts."""
         plan = replace(self._plan, schedule=json.loads(schedule.as_json()))
         for _ in range(self._tries):
             if self.runs >= self._runs_max:

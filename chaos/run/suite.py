@@ -1,4 +1,4 @@
-"""The schedules that a change has to pass, and the longer profile: runs over the modes, some at a time."""
+"""The standard suite and the longer profile: runs over all modes, several at a time."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from chaos.run.plan import MODES, RunPlan
 SUITE_RUNS, SUITE_S = 6, 60.0
 FIRST_SEED = 1000
 GRACE_S = 600.0
-"""What a run may take beside its faults: waiting, draining, settling and resting each have a bound of their own."""
+"""The time allowed for a run beyond its fault phase. Each later phase also has its own time-out."""
 
 
 class Kind(NamedTuple):
-    """What a run has beside its mode."""
+    """The options of a run other than its mode."""
 
     nodes: int
     faults: tuple[str, ...]
@@ -37,7 +37,7 @@ KINDS = (
 
 
 def plans(env: str, runs: int, duration_s: float) -> Iterator[RunPlan]:
-    """Each mode and each kind in turn; after a round of the kinds they meet the next mode."""
+    """Cycle through the modes and kinds, shifting the pairing after each round of kinds."""
     for number in range(runs):
         kind = KINDS[(number + number // len(KINDS)) % len(KINDS)]
         yield RunPlan(
@@ -53,7 +53,7 @@ def plans(env: str, runs: int, duration_s: float) -> Iterator[RunPlan]:
 
 
 def left(runs: Iterable[RunPlan], record: Path) -> list[RunPlan]:
-    """Those that are not in the results file yet, or broke something when they were run last."""
+    """Return the runs that are not in the results file, or whose last result was a failure."""
     newest = {row["command"]: row["violations"] for row in rows(record)}
     return [plan for plan in runs if newest.get(plan.command(), 1)]
 
@@ -64,10 +64,10 @@ def rows(record: Path) -> list[dict[str, Any]]:
 
 
 def run_all(runs: list[RunPlan], *, jobs: int, folder: Path, record: Path | None) -> Iterator[tuple[RunPlan, int, str]]:
-    """(plan, exit code, what it said) of each, as it ends; reports of failed runs are left in ``folder``."""
+    """Yield (plan, exit code, output) for each run, in order. Reports are written to ``folder``."""
 
     def one(plan: RunPlan) -> tuple[RunPlan, int, str]:
-        # Each in a process of its own: in namespaces a run's thread lives elsewhere until it ends.
+        # Each run needs its own process, because its thread enters a network namespace.
         command = [sys.executable, "-m", "chaos.run", *plan.command().split()[1:]]
         command += ["--report", str(folder / f"{plan.mode}-{plan.seed}.html")]
         command += ["--record", str(record)] if record is not None else []

@@ -1,4 +1,4 @@
-"""One run from the first process to the verdict: warm up, faults, heal, wait, drain, final reads of every node."""
+"""Executes one run: start, inject faults, heal, drain, read every voter, and check."""
 
 from __future__ import annotations
 
@@ -44,8 +44,9 @@ from ringraft.client import Client, ClientError
 logger = logging.getLogger(__name__)
 
 SETTINGS = {"raft.snapshot_entries": "50", "raft.segment_bytes": "65536", "queue.backoff_cap_s": "1"}
-"""Small, so that snapshots, compaction and new segments are under way at most faults, and what a zombie let run out
-comes back at once."""
+"""Small values, so that most faults hit during a snapshot, a compaction or a segment rollover, and expired items are
+retried quickly.
+"""
 RETENTION_S, KEY_GRACE_S = 3600.0, 120.0
 """The defaults of ``queue.retention_s`` and ``queue.key_grace_s``."""
 RATE_MAX = 1.001
@@ -53,36 +54,36 @@ RATE_MAX = 1.001
 RATE_MAX_CLOCKS = 2.2
 SERVE_S, DRAIN_S, SETTLE_S, REST_S = 30.0, 120.0, 30.0, 20.0
 FIRST_S = 30.0
-"""From the first process to the first answered write."""
+"""The time allowed from start-up to the first successful write."""
 LIVELOCK_TERMS = 10
-"""Terms after healing that come of the recovery itself; each wait for a core explains one more."""
+"""The number of terms allowed after healing. Each sample with CPU starvation allows one more."""
 ACKNOWLEDGED_MIN = 10
-"""Below that a verdict says nothing; an undisturbed cluster does it in a second."""
+"""A run with fewer acknowledged items proves nothing. A healthy cluster reaches this in a second."""
 EFFECT_WITHIN_S = 3.0
-"""A kind of fault that was in force so long in all, and did nothing, was not made."""
+"""A kind of fault that was active for this long in total without any effect fails the run."""
 
 Show = Callable[[str, "Trial"], None]
 
 
 @dataclass(slots=True)
 class _Rest:
-    """What the nodes held before the first call."""
+    """The nodes' resource usage before the first call."""
 
     weights: list[Weight]
 
 
 class Trial:
-    """One run. ``outcome`` grows while it goes on; ``phase`` says where it is."""
+    """One run. ``outcome`` is filled in as it proceeds, and ``phase`` is the current phase."""
 
     def __init__(self, plan: RunPlan, folder: Path, show: Show = lambda _phase, _trial: None) -> None:
-        """``show`` is called when the phase or anything that was seen changes."""
+        """``show`` is called when the phase or an observation changes."""
         self.plan = plan
         self.phase = "start"
         self.outcome = Outcome(plan, time.monotonic())
         self.open: dict[int, str] = {}
-        """Faults in force, by their number."""
+        """The active faults, by their index."""
         self.left = 0
-        """Items that are not final, while they drain."""
+        """The number of unfinished items during the drain."""
         self.scene: Scene | None = None
         self.watch: Watch | None = None
         self.schedule: Schedule | None = None
@@ -94,7 +95,7 @@ class Trial:
         self._workloads = workloads(plan, self._rate_max)
 
     async def run(self) -> Outcome:
-        """The verdict. Raises CannotRun before anything has begun."""
+        """Execute the run and return its outcome. Raises CannotRun before anything has started."""
         environment: Environment = Netns(folder=self._folder) if self.plan.env == "netns" else Loopback(self._folder)
         setup = self._setup(environment)
         self.schedule, self.outcome.skipped = scheduled(self.plan, setup, environment.abilities())
@@ -118,7 +119,7 @@ class Trial:
         self.outcome.took_s = time.monotonic() - self.outcome.began_s
         return self.outcome
 
-    # What will happen
+    # Setup
 
     def _setup(self, environment: Environment) -> Setup:
         settings = SETTINGS | ({"consensus.mode": self.plan.mode} if self.plan.mode != "raft" else {})
@@ -128,7 +129,7 @@ class Trial:
                 raise CannotRun(reason)
             build = Path(self.plan.build) if self.plan.build else older_build(self._folder / "build")
         workers = max(self.plan.workers, 2 if {"selfplay", "checkpoints"} & set(self.plan.workloads) else 0)
-        # Its lease is short, so that a dead worker's item is played again within the run.
+        # A short lease lets a dead worker's item be retried within the run.
         of_workers = {"worker.lease_s": "5", "worker.slots": "1", "raft.snapshot_entries": "50"}
         if "checkpoints" in self.plan.workloads:
             of_workers |= WORKER_SETTINGS | {"worker.slots": "2"}
@@ -150,7 +151,7 @@ class Trial:
         rest = _Rest(await watch.weigh())
         watching = asyncio.create_task(watch.run())
         playing = [asyncio.create_task(workload.run(scene)) for workload in self._workloads]
-        # What a fault explains may end a node for a while after it healed.
+        # A node may still exit for a while after a fault has healed.
         reviving = asyncio.create_task(arena.keep_alive())
         try:
             assert self.schedule is not None
@@ -176,16 +177,16 @@ class Trial:
             await asyncio.gather(watching, reviving, *playing, return_exceptions=True)
             for told in dict.fromkeys(arena.faults):
                 self._wrong("ended_by_itself", told)
-            # Its connections are open files of the nodes.
+            # The session's connections would count as open files of the nodes.
             await calling.close()
             record.close()
         self._judge(scene, found)
         await self._rests(watch, rest, len(found[0].items), Patience(REST_S, arena.pids))
 
     def _judge_faults(self, play: Play) -> None:
-        """A kind that never had an effect in all its time.
+        """Fail the run if a kind of fault never had an effect.
 
-        One strike alone may find nothing to bite: a disk is slow for an instant in which nobody writes.
+        A single fault may have none, for example a slow disk while nothing is written.
         """
         for name in sorted({played.strike.name for played in play.events}):
             of_kind = [one for one in play.events if one.strike.name == name and one.effect is not None]
@@ -202,7 +203,7 @@ class Trial:
                 self._wrong("fault_without_effect", f"{len(of_kind)} replacements, and no voter was removed")
 
     async def _play(self, play: Play) -> None:
-        """The schedule, and the load for as long as it was to take."""
+        """Execute the schedule, and keep the load running for its full duration."""
         end_s = now_s() + play.schedule.seconds
         await play.run()
         await asyncio.sleep(max(0.0, end_s - now_s()))
@@ -244,7 +245,7 @@ class Trial:
         ):
             yield session, client
 
-    # The verdict
+    # Checks
 
     def _wrong(self, rule: str, told: str) -> None:
         self.outcome.violations.append(Violation(rule, told))
@@ -279,7 +280,7 @@ class Trial:
         return FinalState(state.node, state.index, state.digest, kept, state.archived)
 
     async def _rests(self, watch: Watch, rest: _Rest, items: int, patience: Patience) -> None:
-        """Until what the processes hold is what they held before, or long enough to see that it never will be."""
+        """Wait until resource usage is back at its baseline, and report a leak if it does not return in time."""
         self._enter("rest")
         before = [_held(weight) for weight in rest.weights]
         while True:
@@ -312,7 +313,7 @@ class Trial:
 
 
 def workloads(plan: RunPlan, rate_max: float) -> list[Workload]:
-    """The clients of this plan. ``upgrade`` and ``membership`` add none: they are faults."""
+    """Return the plan's client workloads. ``upgrade`` and ``membership`` only add faults."""
     made: dict[str, Callable[[], Workload]] = {
         "queue": Queue,
         "zombies": Zombies,
@@ -328,7 +329,7 @@ def _held(weight: Weight) -> flat.Held:
 
 
 async def _first_failure(faults: asyncio.Task[None], playing: list[asyncio.Task[None]]) -> None:
-    """Wait for the faults; a workload that ends by an error meanwhile ends the run with it."""
+    """Wait for the faults to finish. An error in a workload ends the run."""
     pending: set[asyncio.Task[None]] = {faults, *playing}
     try:
         while not faults.done():

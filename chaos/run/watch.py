@@ -1,4 +1,4 @@
-"""Looks at every node all the time: who leads which term, how far each is, what each holds of its machine."""
+"""Polls every node during a run for its role, term, applied index and resource usage."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from chaos.nemesis.base import Excuse
 LOOK_EVERY_S = 0.25
 WEIGH_EVERY_LOOKS = 8
 LOOK_S = 0.5
-"""How long a node may take to say how it is, before it is down or stands still as far as the picture goes."""
+"""The time-out of a poll. A slower node is shown as silent."""
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE") if hasattr(os, "sysconf") else 4096
 
 
 class Watched(Protocol):
-    """A process that is looked at."""
+    """A process that is polled."""
 
     @property
     def url(self) -> str: ...
@@ -40,8 +40,7 @@ class Watched(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What a node said of the log at one instant; ``role`` is ``down`` when it has no process, ``silent`` when it
-    has one that did not answer."""
+    """One sample of a node's Raft status. ``role`` is ``down`` without a process, and ``silent`` without a response."""
 
     at_s: float
     node: str
@@ -51,14 +50,14 @@ class Look:
     generation: int = 0
     applied_index: int = 0
     starved_s: float = 0.0
-    """How long its process was ready to run and had no core since the look before."""
+    """The time that the process waited for a core since the previous sample."""
     log_bytes: int = 0
-    """How long its log was."""
+    """The size of the node's process log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Weight:
-    """What a process holds: memory, open files, threads, tasks of its loop."""
+    """One sample of a process's memory, open files, threads and asyncio tasks."""
 
     at_s: float
     node: str
@@ -71,7 +70,7 @@ class Weight:
 
 @dataclass(slots=True)
 class Watch:
-    """Looks, and what was seen. Times are seconds since ``began_s`` on the driver's monotonic clock."""
+    """Polls the nodes and stores the samples. Times are seconds since ``began_s`` on the driver's monotonic clock."""
 
     nodes: Mapping[str, Watched]
     session: aiohttp.ClientSession
@@ -84,7 +83,7 @@ class Watch:
     _waits: dict[int, float] = field(default_factory=dict)
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Poll until cancelled."""
         number = 0
         while True:
             await asyncio.gather(*(self._look(name) for name in self.nodes))
@@ -99,16 +98,16 @@ class Watch:
         return time.monotonic() - self.began_s
 
     def latest(self) -> dict[str, Look]:
-        """The newest look at each node."""
+        """Return the newest sample of each node."""
         return {look.node: look for look in self.looks[-4 * len(self.nodes) :]}
 
     def leader(self) -> str | None:
-        """Who says of itself that it leads, in the newest term that is known."""
+        """Return the node that reports itself as the leader of the newest term."""
         leading = [look for look in self.latest().values() if look.role == "leader"]
         return max(leading, key=lambda look: (look.generation, look.term)).node if leading else None
 
     def felt(self, name: str, excuses: Iterable[Excuse]) -> list[Felt]:
-        """Where in a node's log faults explain errors, as far as the looks before and after them tell."""
+        """Return the byte ranges of a node's log in which faults explain errors, bounded by the nearest samples."""
         sizes = [(look.at_s + self.began_s, look.log_bytes) for look in self.looks if look.node == name]
         return [
             Felt(
@@ -121,7 +120,7 @@ class Watch:
         ]
 
     async def weigh(self) -> list[Weight]:
-        """Weigh every process that runs."""
+        """Sample the resource usage of every running process."""
         found = [weight for name in self.nodes if (weight := await self._weight(name)) is not None]
         self.weights += found
         return found
@@ -142,7 +141,7 @@ class Watch:
         self.looks.append(Look(at_s, name, **fields))
 
     def _starved_s(self, pid: int) -> float:
-        """How long a process has waited for a core since it was asked about last."""
+        """Return how long a process has waited for a core since the previous call."""
         now_s = waited_s(pid)
         if now_s is None:
             return 0.0

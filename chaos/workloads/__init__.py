@@ -1,1 +1,1 @@
-"""What clients do to a cluster while things break, and the records that they keep of it."""
+"""The client workloads that run during faults and record their operations."""

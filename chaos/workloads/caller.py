@@ -1,7 +1,6 @@
-"""A client that gives up too early, loses answers and repeats under the same key.
+"""A client that times out early, loses responses and retries with the same idempotency key.
 
-Every request is one attempt and one record of the history (``chaos.checkers.history``), timed on the driver's
-one monotonic clock.
+Each request is one record of the history (``chaos.checkers.history``), timed on the driver's monotonic clock.
 """
 
 from __future__ import annotations
@@ -17,17 +16,17 @@ from chaos.checkers.history import Ending, Op, Violation
 from chaos.workloads.scene import Scene
 
 PATIENCE_S = (0.3, 1.0, 3.0, 8.0)
-"""How long a caller waits for an answer: often too short while a leader is missing."""
+"""Request time-outs. Some are deliberately shorter than an election."""
 TRIES_MAX = 5
 PAUSE_S_MAX = 0.25
 REPEAT_SHARE = 0.15
 TAKEN_UNDECIDED = (429, 503)
-"""Statuses that say "not applied" and nothing of the operation itself."""
+"""HTTP statuses which mean that the request was not applied."""
 LOCK_PATHS = {"lock": "/lease/request", "lock_renew": "/lease/renew", "unlock": "/lease/release"}
 
 
 class Caller:
-    """One operation at a time, and a new name after an answer that never came."""
+    """Runs one operation at a time, and takes a new name after an unknown outcome."""
 
     def __init__(self, scene: Scene, name: str) -> None:
         self.scene = scene
@@ -38,7 +37,7 @@ class Caller:
         self._keys = 0
 
     async def call(self, verb: str, body: dict[str, Any], *, is_keyed: bool = False) -> dict[str, Any] | None:
-        """The answer when it was done; what nobody knows or nobody did is repeated, mostly until it was."""
+        """Send a request, retrying a few times if it is undecided. Returns the response on success, or None."""
         if is_keyed:
             self._keys += 1
             body = {**body, "idempotency_key": f"{self.name}-k{self._keys}"}
@@ -46,7 +45,7 @@ class Caller:
             op = await self.once(verb, body)
             if op.ending in (Ending.DONE, Ending.REFUSED):
                 if is_keyed and self.rng.random() < REPEAT_SHARE:
-                    # It forgot that it was answered.
+                    # Retry as if the response had been lost.
                     await self.once(verb, body)
                 return op.answer if op.is_done else None
             await asyncio.sleep(self.rng.uniform(0, PAUSE_S_MAX))
@@ -55,7 +54,7 @@ class Caller:
     async def once(
         self, verb: str, body: dict[str, Any], *, node: str | None = None, patience_s: float | None = None
     ) -> Op:
-        """One attempt, through any node or this one."""
+        """Send one request to ``node``, or to a random node."""
         node = node or self.rng.choice(sorted(self.scene.urls))
         client = f"{self.name}.{self._lives}" if self._lives else self.name
         invoked_s = time.monotonic()

@@ -1,4 +1,4 @@
-"""Named locks: several holders want the same few, renew, give up, forget, and hold on for too long."""
+"""The named-lock workload: several holders compete for a few locks, and renew, release or outlive them."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from chaos.workloads.scene import Scene
 
 NAMES = ("ladder", "merge", "upload")
 TTL_S = 5
-"""The shortest that is allowed."""
+"""The minimum TTL."""
 PAUSE_S_MAX = 0.4
 
 
 class Holder(Caller):
-    """Takes a lock, keeps it for a while, and lets it go or lets it run out."""
+    """Acquires a lock, holds it for a while, and releases it or lets it expire."""
 
     async def run(self) -> None:
-        """While the scene submits."""
+        """Run until submission stops."""
         while self.scene.is_submitting:
             name = self.rng.choice(NAMES)
             answer = await self.call("lock", {"name": name, "holder": self.name, "ttl_s": TTL_S})
@@ -32,7 +32,7 @@ class Holder(Caller):
     async def _hold(self, name: str, token: int) -> None:
         held = {"name": name, "holder": self.name, "token": token}
         for _ in range(self.rng.randint(0, 3)):
-            # Now and then so late that the lock is gone: that renewal has to be refused.
+            # Some renewals come after the lock has expired, and must be rejected.
             await asyncio.sleep(TTL_S * self.rng.choice((0.1, 0.3, 0.5, 1.2)))
             await self.call("lock_renew", {**held, "ttl_s": TTL_S})
         if self.rng.random() < 0.7:
@@ -40,14 +40,14 @@ class Holder(Caller):
 
 
 class Locks:
-    """Some holders, and somebody who looks."""
+    """Several lock holders and one status reader."""
 
     def __init__(self, holders: int = 3, *, rate_max: float = 1.0) -> None:
         self._holders = holders
         self._rate_max = rate_max
 
     async def run(self, scene: Scene) -> None:
-        """Until the scene submits nothing any more."""
+        """Run until submission stops."""
         async with asyncio.TaskGroup() as group:
             for number in range(self._holders):
                 group.create_task(Holder(scene, f"h{number}").run())

@@ -1,6 +1,6 @@
-"""The queue: adds, claims, renewals, completions, failures, releases, cancels and reads through any node.
+"""The queue workload: adds, claims, renewals, completions, failures, releases, cancels and reads on any node.
 
-Submitters lose answers and repeat under the same key; workers work past their leases now and then, and forget.
+Submitters lose responses and retry with the same key. Workers sometimes outlive their leases or abandon items.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from chaos.workloads.caller import PATIENCE_S, REPEAT_SHARE, Caller
 from chaos.workloads.scene import Scene
 
 WORK_TYPES = ("chaos-game", "chaos-match")
-"""Of their own, so that no real worker takes what a recorded caller has to claim."""
+"""Dedicated work types, so that real workers do not claim the recorded items."""
 GRAVE_TYPE = "chaos-grave"
-"""What zombies add and take among themselves; workers take it only to bring everything to its end."""
+"""The work type of the zombie workload. Normal workers claim it only during the drain."""
 LEASE_S = 5
-"""The shortest that is allowed, so that leases run out within a run."""
+"""The minimum lease, so that leases expire within a run."""
 CLAIM_WAIT_S = 1.0
 REGRET_SHARE = 0.5
 GAZE_EVERY_S, GAZES_MAX = 0.2, 25
 GAZE_AGAIN_S, GAZES_OPEN = 0.03, 5
-"""At news a node is asked at once, though not more often than that, and only while it has few left to answer."""
+"""After an add, a node is read at most this often, and only while it has few reads outstanding."""
 LOOK_BACK_SHARE = 0.3
-"""How often a write is read at once, mostly at another node: what is stale shows there first."""
+"""The share of writes that are read back at once, usually from another node, to expose stale reads."""
 
 
 def claim(name: str, max_items: int, work_types: Sequence[str] = WORK_TYPES) -> dict[str, Any]:
-    """What a recorded worker asks for."""
+    """Return the body of a worker's claim."""
     return {
         "node_id": name,
         "work_types": list(work_types),
@@ -42,19 +42,19 @@ def claim(name: str, max_items: int, work_types: Sequence[str] = WORK_TYPES) -> 
 
 
 class Reader(Caller):
-    """Who looks at what it has just written."""
+    """A client that reads back its own writes."""
 
     async def look_back(self, work_id: str) -> None:
-        """Now and then, at any node, with the default consistency."""
+        """Sometimes read the item from a random node, linearizably."""
         if self.rng.random() < LOOK_BACK_SHARE:
             await self.once("get", {"work_id": work_id, "consistency": "linearizable"})
 
 
 class Submitter(Reader):
-    """Adds work, looks at it, takes some of it back."""
+    """Adds, reads and cancels items."""
 
     async def run(self) -> None:
-        """Until the scene submits no more."""
+        """Run until submission stops."""
         acts, weights = (self._add, self._add_batch, self._look, self._cancel), (10, 2, 8, 1)
         while self.scene.is_submitting:
             await self.rng.choices(acts, weights)[0]()
@@ -93,10 +93,10 @@ class Submitter(Reader):
 
 
 class Worker(Reader):
-    """Claims, works, renews and reports; now and then it forgets an item or reports it too late."""
+    """Claims, renews and finishes items. Sometimes abandons an item or reports too late."""
 
     async def run(self) -> None:
-        """Until the scene is over."""
+        """Run until the end of the run."""
         while not self.scene.is_over:
             work_types = WORK_TYPES if self.scene.is_submitting else (*WORK_TYPES, GRAVE_TYPE)
             asked = claim(self.name, self.rng.choice((1, 1, 3, 10)), work_types)
@@ -106,13 +106,13 @@ class Worker(Reader):
             await asyncio.sleep(self.rng.uniform(0, 0.1))
 
     async def _hand(self, item: dict[str, Any]) -> None:
-        """Each item by a caller of its own: a caller has one operation under way."""
+        """Process the item with its own caller, because a caller runs one operation at a time."""
         self._keys += 1
         hand = Worker(self.scene, f"{self.name}-h{self._keys}")
         await hand.work(self.name, item["work_id"], item["lease"]["token"])
 
     async def work(self, node_id: str, work_id: str, token: int) -> None:
-        """One item, from its grant to its report."""
+        """Process one claimed item."""
         rng, lease = self.rng, {"work_id": work_id, "token": token}
         is_draining = not self.scene.is_submitting
         if rng.random() < 0.05 and not is_draining:
@@ -138,17 +138,17 @@ class Worker(Reader):
                 await self.call("complete", {**lease, "result": {"by": f"{self.name} again"}})
 
     async def _regret(self, lease: dict[str, Any]) -> None:
-        """It has a result after all, of a lease that it gave up itself."""
+        """Sometimes submit a result for a lease that this worker has given up."""
         if self.rng.random() < REGRET_SHARE:
             op = await self.once("complete", {**lease, "result": {"by": f"{self.name}, who gave it up"}})
             self.scene.count("result after giving up " + ("taken" if op.is_done else "refused"))
 
 
 class Gazer(Caller):
-    """Asks one node for what was acknowledged last, as soon as it was, without waiting until it has answered.
+    """Reads the newest acknowledged item from one node, without waiting for earlier reads.
 
-    A leader that stood still or was cut off, and does not know yet that there is another, finds these questions
-    when it goes on, beside what tells it so.
+    A deposed leader that was paused or partitioned finds these reads pending when it resumes, and must not answer them
+    from stale state.
     """
 
     def __init__(self, scene: Scene, node: str) -> None:
@@ -156,7 +156,7 @@ class Gazer(Caller):
         self._node = node
 
     async def run(self) -> None:
-        """While the scene submits."""
+        """Run until submission stops."""
         asked: set[asyncio.Task[None]] = set()
         try:
             while self.scene.is_submitting:
@@ -192,9 +192,9 @@ class Queue:
         self._workers = workers
 
     async def run(self, scene: Scene) -> None:
-        """Until the scene is over."""
+        """Run until the end of the run."""
         callers: list[Submitter | Worker] = [Submitter(scene, f"s{number}") for number in range(self._submitters)]
-        # Not w1: a worker node of that name frees, when it starts, what its older self held.
+        # Avoid names like w1: a real worker of that name frees the leases held under it when it starts.
         callers += [Worker(scene, f"q{number}") for number in range(self._workers)]
         async with asyncio.TaskGroup() as group:
             for caller in callers:

@@ -1,4 +1,4 @@
-"""What all clients of a run share: where the nodes are, chance, and the record of everything they ask."""
+"""The state that a run's clients share: node addresses, the random generator and the history."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ KNOWN_MAX = 400
 
 
 class Record:
-    """Every operation as it ends: one JSON line on disk at once, so that a run that dies leaves what it saw."""
+    """Records each operation in memory and as a line of JSON, so that a failed run leaves its history."""
 
     def __init__(self, path: Path | None = None) -> None:
         self.ops: list[Op] = []
@@ -37,7 +37,7 @@ class Record:
 
 @dataclass(slots=True)
 class Scene:
-    """What all callers share."""
+    """The state that all callers share."""
 
     urls: dict[str, str]
     session: aiohttp.ClientSession
@@ -46,52 +46,52 @@ class Scene:
     known: list[str] = field(default_factory=list)
     """Ids of items that were acknowledged, the newest last."""
     news: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when another id is known; a fresh one stands here from then on."""
+    """Set and replaced by a new event whenever an id is added to ``known``."""
     dusk: asyncio.Event = field(default_factory=asyncio.Event)
-    """Once it is set, callers only bring to an end what there is."""
+    """Set when submission stops. Callers then only finish existing items."""
     is_over: bool = False
     faults: list[Violation] = field(default_factory=list)
-    """What nobody may ever be answered."""
+    """Responses that violate the API contract."""
     notes: dict[str, int] = field(default_factory=dict)
-    """How often what a workload is about came to pass, by name."""
+    """Counters of the events that the workloads try to provoke."""
 
     @property
     def is_submitting(self) -> bool:
         return not self.dusk.is_set()
 
     async def sleep(self, seconds: float) -> None:
-        """So long, or until nothing new is submitted: who goes on sleeping then only keeps everybody waiting."""
+        """Sleep, but wake up when submission stops, so that the drain is not delayed."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self.dusk.wait()
 
     def learn(self, work_id: str) -> None:
-        """An item was acknowledged: whoever waits for news looks at once."""
+        """Record an acknowledged item and wake the readers."""
         self.known.append(work_id)
         del self.known[:-KNOWN_MAX]
         told, self.news = self.news, asyncio.Event()
         told.set()
 
     def count(self, what: str) -> None:
-        """Once more."""
+        """Increment a counter in ``notes``."""
         self.notes[what] = self.notes.get(what, 0) + 1
 
 
 class Workload(Protocol):
-    """Clients that do one kind of thing."""
+    """A group of clients with one purpose."""
 
     async def run(self, scene: Scene) -> None:
-        """Until the scene is over; while it submits nothing any more, only what was begun is ended."""
+        """Run the clients. After submission stops, they only finish existing work."""
         ...
 
     def owns(self, work_id: str) -> bool:
-        """Whether this item is run by others than the recorded callers, and so judged here alone."""
+        """Return whether real workers run this item, so that only this workload can check it."""
         ...
 
     def judge(self, scene: Scene, finals: list[FinalState]) -> list[Violation]:
-        """What only this workload can tell is wrong, beside its part of the history."""
+        """Return the violations that are specific to this workload."""
         ...
 
     def seen(self, scene: Scene) -> Mapping[str, int]:
-        """What has to have happened at least once for the workload to have shown anything, with how often it did."""
+        """Return counters of the events that must occur for this workload to prove anything."""
         ...

@@ -1,7 +1,7 @@
-"""Real games by real workers: each item's games are played by processes, some of which die while they play.
+"""The self-play workload: real workers play real games while faults strike.
 
-What a worker claims and reports nobody here records, so these items are judged by their end alone: each one that
-was acknowledged is there, is completed, once, and has as many games as were asked for.
+The workers' calls are not recorded, so only the final state is checked: each acknowledged item must be completed with
+the requested number of games.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ GAMES = 4
 SIMULATIONS = 4
 PAUSE_S = (0.2, 1.0)
 ATTEMPTS = 50
-"""So many that no worker's death makes an item fail."""
+"""Enough attempts that worker kills do not fail an item."""
 
 
 class SelfPlay:
-    """Adds an item now and then, for the workers that run."""
+    """Periodically adds a self-play item for the real workers."""
 
     def __init__(self) -> None:
         self._acknowledged: dict[str, int] = {}
 
     async def run(self, scene: Scene) -> None:
-        """Until the scene submits nothing any more."""
+        """Run until submission stops."""
         adder, number = Caller(scene, "player"), 0
         while scene.is_submitting:
             item = self._item(number)
-            # Under its own id and with the same body, so that a repeat after a lost answer is the same item.
+            # The fixed id and body make a retry after a lost response idempotent.
             op = await adder.once("add", item)
             if op.ending is Ending.DONE:
                 self._acknowledged[item["work_id"]] = GAMES

@@ -1,7 +1,7 @@
-"""Workers that stand still beyond their lease and then hand in a result all the same.
+"""The zombie workload: workers that stall beyond their lease and still submit a result.
 
-They have a type of their own and fewer items than hands, so that another zombie mostly holds the item by then, and
-stands still over it too. Whose result counts is what the item's newest token says.
+They have their own work type and fewer items than workers, so another zombie usually holds the item by then. Only the
+result with the newest token may count.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from chaos.workloads.queue import GRAVE_TYPE, LEASE_S, claim
 from chaos.workloads.scene import Scene
 
 SLEEP_LEASES = (1.05, 1.6)
-"""How long one stands still, in leases: just over the end, and well over it."""
+"""The range of a stall's duration, in leases."""
 RENEW_AT = 0.7
 GRAVES = 3
-"""Items at a time: fewer than zombies, so that somebody idle takes what another lets run out."""
+"""The number of items. It is below the number of zombies, so an idle zombie claims each expired item."""
 SEEN = ("late result taken", "late result refused", "late renewal taken")
 ATTEMPTS = 100
-"""So many that no item fails because it was left alone too often."""
+"""Enough attempts that expired leases do not fail an item."""
 
 
 class Zombie(Caller):
-    """Claims, starts, stands still, completes."""
+    """Claims an item, stalls beyond its lease, and completes it."""
 
     async def dig(self) -> None:
-        """One more item to stand still over."""
+        """Add one item for the zombies."""
         await self.call("add", {"work_type": GRAVE_TYPE, "max_attempts": ATTEMPTS}, is_keyed=True)
 
     async def run(self) -> None:
-        """While the scene submits; a zombie that woke to drained work would only repeat itself."""
+        """Run until submission stops."""
         while self.scene.is_submitting:
             answer = await self.call("claim", claim(self.name, 1, (GRAVE_TYPE,)), is_keyed=True)
             held = [(item["work_id"], item["lease"]["token"]) for item in (answer or {"items": []})["items"]]
@@ -46,7 +46,7 @@ class Zombie(Caller):
                 await self._hand_in(work_id, token)
 
     async def _renew_late(self, work_id: str, token: int) -> None:
-        """Just before its end, with others waiting for it: they get it only when the renewed lease is over."""
+        """Renew shortly before the expiry. Waiting workers must not get the item until the renewed lease ends."""
         await self.scene.sleep(LEASE_S * RENEW_AT)
         op = await self.once("renew", {"node_id": self.name, "leases": [{"work_id": work_id, "token": token}]})
         if op.is_done and op.answer is not None and op.answer["leases"][0]["ok"]:
@@ -66,13 +66,13 @@ class Zombie(Caller):
 
 
 class Zombies:
-    """Some of them, beside the workers of the queue."""
+    """A group of zombies that runs beside the queue workload."""
 
     def __init__(self, count: int = 8) -> None:
         self._count = count
 
     async def run(self, scene: Scene) -> None:
-        """Until the scene submits nothing any more."""
+        """Run until submission stops."""
         zombies = [Zombie(scene, f"z{number}") for number in range(self._count)]
         for zombie in zombies[:GRAVES]:
             await zombie.dig()
