@@ -16,6 +16,7 @@ import contextlib
 import importlib
 import json
 import os
+import runpy
 import select
 import signal
 import sys
@@ -78,9 +79,9 @@ def _start(order: dict[str, Any]) -> int:
     sys.argv = [f"ringraft-{order['kind']}", *order["start"], "--end-with-parent", str(parent)]
     if order["held"]:
         os.kill(os.getpid(), signal.SIGSTOP)
-    commands = importlib.import_module("ringraft.cli.cluster.node")
-    importlib.import_module("ringraft.cli.main").run_command(getattr(commands, order["kind"]), sys.argv[0])
-    raise AssertionError("run_command exits")
+    # The entry points are the same in every release, unlike the modules behind them.
+    runpy.run_module(f"ringraft.cli.{order['kind']}", run_name="__main__")
+    raise AssertionError("the entry point exits")
 
 
 def main() -> None:
