@@ -193,11 +193,11 @@ def neighbour() -> Iterator[ThreadingHTTPServer]:
 
 
 def test_an_address_that_a_node_made_up_leads_nobody_anywhere(fort: Fort, neighbour: ThreadingHTTPServer) -> None:
-    """A worker says that it is reached where another service is, and at a cloud's metadata."""
+    """A worker says that it is reached where another service is, and at an address that is always refused."""
     cluster = fort.cluster
     beat = {"data_id": "d", "incarnation": 1, "roles": ["worker"], "version": "1", "resources": {}, "gpus": [],
             "heard": [], "view": None, "cluster_id": None}  # fmt: skip
-    places = {"w-near": f"127.0.0.1:{neighbour.server_port}", "w-meta": "169.254.169.254:80"}
+    places = {"w-near": f"127.0.0.1:{neighbour.server_port}", "w-meta": "0.0.0.0:1"}
     for node_id, address in places.items():
         token = fort.token(role="worker", node_id=node_id)
         said = {**beat, "node_id": node_id, "addresses": [address]}

@@ -131,7 +131,7 @@ def test_nothing_is_allowed_that_is_not_allowed_there(crew: Cluster, target: str
     ("method", "path", "status", "code"),
     [
         ("GET", "/relay/to/nobody/status", 404, "not_found"),
-        ("GET", "/relay/to/169.254.169.254/latest", 404, "not_found"),
+        ("GET", "/relay/to/127.0.0.1/latest", 404, "not_found"),
         ("GET", "/relay/to/w1/latest/meta-data", 404, "not_found"),
         ("GET", "/relay/to/w1/relay/to/w2/status", 404, "not_found"),
         ("GET", "/relay/to/w1/http://127.0.0.1:8770/status", 404, "not_found"),

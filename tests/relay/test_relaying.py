@@ -350,6 +350,12 @@ async def test_a_voter_with_a_public_address_connects_to_no_hidden_ones(address:
         await AddressGuard(["8.8.8.8:8770"], ()).checked(address)
 
 
+@pytest.mark.parametrize("own", ["127.0.0.1:1", "10.0.0.1:1"])
+async def test_a_link_local_address_is_refused_on_any_network(own: str) -> None:
+    with pytest.raises(AddressRefused):
+        await AddressGuard([own], ()).checked("169.254.169.254:80")
+
+
 async def test_which_addresses_are_connected_to() -> None:
     assert await AddressGuard(["8.8.8.8:1"], ()).checked("9.9.9.9:8770") == "9.9.9.9:8770"
     assert await AddressGuard(["8.8.8.8:1"], ["10.0.0.0/8"]).checked("10.0.0.7:1") == "10.0.0.7:1"
@@ -375,7 +381,7 @@ async def test_an_address_where_somebody_else_answers_is_not_believed() -> None:
         assert "secrets" not in str(body)
         status, body, _ = await asker.get("/relay/connect?node_id=w2&incarnation=1")
         assert (status, body["code"]) == (400, "bad_json"), "it is not reached there, so a connection is wanted"
-        n1.membership.others["w3"] = worker("w3", "169.254.169.254:80")
+        n1.membership.others["w3"] = worker("w3", "0.0.0.0:1")
         assert (await asker.get("/relay/to/w3/status"))[1]["code"] == "forbidden"
         assert asked == ["GET /status", "GET /livez"]
 

@@ -530,7 +530,7 @@ async def liar(cluster: FakeCluster, worker: FakeNode) -> AsyncIterator[FakeNode
     """Whom ``w1`` claims to be: it answers with what no node sends."""
 
     async def answer(request: web.Request) -> web.StreamResponse:
-        headers = {"X-Ringraft-Node": "w1", "Content-Type": "text/html", "Location": "http://169.254.169.254/"}
+        headers = {"X-Ringraft-Node": "w1", "Content-Type": "text/html", "Location": "http://127.0.0.1:1/"}
         response = web.StreamResponse(status=200 if "job" in request.path else 302, headers=headers)
         await response.prepare(request)
         for _ in range(1000):
@@ -550,7 +550,7 @@ async def test_a_worker_that_lies_gives_text_of_the_agreed_length(liar: FakeNode
     status, text, headers = await follower.get("/work/item/job/log")
     assert (status, len(text), headers["Content-Type"]) == (200, 256 * 1024, "text/plain; charset=utf-8")
     assert "Location" not in headers
-    liar.url = "http://169.254.169.254:80"
+    liar.url = "http://0.0.0.0:1"
     status, body, _ = await follower.get("/work/item/job/log")
     assert (status, body["code"]) == (403, "forbidden")
 
