@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Unpack
 
+from ringraft.base.rows import Commas
 from ringraft.client import artifacts, batches, output, runs, transfer
 from ringraft.client.cluster import Client
 from ringraft.client.records import Added, Event, ItemFields, Job, WorkItem
@@ -51,8 +52,8 @@ class Queue:
     async def run(
         self, command: Sequence[str], *, workdir: str | Path | None = None, setup: str | None = None,
         inputs: Iterable[str | Path] = (), env: Mapping[str, Any] | None = None, secrets: Iterable[str] = (),
-        array: str | Iterable[int] | None = None, each: runs.Each | None = None, gpus: float | None = None,
-        cpus: float | None = None, memory_gb: float | None = None, nodes: int = 1,
+        array: str | Iterable[int] | None = None, each: runs.Each | None = None, commas: Commas | None = None,
+        gpus: float | None = None, cpus: float | None = None, memory_gb: float | None = None, nodes: int = 1,
         progress: runs.StepProgress | None = None, **fields: Unpack[ItemFields],
     ) -> Job:  # fmt: skip
         """Run a command on the workers, as ``ringraft run`` does with the options of the same names.
@@ -61,7 +62,7 @@ class Queue:
         rows as mappings. A wrong argument raises ValueError before any item is added.
         """
         submission = await asyncio.to_thread(
-            runs.Submission.of, command, workdir, setup, inputs, env or {}, secrets, array, each
+            runs.Submission.of, command, workdir, setup, inputs, env or {}, secrets, array, each, commas
         )
         scheduling = runs.with_resources(_item("", None, fields), gpus, cpus, memory_gb, nodes)
         return await runs.submit(self.client, submission, scheduling, progress)

@@ -19,7 +19,7 @@ import msgpack
 
 from ringraft.base import approval, run_config
 from ringraft.base.bundle import BundleError, pack
-from ringraft.base.rows import Rows, as_argument, read_rows
+from ringraft.base.rows import Commas, Rows, as_argument, read_rows
 from ringraft.base.schema import ID, Checker, nearest, shown
 from ringraft.client.batches import add_items
 from ringraft.client.cluster import Client
@@ -56,6 +56,7 @@ class Submission:
     def of(
         cls, command: Sequence[str], workdir: str | Path | None, setup: str | None, inputs: Iterable[str | Path],
         env: Mapping[str, Any], secret_names: Iterable[str], array: str | Iterable[int] | None, each: Each | None,
+        commas: Commas | None = None,
     ) -> Submission:  # fmt: skip
         """Raises ValueError. Blocks on the disk."""
         if isinstance(command, str) or isinstance(inputs, str | Path) or isinstance(secret_names, str):
@@ -76,7 +77,7 @@ class Submission:
         if array is not None:
             found.configs = [common | {"index": index} for index in _indexes(array)]
         elif each is not None:
-            rows = _rows(each)
+            rows = _rows(each, commas)
             found.configs = _configs_of_rows(common, rows, used, found.inputs)
             found.warnings += rows.warnings
         found.warnings += _placeholder_warnings(used, found.configs[0]) + found._file_warnings(common["command"])
@@ -147,6 +148,8 @@ def _inputs_by_name(inputs: Iterable[str | Path]) -> dict[str, Path]:
 
 def _indexes(array: str | Iterable[int]) -> list[int]:
     """The indexes of ``1-100``, ``0-90:10`` or ``1,3,5-7``, in order and without repeats."""
+    if not isinstance(array, Iterable):
+        raise ValueError(f"array is {array!r}; give the indexes, as in range(100) or '1-100'")
     if isinstance(array, str):
         ranges = []
         for part in array.replace(" ", "").split(","):
@@ -163,11 +166,13 @@ def _indexes(array: str | Iterable[int]) -> list[int]:
     return list(dict.fromkeys(indexes))
 
 
-def _rows(each: Each) -> Rows:
+def _rows(each: Each, commas: Commas | None) -> Rows:
+    if commas not in (None, "decimal", "text"):
+        raise ValueError(f"commas is {commas!r}; give 'decimal' or 'text'")
     if isinstance(each, Rows):
         return each
     if isinstance(each, str | Path):
-        return read_rows(each)
+        return read_rows(each, commas=commas)
     rows = [dict(row) for row in islice(each, ARRAY_ITEMS_MAX + 1)]
     return Rows("each", rows=rows, lines=list(range(1, len(rows) + 1)))
 
