@@ -163,6 +163,35 @@ def test_follow_prints_the_output_and_exits_with_the_outcome(cluster):
     assert "f-4 FAILED: " in done.stderr and "exit code 1" in done.stderr and "work retry --group f" in done.stderr
 
 
+def test_follow_names_each_later_attempt(cluster, tmp_path):
+    script = f"test -e {tmp_path}/again && echo second || {{ echo first; touch {tmp_path}/again; exit 1; }}"
+    done = cluster.cli("run", "-f", "--array", "1", "--id", "again", "--target-node", "code", "sh", "-c", script)
+    assert "[again-1] attempt 2, on code:\n" in done.stderr and "attempt 1" not in done.stderr
+    assert done.stdout.endswith("[again-1] second\n")
+
+
+def test_a_wait_says_why_the_item_has_not_started(cluster):
+    words = ("run", "--follow", "--id", "later", "--not-before", "+1h", "true")
+    with subprocess.Popen(
+        [sys.executable, "-m", "ringraft", *words], env=cluster.environment(), stderr=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            line = next(line for line in process.stderr if line.startswith("later is "))
+        finally:
+            process.terminate()
+    assert "it waits until" in line and line.endswith("see ringraft work why later\n")
+
+
+def test_the_client_reads_decimal_commas_and_refuses_a_count_as_an_array(queue, tmp_path):
+    (tmp_path / "rows.csv").write_text("lr;n\r\n0,5;1\r\n")
+    job = queue.run([*ARGUMENTS, "{lr}"], each=tmp_path / "rows.csv", commas="decimal")
+    assert queue.wait_all(job, wait_s=END_S)[0].result == {"argv": ["0.5"]}
+    with pytest.raises(ValueError, match="commas is 'dot'"):
+        queue.run(["true"], each=tmp_path / "rows.csv", commas="dot")
+    with pytest.raises(ValueError, match="array is 3; give the indexes"):
+        queue.run(["true"], array=3)
+
+
 def test_ctrl_c_detaches_and_the_printed_command_cancels_within_the_grace(cluster, tmp_path):
     script = f"trap 'sleep 2.5; touch {tmp_path}/saved; exit' TERM; echo begun; while :; do sleep 0.1; done"
     command = [

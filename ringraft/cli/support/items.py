@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Protocol
 
 import click
@@ -24,7 +24,7 @@ from ringraft.cli.support.output import (
     print_json,
 )
 from ringraft.cli.support.tables import print_table
-from ringraft.client import ApiError
+from ringraft.client import ApiError, ClientError
 
 Item = dict[str, Any]
 
@@ -40,6 +40,8 @@ LONG_POLL_S = 20.0
 """How long a node may hold a request that waits for an item to finish."""
 POLL_S = 0.5
 """The polling interval for changes other than finishing."""
+EXPLAIN_AFTER_S = 10.0
+"""How long a command waits for an item before it says why the item has not started."""
 
 
 class Reader(Protocol):
@@ -126,6 +128,28 @@ async def within(seconds: float | None) -> AsyncIterator[None]:
             yield
     except TimeoutError:
         raise CommandFailed(ExitCode.UNKNOWN, f"timed out after {seconds:g} s; the work continues") from None
+
+
+@asynccontextmanager
+async def explaining_delay(client: Reader, work_ids: Sequence[str]) -> AsyncIterator[None]:
+    """If the block lasts and the first item is still queued, say why, once. A wait would otherwise look like a hang."""
+    import asyncio
+
+    async def explain() -> None:
+        await asyncio.sleep(EXPLAIN_AFTER_S)
+        with suppress(ClientError):  # The wait itself reports a cluster that cannot be reached.
+            for work_id in work_ids[:1]:
+                answer = await client.get(f"/work/why/{work_id}")
+                if answer["state"] not in FINAL and answer["reasons"]:
+                    reason = answer["reasons"][0]["detail"]
+                    echo_err(f"{work_id} is {answer['state']}: {reason}; see ringraft work why {work_id}")
+
+    task = asyncio.create_task(explain())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
 
 
 def print_items(found: list[Item], *, as_json: bool, quiet: bool = False) -> None:

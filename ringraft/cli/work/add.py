@@ -73,7 +73,8 @@ async def add(
             _print_added(target, answers, is_list=source is not None)
             return ExitCode.OK
         echo_err(f"added {work_ids[0] if len(work_ids) == 1 else plural(len(work_ids), 'item')}, waiting")
-        found = [await items.wait_final(client, work_id) for work_id in work_ids]
+        async with items.explaining_delay(client, work_ids):
+            found = [await items.wait_final(client, work_id) for work_id in work_ids]
     items.print_outcomes(found, as_json=target.as_json)
     return items.exit_code_of(found)
 

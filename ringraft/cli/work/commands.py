@@ -261,11 +261,12 @@ async def wait(target: Target, work_ids: tuple[str, ...], group: str | None, wai
 
     async with target.client() as client, items.within(wait_s):
         named = await _named(client, work_ids, group)
-        if group is not None and len(named) > SINGLE_READS_MAX:
-            with count_bar("finished") as progress:
-                found = await wait_all(client, group, named, progress)
-        else:
-            found = [await items.wait_final(client, work_id) for work_id in named]
+        async with items.explaining_delay(client, named):
+            if group is not None and len(named) > SINGLE_READS_MAX:
+                with count_bar("finished") as progress:
+                    found = await wait_all(client, group, named, progress)
+            else:
+                found = [await items.wait_final(client, work_id) for work_id in named]
     items.print_outcomes(found, as_json=target.as_json, quiet=quiet)
     return items.exit_code_of(found)
 

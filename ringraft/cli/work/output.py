@@ -40,15 +40,12 @@ async def logs(target: Target, work_id: str, attempt: int | None, rank: int, fol
     """
     from ringraft.client.output import follow_log, read_log
 
-    def announce(number: int, node_id: str) -> None:
-        if number > 1:
-            echo_err(f"attempt {number}, on {node_id}:")
-
     async with target.client() as client:
         item = await items.read(client, work_id)
         if follow and not target.as_json:
-            async for text in follow_log(client, item["work_id"], attempt, rank, announce):
-                _write(text)
+            async with items.explaining_delay(client, [item["work_id"]]):
+                async for text in follow_log(client, item["work_id"], attempt, rank, announce_attempt):
+                    _write(text)
             return ExitCode.OK
         text = await read_log(client, item["work_id"], attempt, rank)
     if target.as_json:
@@ -60,6 +57,12 @@ async def logs(target: Target, work_id: str, attempt: int | None, rank: int, fol
     if attempt is None and len(item["history"]) + (item["lease"] is not None) > 1:
         echo_err("this is the newest attempt; --attempt 1 shows the first")
     return ExitCode.OK
+
+
+def announce_attempt(number: int, node_id: str, prefix: str = "") -> None:
+    """Separate the output of a later attempt from that of the one before."""
+    if number > 1:
+        echo_err(f"{prefix}attempt {number}, on {node_id}:")
 
 
 def _write(text: str) -> None:

@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,7 @@ from ringraft.cli.support.output import (
     transfer_bar,
 )
 from ringraft.cli.work import from_file
+from ringraft.cli.work.output import announce_attempt
 from ringraft.cli.work.scheduling import with_scheduling
 
 if TYPE_CHECKING:
@@ -90,10 +92,11 @@ async def run(target: Target, wait: bool, follow: bool, download: Path | None, *
             return ExitCode.OK
         echo_err(f"added {_name(job)}, waiting")
         with _detaching(target, job):
-            if follow:
-                await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1), to_stderr=target.as_json)
-            with count_bar("finished") as progress:
-                found = [dict(item.raw) for item in await queue.wait_all(job, progress=progress)]
+            async with items.explaining_delay(client, job.work_ids):
+                if follow:
+                    await _follow(queue, job, given["fields"].get("gang", {}).get("size", 1), to_stderr=target.as_json)
+                with count_bar("finished") as progress:
+                    found = [dict(item.raw) for item in await queue.wait_all(job, progress=progress)]
             files = [] if download is None else await _download(queue, job, found, download)
     if target.as_json:
         print_json({"group": job.group, "items": found} | ({} if download is None else {"files": files}))
@@ -188,6 +191,8 @@ def _detaching(target: Target, job: Job) -> Iterator[None]:
 
 async def _follow(queue: Queue, job: Job, ranks: int, *, to_stderr: bool) -> None:
     """Print the output of every item and gang member. With several, each line starts with its source."""
+    from ringraft.client.output import follow_log
+
     stream = sys.stderr if to_stderr else sys.stdout
 
     def write(text: str) -> None:
@@ -199,17 +204,17 @@ async def _follow(queue: Queue, job: Job, ranks: int, *, to_stderr: bool) -> Non
     async def follow_next() -> None:
         for work_id, rank in sources:
             labels = [work_id] * job.is_array + [f"rank {rank}"] * (ranks > 1)
-            rest = ""
-            async for text in queue.follow_logs(work_id, rank=rank):
+            prefix, rest = f"[{' '.join(labels)}] " if labels else "", ""
+            async for text in follow_log(queue.client, work_id, None, rank, partial(announce_attempt, prefix=prefix)):
                 if not labels:
                     write(text)
                     continue
                 *lines, rest = (rest + text).split("\n")
                 if len(rest) > LINE_CHARS_MAX:
                     lines, rest = [*lines, rest], ""
-                write("".join(f"[{' '.join(labels)}] {line}\n" for line in lines))
+                write("".join(f"{prefix}{line}\n" for line in lines))
             if rest:
-                write(f"[{' '.join(labels)}] {rest}\n")
+                write(f"{prefix}{rest}\n")
 
     followers = [asyncio.create_task(follow_next()) for _ in range(FOLLOWED_MAX)]
     try:
