@@ -1,4 +1,4 @@
-"""The local cluster of the command line, with what a measurement needs besides: CPU, kills, restarts."""
+"""A local cluster for benchmarks, with CPU accounting, kills and restarts."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ SETTLE_S = 30.0
 """How long a cluster may take to elect a leader or to bring a restarted voter up to date."""
 POLL_S = 0.05
 FAULTS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP, "graceful": signal.SIGTERM}
-"""What a signal does to a voter."""
+"""The signal that causes each fault."""
 
 
 class Cluster:
-    """Voter processes on loopback in a directory of their own, gone at the end.
+    """Voter processes on loopback in a temporary directory.
 
     >>> async with Cluster(voters=3) as cluster:
     ...     leader = await cluster.wait_leader()
     """
 
     headers: Mapping[str, str] = {}
-    """On loopback nobody has to say who it is, without ``secret``."""
+    """No headers: without ``secret``, loopback needs no authentication."""
     ssl: SSLContext | bool
-    """Whom clients believe."""
+    """The TLS context with which clients verify the voters."""
 
     def __init__(
         self,
@@ -78,14 +78,14 @@ class Cluster:
         return [node.node_id for node in self._local.voter_nodes()]
 
     def url(self, node_id: str) -> str:
-        """Where a voter listens, also while it is down."""
+        """Return a voter's URL, also while it is down."""
         return self._local.nodes[node_id].url
 
     def enter(self) -> None:
-        """The sockets of this thread reach it as they are."""
+        """Do nothing: loopback needs no change of network namespace."""
 
     def pids(self) -> list[int]:
-        """The processes of the running voters."""
+        """Return the pids of the running voters."""
         return [node.pid for node in self._local.voter_nodes() if node.is_running]
 
     def cpu_s(self) -> float:
@@ -98,18 +98,18 @@ class Cluster:
         os.kill(self._local.nodes[node_id].pid, number)
 
     async def strike(self, node_id: str, fault: str) -> None:
-        """One of ``FAULTS``."""
+        """Inject one of ``FAULTS``."""
         self.signal(node_id, FAULTS[fault])
 
     async def mend(self, node_id: str, fault: str) -> None:
-        """Undo it: a stopped process goes on, any other starts again."""
+        """Undo a fault: resume a stopped process, or restart one that has exited."""
         if fault == "stop":
             self.signal(node_id, signal.SIGCONT)
         else:
             await self.restart(node_id)
 
     async def term(self) -> int:
-        """The newest term that a voter knows."""
+        """Return the highest term of any voter."""
         return max(int(status["term"]) for status in (await self.statuses()).values())
 
     async def restart(self, node_id: str) -> None:
@@ -142,7 +142,7 @@ class Cluster:
                 await asyncio.sleep(POLL_S)
 
     async def wait_caught_up(self) -> None:
-        """Every voter runs and has applied what the most advanced one had committed when this was called."""
+        """Wait until every voter has applied the highest index that was committed at the time of the call."""
         async with asyncio.timeout(SETTLE_S):
             goal = max(status["commit_index"] for status in (await self.statuses()).values())
             while True:
@@ -153,7 +153,7 @@ class Cluster:
 
 
 def _certify(directory: Path, voters: int) -> Path:
-    """Certificates for the voters, as ``ringraft tls`` lays them out; the authority's."""
+    """Create the voters' certificates in the layout of ``ringraft tls``, and return the CA certificate's path."""
     made = make_authority("bench")
     directory.mkdir()
     write(directory / "ca.pem", made.certificate, is_secret=False)

@@ -1,4 +1,4 @@
-"""Three etcd servers (Debian's ``etcd-server``) that can be struck as a ``Cluster`` or ``Hosts`` can."""
+"""Three etcd servers (Debian's ``etcd-server``) with the fault interface of ``Cluster`` and ``Hosts``."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ NO_LEADER = "0"
 
 
 def missing() -> str:
-    """What this machine lacks, empty when nothing."""
+    """Return the reason that etcd is unavailable, or ""."""
     return "" if shutil.which("etcd") else "etcd is not installed: apt-get install etcd-server"
 
 
 def version() -> str:
-    """Of the installed server."""
+    """Return the version of the installed server."""
     told = subprocess.run(["etcd", "--version"], capture_output=True, text=True, check=True).stdout
     return told.splitlines()[0].rpartition(" ")[2]
 
 
 @dataclass(slots=True)
 class Member:
-    """One server: how it is started, and where it listens."""
+    """One etcd server's command line, URL and process."""
 
     name: str
     command: list[str]
@@ -65,13 +65,13 @@ class Member:
 
 
 class Etcd:
-    """Three members on loopback, or each on a host of its own where a link is to be cut (root)."""
+    """Three members on loopback, or in separate network namespaces for partitions, which needs root."""
 
     headers: Mapping[str, str] = {}
     ssl = True
 
     def __init__(self, *, has_hosts: bool = False, options: Iterable[str] = ()) -> None:
-        """``options`` go to every server: its timers, for instance."""
+        """``options`` are command-line options for every server, such as timers."""
         self._has_hosts = has_hosts
         self._options = list(options)
         self._stack = contextlib.AsyncExitStack()
@@ -129,11 +129,11 @@ class Etcd:
             self._members[name] = Member(name, command, url, folder / f"{name}.log")
 
     def enter(self) -> None:
-        """Have the sockets that this thread opens from here on reach these servers."""
+        """Move this thread into the clients' network namespace, if there is one."""
         if self._network is not None:
             self._network.hosts[CLIENT].enter()
 
-    # What a cluster is asked
+    # The cluster interface
 
     @property
     def voters(self) -> list[str]:
@@ -143,7 +143,7 @@ class Etcd:
         return self._members[node_id].url
 
     async def strike(self, node_id: str, fault: str) -> None:
-        """One of ``FAULTS``, or ``isolate``."""
+        """Inject one of ``FAULTS``, or ``isolate``."""
         if fault in FAULTS:
             self._members[node_id].signal(FAULTS[fault])
             return
@@ -153,7 +153,7 @@ class Etcd:
         await self._network.cut(self._ways(node_id))
 
     async def mend(self, node_id: str, fault: str) -> None:
-        """Undo it. RuntimeError when a cut dropped nothing."""
+        """Undo a fault. Raises RuntimeError if a partition dropped no packets."""
         member = self._members[node_id]
         if fault == "stop":
             member.signal(signal.SIGCONT)
@@ -171,7 +171,7 @@ class Etcd:
         return both([node_id], [name for name in self._members if name != node_id])
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
-        """What each member that answers says of itself."""
+        """Return the status of each member that responds."""
         answers = await asyncio.gather(*(self._ask(member) for member in self._members.values()))
         return {name: answer for name, answer in zip(self._members, answers, strict=True) if answer is not None}
 
@@ -198,7 +198,7 @@ class Etcd:
                 await asyncio.sleep(POLL_S)
 
     async def wait_caught_up(self) -> None:
-        """Every member has applied what the most advanced one had when this was called."""
+        """Wait until every member has applied the highest index that was committed at the time of the call."""
         async with asyncio.timeout(SETTLE_S):
             goal = max(int(status["raftIndex"]) for status in (await self.statuses()).values())
             while True:
@@ -208,18 +208,18 @@ class Etcd:
                 await asyncio.sleep(POLL_S)
 
 
-# What its clients ask
+# Client operations
 
 
 async def put(session: aiohttp.ClientSession, url: str, name: str) -> bool:
-    """A key of its own, synced by a majority; True once that is acknowledged."""
+    """Write a key, and return whether the write was acknowledged."""
     body = {"key": _encoded(name), "value": _encoded('{"work_type": "bench"}')}
     async with session.post(f"{url}/v3/kv/put", json=body) as answer:
         return answer.status == 200
 
 
 async def unknown(session: aiohttp.ClientSession, url: str, names: Iterable[str]) -> int:
-    """How many of these keys a fresh read does not show."""
+    """Return the number of these keys that a linearizable read does not find."""
     body = {"key": _encoded("\0"), "range_end": _encoded("\0"), "keys_only": True}
     async with session.post(f"{url}/v3/kv/range", json=body) as answer:
         kept = {base64.b64decode(pair["key"]).decode() for pair in (await answer.json()).get("kvs", ())}

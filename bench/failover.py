@@ -1,25 +1,26 @@
-"""How long writes stand still when the leader goes.
+"""Measures how long writes stall when the leader fails.
 
-    python -m bench.failover                          30 times kill -9
-    python -m bench.failover --fault stop             SIGSTOP: its port still answers, and nobody behind it
-    python -m bench.failover --fault graceful         SIGTERM: it hands over first
-    python -m bench.failover --fault isolate          each node on a host of its own (root), the leader's links drop all
-    python -m bench.failover --fault slow_cpu         the leader gets a tenth of a processor
-    python -m bench.failover --fault slow_disk        each sync of the leader takes 200 ms longer
-    python -m bench.failover --mode bully            who leads: raft, bully, hybrid
-    python -m bench.failover --timers equal          heartbeats every 50 ms, elections after 300 to 600 ms
-    python -m bench.failover --tls                    the same by TLS, clients too (loopback only)
-    python -m bench.failover --vs etcd               in turns with three etcd servers (package etcd-server)
+    python -m bench.failover                          kill -9, 30 times
+    python -m bench.failover --fault stop             SIGSTOP: the port still accepts connections
+    python -m bench.failover --fault graceful         SIGTERM: the leader transfers leadership first
+    python -m bench.failover --fault isolate          drop all the leader's peer traffic (needs root)
+    python -m bench.failover --fault slow_cpu         the leader gets a tenth of a CPU
+    python -m bench.failover --fault slow_disk        each fsync of the leader takes 200 ms longer
+    python -m bench.failover --mode bully             consensus mode: raft, bully, hybrid
+    python -m bench.failover --timers equal           heartbeats every 50 ms, elections after 300 to 600 ms
+    python -m bench.failover --tls                    TLS for peers and clients (loopback only)
+    python -m bench.failover --vs etcd                alternate with three etcd servers (package etcd-server)
     python -m bench.failover --times 5 --json
 
-Three voter processes, on loopback where that will do; adds at 50 per second, each with a key of its own, spread over
-the nodes that stay. The gap of a fault is the longest time between two acknowledgements around it. A strike is over
-when writes begun after it have been acknowledged for a second, and three seconds after it at the earliest.
-The node comes back before the next one. With ``--vs`` each strike is made at one and then at the other, so that a slow
-minute of the machine hits both; each has a row, and etcd's writes are puts of keys over its JSON gateway.
-At the end every acknowledged write is read back from the leader: a lost one fails the run. With ``isolate``,
-``slow_cpu`` and ``slow_disk`` the column ``elections`` counts the terms that they took: a leader that is only slow may
-stay. Each run appends its rows to ``bench/results/failover.jsonl``.
+Three voter processes run on loopback, or in network namespaces if the fault needs them. The client sends 50 adds per
+second to the followers, each with its own idempotency key. A fault's gap is the longest time between two
+acknowledgements around it. A fault ends once new writes have succeeded for a second, and lasts at least three
+seconds. The node is restored before the next fault. With ``--vs``, faults alternate between the two systems, so that
+changes in machine load affect both. Writes to etcd are puts through its JSON gateway.
+
+At the end every acknowledged write is read back from the leader, and a lost write fails the run. The column
+``elections`` counts the new terms, since a leader that is only slow may keep its role. Each run appends its rows to
+``bench/results/failover.jsonl``.
 """
 
 from __future__ import annotations
@@ -52,25 +53,25 @@ WRITES_PER_S = 50
 BEFORE_S = 1.0
 AFTER_S = 3.0
 RESUMED_S = 1.0
-"""So long after the first write that was begun after a strike and acknowledged, another gap may follow."""
+"""How long to keep measuring after writes have resumed, because a second gap may follow."""
 GIVE_UP_S = 30.0
 LATE_S = 1.0
-"""Answers that come later than that after the last write was begun are nobody's any more."""
+"""How long to wait for outstanding responses after the last write. Later ones count as unknown."""
 REQUEST_TIMEOUT_S = 10.0
 WITH_ETCD = (*FAULTS, "isolate")
 TIMERS: Mapping[str, tuple[Mapping[str, str], tuple[str, ...]]] = {
     "default": ({}, ()),
     "equal": (
         {"raft.heartbeat_ms": "50", "raft.election_min_ms": "300", "raft.election_max_ms": "600"},
-        # It draws each time-out between this and twice as much.
+        # etcd draws each election time-out between this value and twice this value.
         ("--heartbeat-interval", "50", "--election-timeout", "300"),
     ),
 }
-"""Settings of ringraft, options of etcd."""
+"""For each timer profile: (ringraft settings, etcd options)."""
 
 
 class System(Protocol):
-    """What can be struck: a ``Cluster``, ``Hosts``, ``etcd.Etcd``."""
+    """A system under test: ``Cluster``, ``Hosts`` or ``etcd.Etcd``."""
 
     @property
     def headers(self) -> Mapping[str, str]: ...
@@ -88,13 +89,13 @@ class System(Protocol):
 
 
 Write = Callable[[aiohttp.ClientSession, str, str], Awaitable[bool]]
-"""(session, url, name) to whether it was acknowledged."""
+"""Takes (session, url, name) and returns whether the write was acknowledged."""
 Unknown = Callable[[aiohttp.ClientSession, str, Iterable[str]], Awaitable[int]]
-"""(session, url of the leader, names) to how many of them it does not know."""
+"""Takes (session, leader url, names) and returns the number of missing names."""
 
 
 async def add(session: aiohttp.ClientSession, url: str, name: str) -> bool:
-    """An item, under a key of its own."""
+    """Add an item with its own idempotency key."""
     async with session.post(
         f"{url}/work/add",
         params={"timeout_s": REQUEST_TIMEOUT_S},
@@ -105,7 +106,7 @@ async def add(session: aiohttp.ClientSession, url: str, name: str) -> bool:
 
 
 async def unknown(session: aiohttp.ClientSession, url: str, names: Iterable[str]) -> int:
-    """How many of these items the cluster does not know."""
+    """Return the number of these items that the cluster does not have."""
     missing = 0
     for name in names:
         async with session.get(f"{url}/work/item/{name}?consistency=leader") as answer:
@@ -115,7 +116,7 @@ async def unknown(session: aiohttp.ClientSession, url: str, names: Iterable[str]
 
 @dataclass(slots=True)
 class Writer:
-    """Writes at a fixed rate, whatever the answers do, and notes when each was acknowledged."""
+    """Writes at a fixed rate without waiting for responses, and records each acknowledgement's time."""
 
     session: aiohttp.ClientSession
     write: Write
@@ -126,7 +127,7 @@ class Writer:
     unknown: int = 0
 
     async def run(self, is_over: asyncio.Event) -> None:
-        """Begin writes until it is over, and wait a little for the last answers."""
+        """Send writes until ``is_over`` is set, then wait briefly for the last responses."""
         began, step = time.monotonic(), 0
         open_ones: set[asyncio.Task[None]] = set()
         while not is_over.is_set():
@@ -155,7 +156,7 @@ class Writer:
             self.unknown += 1
 
     async def resumed(self, since: float) -> None:
-        """Wait until writes begun after ``since`` have been acknowledged for a while. RuntimeError: they are not."""
+        """Wait until writes sent after ``since`` have succeeded for a while. Raises RuntimeError on a time-out."""
         first = since + GIVE_UP_S
         while time.monotonic() < max(since + AFTER_S, first + RESUMED_S):
             if time.monotonic() > since + GIVE_UP_S:
@@ -166,14 +167,14 @@ class Writer:
 
 
 def longest_gap_s(times: list[float], since: float) -> float:
-    """The longest time between two acknowledgements of which the later one came after ``since``."""
+    """Return the longest interval between two acknowledgements that ends after ``since``."""
     ordered = sorted(times)
     return max(later - earlier for earlier, later in pairwise(ordered) if later >= since)
 
 
 @dataclass(slots=True)
 class Contender:
-    """One of those that are struck in turns."""
+    """One of the compared systems, with its measurements."""
 
     name: str
     system: System
@@ -183,7 +184,7 @@ class Contender:
     gaps_s: list[float] = field(default_factory=list)
 
     async def one_fault(self, fault: str) -> None:
-        """Let the leader go under load and note the gap in seconds; the node is back afterwards."""
+        """Fail the leader under load, record the write gap, and restore the node."""
         system, writer = self.system, self.writer
         system.enter()
         await system.wait_caught_up()
@@ -204,7 +205,7 @@ class Contender:
         await system.mend(leader, fault)
 
     async def figures(self) -> dict[str, object]:
-        """What came of it; every acknowledged write is read back from the leader."""
+        """Return the figures, after reading every acknowledged write back from the leader."""
         system, writer = self.system, self.writer
         system.enter()
         leader = await system.wait_leader()
@@ -226,7 +227,7 @@ class Contender:
 async def run(
     fault: str, times: int, mode: str, timers: str, vs: str | None, *, has_tls: bool = False
 ) -> list[dict[str, object]]:
-    """Strike so often, each contender in turn: the figures of each."""
+    """Inject the fault ``times`` times into each system in turn, and return each system's figures."""
     settings, options = TIMERS[timers]
     told = {"consensus.mode": mode, **settings}
     async with AsyncExitStack() as stack:

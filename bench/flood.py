@@ -1,14 +1,13 @@
-"""What one submitter's flood does to another: how long its adds take beside it, against alone.
+"""Measures how one submitter's flood of adds affects the latency of another submitter.
 
-    python -m bench.flood                            floods of 1, 100 and 1,000 items a request
+    python -m bench.flood                            floods of 1, 100 and 1,000 items per request
     python -m bench.flood --items 1 --in-flight 64
-    python -m bench.flood --stream                   the flood comes over one stream
+    python -m bench.flood --stream                   send the flood over one stream
     python -m bench.flood --json
 
-Three voter processes on loopback. A quiet submitter adds an item every 20 ms with a token of its own;
-in every other span of time a second one, in a process and with a token of its own, adds as fast as
-it is answered. The spans alternate, so that what else the machine does hits both alike; a figure is
-the median of the spans'.
+Three voter processes run on loopback. A quiet submitter adds an item every 20 ms. In every second
+interval, another process with a different API token adds items as fast as it can. The intervals
+alternate, so that changes in machine load affect both cases. Each figure is the median over the intervals.
 """
 
 from __future__ import annotations
@@ -33,12 +32,12 @@ from ringraft.client import Client
 
 EVERY_S = 0.02
 START_S = 1.5
-"""How long the flood takes to come."""
+"""The time allowed for the flood to start."""
 ITEM = {"work_type": "bench", "config": CONFIG}
 
 
 async def quiet(client: Client, seconds: float) -> list[float]:
-    """The seconds that each add took, begun by the clock whether the one before is answered or not."""
+    """Add items at a fixed rate without waiting for responses, and return each add's latency in seconds."""
     took: list[float] = []
 
     async def add() -> None:
@@ -54,8 +53,8 @@ async def quiet(client: Client, seconds: float) -> list[float]:
 
 
 async def flood(url: str, token: str, items: int, in_flight: int, is_stream: bool) -> None:
-    """Add without end; says on stdout how many items were added a second, once a line on stdin asks."""
-    os.nice(10)  # Elsewhere submitters have processors of their own.
+    """Add items until a line arrives on stdin, then print the rate in items per second."""
+    os.nice(10)  # Real submitters do not share the voters' CPUs.
     added = 0
 
     async def drive(ask: Callable[[str, dict[str, Any]], Awaitable[Any]]) -> None:
@@ -78,7 +77,7 @@ async def flood(url: str, token: str, items: int, in_flight: int, is_stream: boo
 
 @contextlib.asynccontextmanager
 async def flooded(rates: list[float], **how: Any) -> Any:
-    """Another process floods while the block runs; ``how`` is what ``flood`` takes."""
+    """Run ``flood`` with the arguments ``how`` in another process, for the duration of the block."""
     asked = json.dumps(how)
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
@@ -95,7 +94,7 @@ async def flooded(rates: list[float], **how: Any) -> Any:
 
 
 async def measure(items: int, in_flight: int, spans: int, seconds: float, *, is_stream: bool) -> dict[str, Any]:
-    """One kind of flood against a fresh cluster."""
+    """Measure one kind of flood on a fresh cluster."""
     secret = secrets.token_hex(16)
     alone: list[list[float]] = []
     beside: list[list[float]] = []

@@ -1,4 +1,4 @@
-"""How fast one change spreads by gossip, and what gossip costs.
+"""Measures how fast a change spreads by gossip, and the bandwidth that gossip uses.
 
     python -m bench.gossip                    20 nodes over HTTP, 200 simulated; the table
     python -m bench.gossip --record           and append the figures to bench/results/gossip.jsonl
@@ -39,13 +39,13 @@ RESULTS = Path(__file__).parent / "results" / "gossip.jsonl"
 SECRET = "a secret for measurements only"
 SETTLE_S = 3.0
 COST_S = 120.0
-"""Two intervals of a cluster of 10 or more."""
+"""Two gossip intervals of a cluster with 10 or more nodes."""
 DEADLINE_S = 30.0
 LOOK_S = 0.005
 
 
 class Place:
-    """One node's gossip behind a port of its own."""
+    """One node's gossip service on its own port."""
 
     def __init__(self, node_id: str) -> None:
         self.node_id = node_id
@@ -58,7 +58,7 @@ class Place:
         self._task: asyncio.Task[None] | None = None
 
     async def listen(self) -> None:
-        """Take a free port."""
+        """Listen on a free port."""
         app = web.Application()
         app.router.add_post("/gossip", self._serve)
         self._runner = web.AppRunner(app, access_log=None)
@@ -69,7 +69,7 @@ class Place:
         self.address = f"{host}:{port}"
 
     def begin(self, members: Mapping[str, Member]) -> None:
-        """Whisper among ``members``."""
+        """Start to gossip with ``members``."""
         settings = load_settings({"node.node_id": self.node_id, "auth.secret": SECRET}, env={})
         clock = SystemClock()
         book = AddressBook(clock.monotonic_s)
@@ -88,7 +88,7 @@ class Place:
         self._task = asyncio.create_task(self.gossip.run())
 
     async def close(self) -> None:
-        """End."""
+        """Stop gossiping and close the port."""
         assert self._task is not None and self._client is not None and self._runner is not None
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
@@ -133,7 +133,7 @@ async def over_http(count: int, times: int, cost_s: float) -> dict[str, Any]:
 
 
 async def _spread(places: list[Place], rng: random.Random, value: str) -> float:
-    """Seconds from a change at one node to the last one that knows of it. TimeoutError beyond ``DEADLINE_S``."""
+    """Return the seconds until a change has reached all nodes. Raises TimeoutError after ``DEADLINE_S``."""
     loop, source = asyncio.get_running_loop(), rng.choice(places)
     await asyncio.sleep(rng.uniform(0.5, 1.5))
     source.said = {"models": {"bench": value}}

@@ -1,4 +1,4 @@
-"""A cluster on hosts of its own, for what only a network, a processor or a disk of its own can show (root)."""
+"""A cluster with each voter in its own network namespace, for network, CPU and disk faults. Needs root."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ SYNC_LONGER_MS = 200
 
 
 class Hosts:
-    """Voter processes, each in a network namespace; the same questions as a ``Cluster`` on loopback."""
+    """Voter processes in network namespaces, with the same interface as ``Cluster``."""
 
     ssl = True
-    """Nobody has a certificate."""
+    """The aiohttp default; these nodes do not use TLS."""
 
     def __init__(
         self,
@@ -77,11 +77,11 @@ class Hosts:
         return self._environment.nodes[node_id].url
 
     def enter(self) -> None:
-        """Have the sockets that this thread opens from here on reach these hosts."""
+        """Move this thread into the clients' network namespace."""
         self._environment.network.hosts[CLIENT].enter()
 
     async def strike(self, node_id: str, fault: str) -> None:
-        """One of ``HOST_FAULTS``."""
+        """Inject one of ``HOST_FAULTS``."""
         match fault:
             case "isolate":
                 self._nemesis = Isolate((node_id,))
@@ -92,7 +92,7 @@ class Hosts:
         await self._nemesis.start(self._arena)
 
     async def mend(self, node_id: str, fault: str) -> None:
-        """Undo it. RuntimeError when it had no effect: its gap would be no figure."""
+        """Undo the fault. Raises RuntimeError if it had no effect, which would make the measurement invalid."""
         assert self._nemesis is not None
         await self._nemesis.heal(self._arena)
         if self._nemesis.effect().is_missing:
@@ -116,7 +116,7 @@ class Hosts:
                 await asyncio.sleep(POLL_S)
 
     async def wait_caught_up(self) -> None:
-        """Every voter has applied what the most advanced one had committed when this was called."""
+        """Wait until every voter has applied the highest index that was committed at the time of the call."""
         async with asyncio.timeout(SETTLE_S):
             goal = max(status["commit_index"] for status in (await self.statuses()).values())
             while True:

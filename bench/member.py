@@ -1,8 +1,8 @@
-"""A node's membership without the rest of the node: the real classes, the real port, the real SWIM.
+"""Runs a node's real membership and SWIM code without the rest of the node.
 
-``python -m bench.member '{"node_id": "n1", …}'`` with the fields of ``Asked``. It prints ``ready``, then one
-JSON line for each change it sees, stamped with the machine's monotonic clock, and serves POST
-/nodes/heartbeat and GET /state. Twenty of these fit where twenty whole nodes would not.
+Start it as ``python -m bench.member '{"node_id": "n1", …}'`` with the fields of ``Asked``. It prints ``ready``, then
+one JSON line per membership change, stamped with the machine's monotonic clock. It serves POST /nodes/heartbeat and GET
+/state. Twenty of these fit on a machine that is too small for twenty full nodes.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from ringraft.settings.choices import MembershipMode
 
 @dataclass
 class Asked:
-    """What the command line says."""
+    """The options from the command line."""
 
     node_id: str
     rest: str
@@ -44,14 +44,14 @@ class Asked:
     incarnation: int = 1
     data_id: str = ""
     voters: dict[str, str] = field(default_factory=dict)
-    """Empty: this is a worker."""
+    """Empty for a worker."""
     join: list[str] = field(default_factory=list)
     secret: str | None = "a secret for measurements only"
     heartbeat_s: float = 1.0
 
 
 class Bare:
-    """One membership and the little that it needs around it."""
+    """The membership service with minimal stand-ins for its dependencies."""
 
     def __init__(self, asked: Asked, client: aiohttp.ClientSession) -> None:
         values = {
@@ -127,11 +127,11 @@ def say(**fields: Any) -> None:
 
 
 async def run(asked: Asked) -> bool:
-    """Until SIGTERM; whether SWIM ran."""
+    """Run until SIGTERM, and return whether SWIM was used."""
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
     host, port = asked.rest.rsplit(":", 1)
-    # From its own address, so that a test can tell who sends.
+    # Connect from the node's own address, so that a test can identify the sender.
     connector = aiohttp.TCPConnector(limit=64, local_addr=(host, 0))
     async with aiohttp.ClientSession(connector=connector) as client:
         bare = Bare(asked, client)

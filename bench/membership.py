@@ -1,15 +1,14 @@
-"""How fast a membership sees a death, and how often it sees one that is none.
+"""Measures how fast the failure detector finds a dead node, and how often it reports a live node as dead.
 
     python -m bench.membership detect --mode swim --nodes 20 --kills 30
     python -m bench.membership throttle --mode swim --nodes 20 --minutes 10
     python -m bench.membership table
 
-Nodes are ``bench.member`` processes on loopback: the real membership classes and the real SWIM at the
-times of the profile ``lan``, without the log. Of five all are voters; of twenty five are voters and
-fifteen workers. ``detect`` kills one after the other with SIGKILL and waits until each surviving voter
-calls it dead. ``throttle`` puts two nodes, each with a process that burns all it can get, into control
-groups of a tenth of a CPU (needs root, cgroup v1); every node lives, so each ``dead`` is a false verdict.
-Rows are appended to ``bench/results/membership.jsonl``.
+The nodes are ``bench.member`` processes on loopback: the real membership and SWIM code with the
+``lan`` profile, without the Raft log. Five nodes are voters and the rest are workers. ``detect`` kills
+one node at a time with SIGKILL and waits until each surviving voter reports it dead. ``throttle`` limits
+two nodes to a tenth of a CPU each, shared with a busy loop (needs root and cgroup v1). All nodes stay
+alive, so each ``dead`` is a false positive. Rows are appended to ``bench/results/membership.jsonl``.
 """
 
 from __future__ import annotations
@@ -39,16 +38,16 @@ RESULTS = ROOT / "bench" / "results" / "membership.jsonl"
 CGROUP = Path("/sys/fs/cgroup/cpu")
 VOTERS = 5
 FIRST_PORT = 21_000
-"""Below the ports that the kernel gives out."""
+"""Below the kernel's range of ephemeral ports."""
 SETTLE_S = 60.0
 DEATH_S = 60.0
 MEET_S = 5.0
-"""SWIM meets a node after heartbeats do, and says nothing of it; a kill before that would measure heartbeats only."""
+"""SWIM discovers a node later than heartbeats do, and silently. An earlier kill would measure only heartbeats."""
 QUOTA_US, PERIOD_US = 10_000, 100_000
 
 
 class Fleet:
-    """Members, and what each of them said."""
+    """The member processes and the changes that each has reported."""
 
     def __init__(self, mode: str, count: int) -> None:
         self.mode = mode
@@ -92,7 +91,7 @@ class Fleet:
             return self._news.wait_for(holds, within_s)
 
     def settle(self) -> None:
-        """Until each voter says of every other node that its newest run is alive."""
+        """Wait until each voter reports the newest incarnation of every other node as alive."""
 
         def settled() -> bool:
             return all(
@@ -107,7 +106,7 @@ class Fleet:
         time.sleep(MEET_S)
 
     def kill(self, name: str) -> list[float]:
-        """Seconds until each other voter called it dead."""
+        """Kill a node, and return the seconds until each other voter reported it dead."""
         others = [by for by in self.voters if by != name]
         dead = ("dead", self.incarnations[name])
         from_line, begun_s = len(self.said), time.monotonic()
@@ -126,7 +125,7 @@ class Fleet:
 
 @contextmanager
 def running(mode: str, count: int) -> Iterator[Fleet]:
-    """A settled fleet."""
+    """Yield a fleet in which all voters see all nodes."""
     fleet = Fleet(mode, count)
     try:
         for name in fleet.names:
@@ -138,13 +137,13 @@ def running(mode: str, count: int) -> Iterator[Fleet]:
 
 
 def quantile(values: list[float], share: float) -> float:
-    """The nearest rank."""
+    """Return the nearest-rank quantile."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, round(share * (len(ordered) - 1)))]
 
 
 def detect(mode: str, count: int, kills: int) -> dict[str, Any]:
-    """Kill -9, one node at a time."""
+    """Measure the detection time of SIGKILL, one node at a time."""
     chance = random.Random(1)
     first_s: list[float] = []
     each_s: list[float] = []
@@ -170,7 +169,7 @@ def detect(mode: str, count: int, kills: int) -> dict[str, Any]:
 
 @contextmanager
 def throttled(process: subprocess.Popen[str], name: str) -> Iterator[None]:
-    """A tenth of a CPU for this process and one that burns whatever it gets."""
+    """Limit this process and a busy loop together to a tenth of a CPU."""
     group = CGROUP / f"membership-{os.getpid()}-{name}"
     group.mkdir()
     burner = subprocess.Popen([sys.executable, "-c", "while True: pass"])
@@ -192,13 +191,13 @@ def throttled(process: subprocess.Popen[str], name: str) -> Iterator[None]:
 
 
 def throttle(mode: str, count: int, minutes: float) -> dict[str, Any]:
-    """Count verdicts on nodes that are alive."""
+    """Count false positives while two nodes are throttled."""
     with running(mode, count) as fleet, ExitStack() as stack:
         slowed = [fleet.names[1], fleet.names[-1]]
         for name in slowed:
             stack.enter_context(throttled(fleet.processes[name], name))
         begun = len(fleet.said)
-        time.sleep(minutes * 60)  # the span that is measured: the fleet runs, and its words are collected beside
+        time.sleep(minutes * 60)  # The measured interval; threads collect the reports.
         for name, process in fleet.processes.items():
             if process.poll() is not None:
                 raise SystemExit(f"{name} ended with {process.returncode}")

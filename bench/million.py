@@ -1,4 +1,4 @@
-"""A cluster that holds a million pending items: what it weighs, and what ever stops its event loops.
+"""Measures the memory use and event loop stalls of a cluster with a million pending items.
 
     python -m bench.million                          1,000,000 items, about six minutes
     python -m bench.million --items 100000 --json
@@ -41,7 +41,7 @@ WAIT_S = 900.0
 
 
 class Voter:
-    """One process."""
+    """One voter process with a probe."""
 
     def __init__(self, directory: Path, name: str, addresses: dict[str, str]) -> None:
         self.directory = directory / name
@@ -50,7 +50,7 @@ class Voter:
         self.node = LocalNode(name, ("bench.probed_voter", *arguments), self.directory)
 
     async def measured(self) -> dict[str, Any]:
-        """What its probe found since it was asked last."""
+        """Return the probe's measurements since the previous call."""
         path = self.directory / "probe.json"
         path.unlink(missing_ok=True)
         os.kill(self.node.pid, signal.SIGUSR1)
@@ -60,11 +60,11 @@ class Voter:
         return found
 
     def image_bytes(self) -> int:
-        """Of its newest snapshot."""
+        """Return the size of the newest snapshot."""
         return max((self.directory / "snapshot").glob("*.snap")).stat().st_size
 
     def disk_bytes(self) -> int:
-        """Of its log and its snapshots."""
+        """Return the disk usage of the WAL and the snapshots."""
         parts = [self.directory / "log", self.directory / "snapshot"]
         return sum(path.stat().st_blocks * 512 for part in parts for path in part.iterdir())
 
@@ -100,7 +100,7 @@ class Bench:
         await self.fill(stream, self.items - 1000)
         figures["fill_s"] = round(time.monotonic() - began_s, 1)
         self.note("fill", await lead.measured())
-        # Whatever image the fill has set off is finished when this returns.
+        # This also waits for any snapshot that the fill has triggered.
         await snapshot(client)
         await stream.call("add", {"work_type": "bench", "config": CONFIG})
         figures["claim_ms"] = await claims(stream)
@@ -113,7 +113,7 @@ class Bench:
         self.note("burst_of_claims", await lead.measured())
         await self.install(client, stream, lead, self.voters[away])
         await snapshot(client)
-        # Before the full collection, which stops the leader for longer than an election takes.
+        # Read this before the full collection, which blocks the leader for longer than an election time-out.
         figures["term_changes"] = (await client.get("/status"))["term"] - figures.pop("term")
         figures["live_bytes"] = live = lead.image_bytes()
         figures["disk_bytes"] = lead.disk_bytes()
@@ -142,7 +142,7 @@ class Bench:
         await asyncio.gather(*(add() for _ in range(BATCHES_IN_FLIGHT)))
 
     async def beside_traffic(self, stream: Stream, act: Awaitable[Any]) -> dict[str, Any]:
-        """What ``act`` answered, how long it took, and how the lifecycles beside it fared."""
+        """Run lifecycles until ``act`` finishes, and return its duration and their rate and latency."""
         times_s: list[float] = []
         task = asyncio.ensure_future(act)
 
@@ -158,14 +158,14 @@ class Bench:
         return {"took_s": round(took_s, 1), "lifecycles_per_s": round(len(times_s) / took_s), **spread(times_s)}
 
     async def install(self, client: Client, stream: Stream, lead: Voter, away: Voter) -> None:
-        """Start the voter that has nothing, and wait until it stands where the others do."""
+        """Start the empty voter and wait until it has caught up."""
         self.figures["term"] = (await client.get("/status"))["term"]
         goal = (await client.get("/status"))["commit_index"]
         await away.node.stop()
 
         async def caught_up() -> None:
             await away.node.start()
-            # What the start itself cost is another figure.
+            # Reset the probe: the cost of start-up is measured separately.
             await away.measured()
             async with Client([away.node.url]) as other:
                 reached = 0
@@ -189,7 +189,7 @@ class Bench:
                 await asyncio.sleep(POLL_S)
 
     def note(self, name: str, measured: dict[str, Any]) -> None:
-        """Keep the figures of one phase."""
+        """Record the figures of one phase."""
         print(f"{name}: {measured}", file=sys.stderr)
         self.figures[name] = {key: measured[key] for key in ("stall_ms", "stall_cpu_ms", "stalls_over_50_ms", "gc_ms")}
 
@@ -198,7 +198,7 @@ async def snapshot(client: Client) -> None:
     """Have the leader make a snapshot, however long that takes."""
     goal = (await client.get("/status"))["applied_index"]
     with suppress(ClientError):
-        # It may take longer than a request may wait; it is made all the same.
+        # The request may time out, but the snapshot is still made.
         await client.post("/raft/snapshot", {}, deadline_s=ASK_S)
     reached = 0
     while reached < goal:
@@ -207,13 +207,13 @@ async def snapshot(client: Client) -> None:
 
 
 async def poll(holds: Callable[[], bool]) -> None:
-    """Wait until it holds."""
+    """Poll until the condition is true."""
     while not holds():  # noqa: ASYNC110 - another process makes it so
         await asyncio.sleep(POLL_S)
 
 
 async def claims(stream: Stream) -> dict[str, float]:
-    """How long a claim takes when nothing else goes on; what it got is given back."""
+    """Measure claim latency on an idle cluster. Each claimed item is released."""
     times_s = []
     for _ in range(CLAIMS):
         began_s = time.monotonic()
@@ -241,7 +241,7 @@ def spread(times_s: list[float]) -> dict[str, float]:
 
 
 def table(figures: dict[str, Any]) -> list[tuple[str, str]]:
-    """The figures as rows for people."""
+    """Format the figures as table rows."""
     mib = 2**20
 
     def stall(phase: str) -> str:

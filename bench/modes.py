@@ -32,7 +32,7 @@ Cell = tuple[str, ...]
 
 
 def cells() -> dict[Cell, list[str]]:
-    """What is measured, and the command that does."""
+    """Return the command-line arguments that measure each cell."""
     found: dict[Cell, list[str]] = {}
     for fault in FAULTS:
         for mode in CONSENSUS:
@@ -52,7 +52,7 @@ def rows(path: Path) -> list[Row]:
 
 
 def newest() -> dict[Cell, Row]:
-    """The last row of each cell that is of full length."""
+    """Return the newest full-length row of each cell."""
     found: dict[Cell, Row] = {}
     for row in rows(failover.RESULTS):
         is_plain = row.get("system", "ringraft") == "ringraft" and row.get("timers", "default") == "default"
@@ -67,7 +67,7 @@ def newest() -> dict[Cell, Row]:
 
 
 def run(part: str | None, again: bool) -> int:
-    """Measure; the worst exit code."""
+    """Run the measurements and return the worst exit code."""
     worst, known = 0, {} if again else newest()
     asked = {cell: told for cell, told in cells().items() if cell not in known and part in (None, cell[0])}
     for number, (cell, told) in enumerate(asked.items(), 1):

@@ -1,7 +1,7 @@
-"""Naive use of the library: one blocking replicated call per step, three processes, journals on.
+"""A naive PySyncObj queue: one blocking replicated call per step, on three processes with journals.
 
-What ``bench.lifecycle`` is compared with. The load runs inside the leader's process, without HTTP
-and without a sync of the journal, so the comparison leans towards the naive side.
+It is the baseline of ``bench.lifecycle``. The load runs inside the leader's process, without HTTP and without fsync, so
+the comparison favours the baseline.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
 
 
 class NaiveQueue(SyncObj):  # type: ignore[misc]
-    """A queue as one writes it after reading the library's first example."""
+    """A queue written in the style of the library's first example."""
 
     def __init__(self, address: str, others: list[str], journal: str) -> None:
         conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=False, autoTickPeriod=0.001)
@@ -49,7 +49,7 @@ class NaiveQueue(SyncObj):  # type: ignore[misc]
 
 
 def serve(address: str, others: list[str], journal: str, pipe: Connection) -> None:
-    """One replica: says whether it leads, and runs the load when told to."""
+    """Run one replica. On request it reports whether it is the leader, or runs the load."""
     # In this setting the library reports that it truncates applied entries, many times a second.
     logging.disable(logging.CRITICAL)
     queue = NaiveQueue(address, others, journal)
@@ -130,5 +130,5 @@ def find_leader(pipes: list[Connection], wait_s: float = 30.0) -> Connection:
         leaders = [pipe for pipe in pipes if pipe.recv()]
         if leaders:
             return leaders[0]
-        time.sleep(0.05)  # the library tells nobody when a replica comes to lead
+        time.sleep(0.05)  # The library has no notification of a new leader.
     raise TimeoutError(f"no naive replica led within {wait_s} s")

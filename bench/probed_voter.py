@@ -1,4 +1,4 @@
-"""A voter that measures its own process: the node that ships, with a probe on its event loop.
+"""A production voter with a probe that measures stalls of its event loop.
 
     python -m bench.probed_voter --node-id n1 --data-dir DIR --bind HOST:PORT --peers … --end-with-parent PID
 
@@ -31,17 +31,17 @@ from ringraft.telemetry.process_log import begin_logging
 PERIOD_S = 0.001
 STALL_MS = 50
 LOOK_S = 0.01
-"""How often a thread looks whether the loop stands still: a loop that does can tell nobody."""
+"""How often a thread checks for a stall, since a blocked loop cannot report it."""
 LOOK_AFTER_S = 0.04
 LONGEST_KEPT = 6
-"""Stalls of which (ms of CPU, ms, where the loop stood how often) is told."""
+"""The number of stalls that are reported, each as (CPU ms, wall ms, sampled stacks)."""
 PLACES_KEPT = 3
 FRAMES_KEPT = 8
-"""Outermost calls of what the loop ran."""
+"""The number of outermost frames kept per stack sample."""
 
 
 class Probe:
-    """How late a task that wants to run every millisecond was, and how long the collector stopped everything."""
+    """Measures the lateness of a 1 ms timer, and garbage collection pauses."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -56,14 +56,14 @@ class Probe:
         self._stalls = 0
         self._longest: list[tuple[int, int, dict[str, int]]] = []
         self._seen: list[str] = []
-        """Where the loop stood in the present stall; a list, because another thread adds to it."""
+        """The stack samples of the current stall, which another thread appends."""
         self._pauses_s = [0.0, 0.0, 0.0]
         self._full_s = 0.0
         self._since_s = time.monotonic()
         self._cpu_since_s = time.process_time()
 
     def watch(self) -> None:
-        """Note where the loop stands while it has not run the probe for long; for a thread of its own."""
+        """Sample the loop's stack during stalls. Runs in its own thread."""
         while True:
             time.sleep(LOOK_S)
             if time.monotonic() - self._at_s > LOOK_AFTER_S:
@@ -89,7 +89,7 @@ class Probe:
                 self._longest = sorted([*self._longest, found], key=lambda one: -one[0])[:LONGEST_KEPT]
 
     def report(self) -> None:
-        """Write what was measured, and begin anew."""
+        """Write the measurements and reset them."""
         found = {
             "stall_ms": round(self._stall_s * 1000, 1),
             "stall_cpu_ms": round(self._stall_cpu_s * 1000, 1),
@@ -124,7 +124,7 @@ class Probe:
 
 
 async def run(options: argparse.Namespace) -> int:
-    """Run the node until it is told to end."""
+    """Run the node until it is asked to stop."""
     settings = load_settings(
         {
             "node.node_id": options.node_id,

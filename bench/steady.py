@@ -1,13 +1,12 @@
-"""Whether a cluster that nothing happens to keeps its leader.
+"""Checks that a cluster without faults keeps its leader.
 
-    python -m bench.steady idle --minutes 30         three voters, nobody asks them for anything
-    python -m bench.steady load --minutes 10         at 90 % of the peak measured first, and snapshots all the while
+    python -m bench.steady idle --minutes 30         three voters without load
+    python -m bench.steady load --minutes 10         90 % of the measured peak, with frequent snapshots
 
-Three voter processes on loopback with the default time-outs. Counted: terms begun after the first leader
-(each is an election), the longest that any voter's loop was late, the longest that the client waited for
-an answer, and snapshots made. Beside the lateness stands how long a voter's loop was ready to run and had no
-core, in the worst second: lateness that it explains is the machine's, the rest would be the loop's own. The
-voters are asked for their status once a second. Each run appends a row to ``bench/results/steady.jsonl``.
+Three voter processes run on loopback with the default time-outs, and are polled once a second. The run reports
+elections after the first, the worst event loop lag, the worst client latency and the number of snapshots. It also
+reports the longest time within one second that a voter waited for a core: lag up to that time is caused by the
+machine, not by the node. Each run appends a row to ``bench/results/steady.jsonl``.
 """
 
 from __future__ import annotations
@@ -30,15 +29,15 @@ WATCH_S = 1.0
 PEAK = Scenario("stream-16", "stream", 16, 1)
 PEAK_S = 10.0
 SHARE = 0.9
-"""Of the peak."""
+"""The load as a share of the peak rate."""
 IN_FLIGHT_MAX = 64
-"""Lifecycles that may wait at once, so that one slow second is caught up and not forgotten."""
+"""The limit on concurrent lifecycles. It lets the load catch up after a slow second."""
 SNAPSHOT_ENTRIES = 2000
 """A tenth of the default, so that a snapshot is made every few seconds."""
 
 
 class Watch:
-    """What the voters say of themselves, once a second, until it is ended."""
+    """Polls the voters' status once a second until cancelled."""
 
     def __init__(self, cluster: Cluster, term: int) -> None:
         self._cluster = cluster
@@ -46,10 +45,10 @@ class Watch:
         self._snapshots: dict[str, int] = {}
         self.loop_lag_s = 0.0
         self.silent = 0
-        """Looks at which a voter gave no status within a second."""
+        """The number of polls that got no response within a second."""
         self.snapshots = 0
         self.core_wait_s = 0.0
-        """The longest that a voter's loop was ready and had no core, between two looks."""
+        """The longest time that a voter's loop waited for a core between two polls."""
         self._waited_s: dict[int, float] = {}
 
     @property
@@ -77,12 +76,12 @@ class Watch:
 
 
 def core_wait_s(pid: int) -> float:
-    """How long the main thread of a process, which runs its loop, was ready and had no core, since its start."""
+    """Return the total time that a process's main thread has waited for a core."""
     return int(Path(f"/proc/{pid}/schedstat").read_text("ascii").split()[1]) / 1e9
 
 
 class Steady:
-    """Lifecycles begun at a fixed rate, and how long each waited for its slowest answer."""
+    """Starts lifecycles at a fixed rate and records the worst request latency."""
 
     def __init__(self, client: Any, rate_per_s: float) -> None:
         self._call = client.call
@@ -112,14 +111,14 @@ class Steady:
 
 
 async def idle(minutes: float) -> dict[str, Any]:
-    """Nobody asks for anything but the status."""
+    """Measure an idle cluster."""
     async with Cluster(voters=3) as cluster:
         await cluster.wait_leader()
         return await watched(cluster, asyncio.sleep(minutes * 60))
 
 
 async def load(minutes: float) -> dict[str, Any]:
-    """Nine tenths of what the cluster takes, with snapshots."""
+    """Measure a cluster at 90 % of its peak rate, with snapshots."""
     async with Cluster(voters=3, settings={"raft.snapshot_entries": str(SNAPSHOT_ENTRIES)}) as cluster:
         leader = await cluster.wait_leader()
         async with Client([cluster.url(leader)], timeout_s=30) as client, client.stream() as stream:
@@ -137,7 +136,7 @@ async def load(minutes: float) -> dict[str, Any]:
 
 
 async def watched(cluster: Cluster, run: Any) -> dict[str, Any]:
-    """Elections and lag while ``run`` goes on."""
+    """Measure elections and lag until ``run`` finishes."""
     watch = Watch(cluster, await cluster.term())
     watching = asyncio.create_task(watch.run())
     working = asyncio.ensure_future(run)

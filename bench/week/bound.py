@@ -1,8 +1,8 @@
-"""The promise that nothing starves, looked at from outside while a week goes on.
+"""Checks the scheduler's starvation bound during a simulated week.
 
-Between two grants to a class another one of its submitter has at most ``v / w + 1``, where ``v`` and ``w`` are what a
-turn costs the first and the second; the same holds between submitters. Only grants count that went to a machine which
-could have had the first one's work.
+Between two grants to a class, another class of the same submitter gets at most ``v / w + 1`` grants, where ``v`` and
+``w`` are the fair-share costs of a grant to the first and the second. The same bound holds between submitters. Only
+grants to a machine that could have run the first class's work count.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ Who = str | ClassKey
 
 
 class Bound:
-    """Counts the turns that others have had, and those that were too many."""
+    """Counts the grants that pass over each waiting class or submitter, and those that exceed the bound."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._vram_gb: dict[bytes, int] = {}
         self._passed: dict[Who, dict[Who, tuple[int, int]]] = {}
-        """Who waits -> who was granted since: how often, and the least that a turn has cost it."""
+        """waiting party -> party granted since -> (number of grants, lowest cost of a grant)."""
         self.grants = 0
         self.broken = 0
         self.worst = ""
-        """The first time that it was broken, in words."""
+        """A description of the first violation."""
 
     def waiting(self, vram_gb: int) -> list[ClassKey]:
         """The classes with work for a free GPU of this size."""
@@ -50,7 +50,7 @@ class Bound:
         return known
 
     def granted(self, shape: ShapeKey, waiting: Iterable[ClassKey]) -> None:
-        """One of those that waited has had a turn."""
+        """Record a grant to one of the waiting classes."""
         key, tables = class_of_shape(shape), self._tables
         submitter, cost, others = key[2], cost_of(tables, key), set[str]()
         self.grants += 1
@@ -64,7 +64,7 @@ class Bound:
             self._pass(name, submitter, cost_of_submitter(tables, name), cost_of_submitter(tables, submitter))
         self._passed.pop(key, None)
         self._passed.pop(submitter, None)
-        # One grant may pass several; it is one grant all the same.
+        # A grant that exceeds the bound for several parties counts once.
         self.broken = min(self.broken, before + 1)
 
     def _pass(self, who: Who, by: Who, cost: int, cost_by: int) -> None:

@@ -1,10 +1,10 @@
-"""The week under the priority formula of the orchestrator that ringraft follows, as that was described.
+"""Schedules the week with the priority formula of the earlier orchestrator, implemented from its description.
 
-What waits goes strictly by the priority of its type, the first added first: no turns, no ageing. When nothing else
-waits a worker plays for itself, and a score says for which config: a weighted sum of what is known of it, times
-boosts. The description leaves open how a score becomes a choice; here it is drawn in proportion, which is kinder to
-the configs behind than having the highest take all. Its terms that nothing in this week changes (exploration,
-improvement, quality, diversity, architecture) are the same for all configs and left out.
+Queued items run strictly by priority and then in order of arrival, without fair share or ageing. When the queue is
+empty, a worker runs self-play for a config chosen by a score: a weighted sum of factors, multiplied by boosts. The
+description does not say how scores become a choice. Here the choice is random in proportion to the scores, which treats
+low-scoring configs better than always taking the highest. Factors that are equal for all configs in this week
+(exploration, improvement, quality, diversity, architecture) are omitted.
 """
 
 from __future__ import annotations
@@ -25,29 +25,29 @@ WEIGHTS: Final = {
 }  # fmt: skip
 GAMES_WANTED: Final = 100_000
 BIG_BOARD: Final = 1.5
-"""Times as many games are wanted of a big one."""
+"""The factor on the game target for a big board."""
 ELO_WANTED: Final = 2000.0
 UNCERTAINTY_ELO: Final = 100.0
 FEW_GAMES: Final = ((500, 500.0), (1_500, 100.0), (3_000, 30.0), (5_000, 3.0))
-"""Below so many games the score is multiplied by so much."""
+"""(game count, boost): the score of a config with fewer games is multiplied by the boost."""
 STALE: Final = ((72 * HOUR_S, 10.0), (48 * HOUR_S, 7.0), (24 * HOUR_S, 5.0), (12 * HOUR_S, 3.0))
-"""The same for data older than this."""
+"""(age, boost) for a config whose newest data is older."""
 CLUSTER_BOOST: Final = ((1_000, 2.0), (5_000, 1.5), (10_000, 1.2))
 FLOOR_GAMES: Final = 3_000
 FLOOR_SHARE: Final = 0.4
-"""So much of the capacity goes to configs with fewer games, whatever the scores are; all to those with nearly none."""
+"""The minimum share of capacity for configs below ``FLOOR_GAMES``. Configs with almost no games get all of it."""
 
 
 @dataclass(slots=True)
 class Known:
-    """What the formula looks at, of one config."""
+    """The formula's inputs for one config."""
 
     config: Config
     games: int
     newest_s: float = 0.0
-    """When self-play of it was completed last."""
+    """The time of the last completed self-play item."""
     trains: int = 0
-    """Trainings that wait."""
+    """The number of queued trainings."""
     running: int = 0
 
 
@@ -75,7 +75,7 @@ def score(known: Known, at_s: float) -> float:
 
 
 def choose(configs: Sequence[Known], at_s: float, rng: random.Random) -> Known:
-    """For which of these the next games are played."""
+    """Choose the config of the next self-play item."""
     few = [known for known in configs if known.games < FLOOR_GAMES]
     new = [known for known in few if known.games < FEW_GAMES[0][0]]
     running = sum(known.running for known in configs)
@@ -99,14 +99,14 @@ class Formula:
         self._queues: dict[int, dict[int, deque[Job]]] = {}
         """By priority, the highest first, and by the GPU memory that is needed."""
         self._order: dict[str, int] = {}
-        """When each job came, as a number."""
+        """Each job's arrival number."""
         self._jobs: dict[str, Job] = {}
         self._back: deque[tuple[float, Job]] = deque()
-        """What fell silent, and when its lease ends."""
+        """The jobs of machines that have left, with the time at which each is requeued."""
         self._token = 0
 
     def come(self, machine: Machine, at_s: float) -> None:
-        """Nothing is known of machines."""
+        """Do nothing: this scheduler does not track machines."""
 
     def go(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_told: bool) -> None:
         for grant in held:

@@ -1,4 +1,4 @@
-"""The week under ringraft: the real state machine, and the real populator beside it."""
+"""Schedules the week with ringraft's real state machine and populator."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ from ringraft.state.records import CampaignOrder
 from ringraft.training.ratings import Rating
 
 LEASE_MS: Final = 600_000
-"""Renewed twice in that time. Shorter ones would change nothing but the time this takes."""
+"""Leases are renewed twice in this time. Shorter leases would only slow the simulation."""
 ATTEMPTS_MAX: Final = 100
-"""Nothing fails here but machines."""
+"""High, because only machine losses use up attempts here."""
 WEIGHED_EVERY: Final = 6
-"""Times of ``tend``: weights are looked at each half an hour."""
+"""The number of ``tend`` calls between weight updates: half an hour."""
 BATCH_ITEMS: Final = 1000
 
 
 class Ours:
-    """One voter's state, its log applied as it is made."""
+    """One voter's state machine, which applies each command at once."""
 
     name = "ringraft"
 
     def __init__(self, week: Week, weights: Mapping[str, int] = MappingProxyType({})) -> None:
-        """``weights``: of work types, as an operator has said."""
+        """``weights`` are the operator's weights of work types."""
         settings = load_settings(env={})
         self.machine = StateMachine(strict=True, version=COMMAND_VERSION)
         self.bound = Bound(self.machine.tables)
@@ -63,7 +63,7 @@ class Ours:
 
         self._do(ops.SetWeights(tuple(weights.items())))
 
-    # What a scheduler does.
+    # The Scheduler interface
 
     def come(self, machine: Machine, at_s: float) -> None:
         self._turn(at_s)
@@ -117,7 +117,7 @@ class Ours:
             _finish(self._populator.run())
         self._tended += 1
 
-    # What the populator asks of a log.
+    # The consensus interface that the populator uses
 
     async def propose(self, command: Command, *, deadline_s: float) -> Outcome:
         return self._apply(command)
@@ -153,7 +153,7 @@ class _Rated:
 
 
 def _finish(coroutine: Coroutine[Any, Any, None]) -> None:
-    """Run one that waits for nothing but what is done at once: no event loop is needed."""
+    """Run a coroutine that never suspends, without an event loop."""
     try:
         coroutine.send(None)
     except StopIteration:

@@ -1,4 +1,4 @@
-"""The report of a week: one page that asks nobody for anything."""
+"""Renders the report of a week as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STYLE: Final = """
 
 
 def html(report: Report, repeat: str) -> str:
-    """The whole page; ``repeat`` is the command that makes it again."""
+    """Render the page. ``repeat`` is the command that reproduces it."""
     week, courses = report.week, report.courses
     parts = [
         "<h2>What it shows</h2><ul>", *(f"<li>{escape(found)}</li>" for found in report.findings()), "</ul>",
@@ -72,7 +72,7 @@ def _configs(week: Week, courses: Sequence[Course]) -> str:
 
 
 def _shares(course: Course) -> str:
-    """What the GPUs that were there did, hour by hour."""
+    """Chart the use of the available GPUs per hour."""
     hours = sorted(course.up_by_hour_s)
     axes = Axes(f"{course.scheduler}: what the GPUs run", "days", "percent", (0, course.length_s / DAY_S), (0, 100))
     below, marks = dict.fromkeys(hours, 0.0), []
@@ -91,7 +91,7 @@ def _at(axes: Axes, hour: int, value: float) -> str:
 
 
 def _oldest(kind: str, courses: Sequence[Course]) -> str:
-    """How long the one had waited that had waited longest."""
+    """Chart the age of the oldest waiting item."""
     most_s = max((wait_s for course in courses for _, wait_s in course.oldest_s[kind]), default=0.0)
     title, length_days = f"{KINDS[kind]}: the longest wait", courses[0].length_s / DAY_S
     axes = Axes(title, "days", "hours", (0, length_days), (0, max(1.0, most_s / HOUR_S)))

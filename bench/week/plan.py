@@ -1,6 +1,6 @@
-"""What happens in the week, whoever schedules it: machines that come and go, and work that is asked for.
+"""Generates the simulated week: machines that join and leave, and submitted work.
 
-All of it is drawn from a seed before anything runs, so that two schedulers get the very same week.
+The week is drawn from a seed before the run, so both schedulers get the same input.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ class Model:
 
 @dataclass(frozen=True, slots=True)
 class Stay:
-    """A machine is there from then until then."""
+    """An interval in which a machine is available."""
 
     begin_s: float
     end_s: float
     is_told: bool
-    """It hands back what it runs before it goes; else it falls silent."""
+    """True if the machine releases its items before it leaves; otherwise it goes silent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +53,9 @@ class Config:
     players: int
     is_big: bool
     game_s: float
-    """On a GPU of speed 1."""
+    """Seconds per game on a GPU of speed 1."""
     games: int
-    """Played before the week begins."""
+    """The number of games played before the week."""
     elo: float
     elo_a_day: float
 
@@ -67,23 +67,23 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One item that somebody asks for."""
+    """One submitted item."""
 
     name: str
     kind: str
-    """What its waiting time counts for: the work type, or who asked."""
+    """The category under which its wait is reported: a work type or a kind of submitter."""
     work_type: str
     config: str
     submitter: str
     priority: int
     vram_gb: int
     work_s: float
-    """On a GPU of speed 1."""
+    """The run time on a GPU of speed 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """What one request adds."""
+    """The jobs of one request."""
 
     at_s: float
     jobs: tuple[Job, ...]
@@ -91,7 +91,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Week:
-    """All of it. Self-play of every config is wanted all the time, and is no part of the batches."""
+    """The whole input. Self-play is always wanted for every config, and is not part of the batches."""
 
     seed: int
     length_s: float
@@ -112,36 +112,36 @@ FLEET: Final = (
 )
 """(model, machines, GPUs of each): 50 machines."""
 OWNED_SHARE: Final = 0.3
-"""Of the machines: they never go."""
+"""The share of machines that never leave."""
 STAY_S: Final = 36 * HOUR_S
 AWAY_S: Final = 4 * HOUR_S
-"""Of the others, on average."""
+"""The mean absence of the other machines."""
 TOLD_SHARE: Final = 0.5
 
 BOARDS: Final = (("hex8", False, 20.0), ("square8", False, 25.0), ("square19", True, 90.0), ("hexagonal", True, 110.0))
-"""(name, whether it needs a large GPU, seconds a game of two)."""
+"""(name, whether it needs a large GPU, seconds per two-player game)."""
 PLAYERS: Final = (2, 3, 4)
 GAMES_BEFORE: Final = (200_000, 60_000, 20_000, 7_000, 2_000, 0)
 """Configs are of different ages; the youngest is new."""
 
 TRAINING_EVERY_S: Final = 4 * HOUR_S
 GAUNTLET_JOBS: Final = 20
-"""After each training, an hour later."""
+"""The size of the gauntlet that is submitted an hour after each training."""
 TOURNAMENT_JOBS: Final = 30
-"""Of each config, once a day."""
+"""The size of each config's daily tournament."""
 PEOPLE: Final = ("ada", "ben")
 PEOPLE_JOBS: Final = 24
-"""What each asks for at once, four times on a working day."""
+"""The size of a person's request. Each person sends four per working day."""
 FLOODER: Final = "eve"
 FLOOD_JOBS: Final = 10_000
 FLOOD_AT: Final = 0.45
-"""Of the week: on Thursday morning."""
+"""The time of the flood as a share of the week: Thursday morning."""
 WORK_S: Final = ITEM_S * 2
-"""An evaluation's, on a GPU of speed 1: ten minutes on a usual one."""
+"""An evaluation's run time on a GPU of speed 1, which is ten minutes on a typical GPU."""
 
 
 def draw(seed: int, *, length_s: float = 7 * DAY_S, share: float = 1.0) -> Week:
-    """The week of a seed; with ``share`` below 1 as much smaller a cluster, and as much less work."""
+    """Generate a seed's week. ``share`` scales the cluster and the work."""
     rng = random.Random(seed)
     configs = tuple(_configs(rng))
     machines = tuple(_machines(rng, length_s, share))
@@ -223,7 +223,7 @@ def _tournaments(rng: random.Random, config: Config, length_s: float, share: flo
 def _requests(
     rng: random.Random, name: str, configs: tuple[Config, ...], length_s: float, share: float
 ) -> Iterator[Batch]:
-    """What a person asks for between 9 and 17 o'clock."""
+    """Generate one person's requests, between 9:00 and 17:00."""
     number = 0
     for day in range(max(1, round(length_s / DAY_S))):
         for _ in range(4 if day < 5 else 1):
@@ -237,7 +237,7 @@ def _requests(
 
 
 def _evaluation(rng: random.Random, name: str, kind: str, config: Config, submitter: str = "") -> Job:
-    """Games of a model that is judged; whoever asks, it is a gauntlet or a tournament."""
+    """Generate an evaluation job, whose work type is gauntlet or tournament."""
     work_type = "tournament" if kind == "tournament" else "gauntlet"
     priority = 80 if work_type == "tournament" else 85
     vram_gb, work_s = (24 if config.is_big else 8), WORK_S * rng.uniform(0.5, 1.5)

@@ -1,4 +1,4 @@
-"""What the week asks of whoever schedules it."""
+"""The interface between the simulated week and a scheduler."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ class Grant:
     work_type: str
     config: str
     work_s: float
-    """On a GPU of speed 1."""
+    """The run time on a GPU of speed 1."""
     games: int = 0
-    """Of self-play."""
+    """The number of games, for self-play."""
 
 
 class Scheduler(Protocol):
-    """Decides who gets what. Times are seconds since the week began, and never go back."""
+    """Assigns items to machines. Times are seconds since the start of the week, and never decrease."""
 
     name: str
 
     def come(self, machine: Machine, at_s: float) -> None:
-        """A machine is there, with nothing of what it may have had before."""
+        """Register a machine that has joined without any items."""
         ...
 
     def go(self, machine: Machine, held: Sequence[Grant], at_s: float, *, is_told: bool) -> None:
-        """It is gone; ``is_told``: it has handed back what it held."""
+        """Remove a machine. ``is_told`` means that it released its items first."""
         ...
 
     def add(self, jobs: Sequence[Job], at_s: float) -> None: ...
@@ -46,5 +46,5 @@ class Scheduler(Protocol):
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None: ...
 
     def tend(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
-        """Every ``world.TEND_S``: leases are renewed, weights computed anew."""
+        """Renew leases and recompute weights. Called every ``world.TEND_S``."""
         ...

@@ -1,4 +1,4 @@
-"""What a week comes to: figures, and the sentences that follow from them, flattering or not."""
+"""Summarizes a simulated week as figures and findings."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Report:
         return [*facts, ("Computed on", self.machine)]
 
     def findings(self) -> list[str]:
-        """What the comparison shows, the promise first and the weaknesses last."""
+        """Return the findings: the starvation bound, then strengths, then weaknesses."""
         return [self._promise(), *self._better(), *self._worse()]
 
     def _promise(self) -> str:

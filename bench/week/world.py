@@ -1,4 +1,4 @@
-"""The week as it goes: a virtual clock, machines that run what they are granted, and what came of it."""
+"""Simulates the week on a virtual clock: machines claim and run items, and the results are measured."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from bench.week.plan import HOUR_S, Job, Machine, Stay, Week
 from bench.week.scheduler import Grant, Scheduler
 
 TEND_S: Final = 300.0
-"""How often leases are renewed, idle machines ask again, and the oldest that waits is noted."""
+"""The interval at which leases are renewed, idle machines claim again, and the oldest wait is sampled."""
 SELFPLAY: Final = "selfplay"
 
 
@@ -23,26 +23,26 @@ def _floats() -> dict[int, float]:
 
 @dataclass(slots=True)
 class Course:
-    """What came of a week."""
+    """The measurements of one week under one scheduler."""
 
     scheduler: str
     length_s: float
     leases: int = 0
     done: int = 0
     up_s: float = 0.0
-    """Sum over all GPUs, as everything here."""
+    """Available GPU time. Like the other times, it is summed over all GPUs."""
     busy_s: float = 0.0
     lost_s: float = 0.0
-    """Of what was busy: work that went with its machine."""
+    """The part of ``busy_s`` that was lost when machines left."""
     waits_s: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
-    """By kind, from being asked for to the first grant; of self-play, from one grant of a config to its next."""
+    """By kind, the time from submission to the first grant. For self-play, the time between a config's grants."""
     left: Counter[str] = field(default_factory=Counter)
-    """By kind: items that nobody had begun when the week ended; their waits so far are among the others."""
+    """By kind, the items never started. ``waits_s`` includes their waits up to the end of the week."""
     busy_by_hour_s: dict[str, dict[int, float]] = field(default_factory=lambda: defaultdict(_floats))
     """By work type."""
     up_by_hour_s: dict[int, float] = field(default_factory=_floats)
     oldest_s: dict[str, list[tuple[float, float]]] = field(default_factory=lambda: defaultdict(list))
-    """By kind: (when, how long the oldest has waited then)."""
+    """By kind: (time, age of the oldest waiting item)."""
     selfplay_s: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     """By config."""
 
@@ -57,19 +57,19 @@ class Course:
 
 @dataclass(slots=True, eq=False)
 class _Place:
-    """A machine while it is there."""
+    """A machine that is currently available."""
 
     machine: Machine
     begun_s: float
     running: dict[Grant, float] = field(default_factory=dict)
-    """When each began."""
+    """The start time of each running item."""
 
 
 class World:
     """One week under one scheduler."""
 
     def __init__(self, week: Week, scheduler: Scheduler, told: Callable[[float], None] = lambda at_s: None) -> None:
-        """``told`` hears now and then how far it is."""
+        """``told`` is called periodically with the simulated time."""
         self._week = week
         self._scheduler = scheduler
         self._told = told
@@ -78,15 +78,15 @@ class World:
         self._now_s = 0.0
         self._places: dict[str, _Place] = {}
         self._idle: dict[str, None] = {}
-        """Machines that asked in vain."""
+        """Machines whose last claim was empty."""
         self._waiting: dict[str, dict[str, float]] = defaultdict(dict)
-        """By kind: what nobody had begun yet, and since when."""
+        """By kind, the submission time of each item that has not started."""
         self._played_s = {config.name: 0.0 for config in week.configs}
-        """When self-play of each config was granted last."""
+        """The time of each config's last self-play grant."""
         self.course = Course(scheduler.name, week.length_s)
 
     def run(self) -> Course:
-        """The whole of it."""
+        """Simulate the whole week."""
         for machine in self._week.machines:
             for stay in machine.stays:
                 self._at(stay.begin_s, partial(self._come, machine, stay))
@@ -160,14 +160,14 @@ class World:
 
     def _finish(self, place: _Place, grant: Grant) -> None:
         if self._places.get(place.machine.name) is not place:
-            return  # It went before.
+            return  # The machine has left.
         self._ran(place, grant)
         self.course.done += 1
         self._scheduler.done(place.machine, grant, self._now_s)
         self._ask(place)
 
     def _ran(self, place: _Place, grant: Grant) -> float:
-        """It runs no longer; how long it did."""
+        """Account for an item that has stopped running, and return its run time."""
         begun_s = place.running.pop(grant)
         took_s = self._now_s - begun_s
         self.course.busy_s += took_s
