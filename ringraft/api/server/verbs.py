@@ -241,7 +241,7 @@ class Submission:
     ) -> NewItem:
         find = body.get
         config = find("config") or {}
-        if fold and not body.keys() <= self._item_fields:
+        if fold and (not body.keys() <= self._item_fields or "config" not in body):
             config = self._merged_config(body, config)
         config, key = game_catalog.with_players(self.tables(), config)
         if find("strict"):
@@ -340,6 +340,8 @@ class Submission:
     def _merged_config(self, body: Body, config: Body) -> Body:
         # A key inside config takes precedence; ``_clash_warnings`` reports the conflict.
         folded = {name: value for name, value in body.items() if name not in self._item_fields} | config
+        if "grace_s" in body and "config" not in body:
+            folded["grace_s"] = body["grace_s"]  # In release 0.1.0 it was a config key, which a program may read.
         return dict(sorted(folded.items()))
 
     def _payload(self, value: Any, pointer: str, faults: list[Fault]) -> bytes | None:

@@ -503,3 +503,10 @@ async def test_the_limits_that_the_log_comes_to_say_hold_without_a_restart(node:
             await stream.send_bytes(msgpack.packb([[1, "claim", claim]]))
             ((_, status, _),) = msgpack.unpackb(await stream.receive_bytes())
             assert status == 422
+
+
+@pytest.mark.parametrize(("rest", "config"), [({}, {"grace_s": 5}), ({"config": {"lr": 1}}, {"lr": 1})])
+async def test_grace_s_stays_a_config_key_in_a_flat_body(asker: Asker, rest: dict, config: dict) -> None:
+    await asker.post("/work/add", {"work_type": "mine", "work_id": "a", "grace_s": 5, **rest})
+    _, item, _ = await asker.get("/work/item/a")
+    assert (item["grace_s"], item["config"]) == (5, config)
