@@ -159,7 +159,9 @@ def _indexes(array: str | Iterable[int]) -> list[int]:
             ranges.append(range(int(found[1]), int(found[2] or found[1]) + 1, int(found[3] or 1)))
         array = (index for indexes in ranges for index in indexes)
     indexes = list(islice(array, ARRAY_ITEMS_MAX + 1))
-    if not 0 < len(indexes) <= ARRAY_ITEMS_MAX:
+    if not indexes:
+        raise ValueError(f"array is empty; an array has 1 to {ARRAY_ITEMS_MAX} items")
+    if len(indexes) > ARRAY_ITEMS_MAX:
         raise ValueError(f"an array has 1 to {ARRAY_ITEMS_MAX} items; submit a larger one in parts")
     if wrong := [index for index in indexes if type(index) is not int or index < 0]:
         raise ValueError(f"an array's indexes are whole numbers from 0, and {wrong[0]!r} is not")
@@ -180,7 +182,9 @@ def _rows(each: Each, commas: Commas | None) -> Rows:
 def _configs_of_rows(
     common: dict[str, Any], rows: Rows, used: set[str], inputs: Mapping[str, Path]
 ) -> list[dict[str, Any]]:
-    if not 0 < len(rows.rows) <= ARRAY_ITEMS_MAX:
+    if not rows.rows:
+        raise ValueError(f"{rows.name} is empty; an array has 1 to {ARRAY_ITEMS_MAX} rows")
+    if len(rows.rows) > ARRAY_ITEMS_MAX:
         raise ValueError(f"{rows.name}: an array has 1 to {ARRAY_ITEMS_MAX} rows; submit a larger one in parts")
     needed = used.intersection(name for row in rows.rows for name in row)
     configs = []

@@ -63,3 +63,9 @@ def test_likely_mistakes_are_warned_of(tmp_path, monkeypatch):
     assert submission(["python3", "./train.py"], inputs=["train.py"]).warnings == []
     misspelt, unused = submission(["prog", "{lr}"], each=[{"LR": 1}]).warnings
     assert "did you mean {LR}?" in misspelt and "uses none of the columns" in unused
+
+
+@pytest.mark.parametrize("name", ["array", "each"])
+def test_an_empty_array_is_not_called_too_large(name):
+    with pytest.raises(ValueError, match=f"^{name} is empty"):
+        submission(**{name: []})
