@@ -246,7 +246,7 @@ class Reports:
         self.acknowledged += 1
         self._remove(spooled)
         logger.info(
-            "reported action=%s work_id=%s token=%d spooled=%d",
+            "the cluster acknowledged a report action=%s work_id=%s token=%d spooled=%d",
             report.verb, report.work_id, report.token, len(self._spool),
         )  # fmt: skip
 

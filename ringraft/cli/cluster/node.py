@@ -27,7 +27,7 @@ BIND = click.option("--bind", metavar="HOST:PORT", help="Address to listen on. D
 ADVERTISE = click.option("--advertise", metavar="HOST:PORT", help="Address that others use, if it differs from --bind.")
 DATA_DIR = click.option("--data-dir", metavar="DIR", help="Directory for durable state. Default: data/p2p.")
 PEERS = click.option("--peers", metavar="N1=HOST:PORT,…", help="All voters, including this one. The same on each.")
-PRIORITY = click.option("--priority", help="Preference as leader, 0 to 1000.")
+PRIORITY = click.option("--priority", help="0 to 1000. The modes bully and hybrid prefer the highest as leader.")
 JOIN = click.option("--join", metavar="HOST:PORT,…", help="Nodes of an existing cluster to join.")
 TOKEN_FILE = click.option("--token-file", metavar="FILE", help="File with this worker's API token.")
 COMMON = (

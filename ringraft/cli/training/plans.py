@@ -258,7 +258,9 @@ cmaes = _group(Kind(
 loop = _group(Kind(
     "loop", "training loop", "Run self-play, training and evaluation in a loop.",
     "Each generation plays games, trains a model on them, and promotes the model if it beats the best one so far. The "
-    "main keys are board_type and generations.",
+    "main keys are board_type, generations (default 3) and three numbers of games: num_games of self-play per "
+    "generation (200), judge_games against the best model (40), and final_games of the last model against the first "
+    "(200). docs/training.md lists all keys.",
     "board_type=hex5 generations=4 --wait",
     _loop_advance,
     {"GENERATIONS#": _fraction("generation", "generations"), "BEST MODEL": _agent("best")},

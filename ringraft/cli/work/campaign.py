@@ -33,7 +33,7 @@ def campaign() -> None:
 @click.argument("config", nargs=-1, metavar="[KEY=VALUE]…")
 @click.option("--id", "campaign_id", help="The campaign's id. Default: generated.")
 @click.option("--target", type=click.IntRange(1), help="Total units of work. Default: no limit.")
-@click.option("--unit", help="The config field that counts as units. Default: num_games.")
+@click.option("--unit", help="The config field with an item's amount of work. Default: num_games.")
 @click.option("--item-units", type=click.IntRange(1), help="Units per item. Default: ten minutes of the node's work.")
 @click.option("--priority", type=click.IntRange(0, 100), help="Priority of the items. Default: 50.")
 @click.option(

@@ -239,7 +239,7 @@ def _parsed(row: Mapping[str, Any], name: str, kind: type, default: Any) -> Any:
     if value is None:
         return default
     if not isinstance(value, kind):
-        raise ValueError(f"its {name} is not a {kind.__name__}")
+        raise ValueError(f"its {name} is not a JSON {'object' if kind is dict else 'array'}")
     return value
 
 
