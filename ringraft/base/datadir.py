@@ -55,8 +55,9 @@ class Identity:
 def propose_cluster_id(voters: Mapping[str, str]) -> str:
     """Return a cluster id that all initial voters derive alike from their names. A single voter gets a random one.
 
-    Two clusters with the same voter names get the same id. They differ in the random formation id that the first leader
-    writes to the log. Workers store that as the founding id, so their results never reach another cluster.
+    Two clusters with the same voter names get the same id. They differ in a random id that the first leader writes
+    to the log at bootstrap (``formation_id``). Workers store that id as ``founding_id``, so their results never reach
+    another cluster.
     """
     if len(voters) == 1:
         return "c-" + secrets.token_hex(8)

@@ -32,7 +32,7 @@ class ProgramFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What an entry point returns. A plain dict stands for a result without artifacts."""
+    """The return value of an entry point. A plain dict is a result without artifacts."""
 
     result: Mapping[str, Any]
     artifacts: tuple[Mapping[str, Any], ...] = ()

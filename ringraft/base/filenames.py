@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote
 
 HEADER: Final = "Content-Disposition"
 NAME_BYTES_MAX: Final = 255
-"""What Linux file systems allow."""
+"""The longest file name that Linux file systems allow."""
 OVERFLOW_NAME: Final = "ringraft-artifacts.tar"
 """The artifact that holds the files for which the item's list has no room."""
 _ENCODED: Final = re.compile(r"filename\*=UTF-8''([^;\s]+)", re.IGNORECASE)

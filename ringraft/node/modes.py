@@ -37,7 +37,7 @@ class VoterLease:
         return self._response(await self._bully.renew(holder, epoch=body["token"], lease_ms=lease_ms))
 
     async def release(self, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Handle ``{holder, token}``: withdraw this voter's grant if that holder has it."""
+        """Handle ``{holder, token}``: release the leader lease if this voter granted it to that holder."""
         present = self._bully.grant
         holder = body.get("holder") or present.holder
         if present.is_granted and (holder != present.holder or body["token"] != present.epoch):

@@ -130,7 +130,7 @@ class Service:
         return url
 
     def sign(self, principal: Principal, to: str, request_id: str, method: str, target: str, raw: bytes = b"") -> str:
-        """The hop header's value for a request to node ``to``."""
+        """The signature header (``X-Ringraft-Hop``) of a request that is forwarded to node ``to``."""
         return self.signer.sign(
             principal,
             sender=self.node_id,
