@@ -22,6 +22,7 @@ the others from right to left, and free text last. A line under the table names 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -43,6 +44,8 @@ GAP = "  "
 EMPTY = "-"
 TEXT_WIDTH_MIN = 20
 """Free text is shortened to this width before a column is hidden."""
+EXIT_PREFIX = re.compile(r"^(?:.{0,60}? failed with )?exit code \d+: ")
+"""The start of a failed program's error. A shortened cell drops it, to leave room for the cause."""
 STATE_COLOURS = {
     **dict.fromkeys(("COMPLETED", "alive", "ok", "leader"), "green"),
     **dict.fromkeys(("RUNNING", "ASSIGNED", "ACTIVE"), "cyan"),
@@ -159,6 +162,8 @@ def _cell(value: Any, *, is_text: bool) -> str:
 def _pad(text: str, column: _Column, width: int) -> str:
     from rich.cells import cell_len, set_cell_size
 
+    if cell_len(text) > width:
+        text = EXIT_PREFIX.sub("", text)
     spare = width - cell_len(text)
     if spare < 0:
         return set_cell_size(text, width - 1) + "…"

@@ -149,7 +149,7 @@ async def _cancel(target: Target, kind: Kind, plan_id: str) -> int:
     if target.as_json:
         print_json({"id": plan_id, "status": "cancelled", "count": count})
     else:
-        echo_err(f"{plan_id} is cancelled, with {plural(count, 'unfinished item')}")
+        echo_err(f"{plan_id} is cancelled" + (f", with {plural(count, 'unfinished item')}" if count else ""))
     return ExitCode.OK
 
 

@@ -43,6 +43,12 @@ def test_free_text_shrinks_first_and_then_whole_columns_go(width, headings, hidd
     assert note == ([f"(-o wide also shows {hidden})"] if hidden else [])
 
 
+def test_a_shortened_error_keeps_its_cause():
+    error = "the command failed with exit code 1: KeyError: 'lr'"
+    assert render(COLUMNS, [(*ROW[:-1], error)], 80)[1].endswith("gpu-worker-1  KeyError: 'lr'")
+    assert render(COLUMNS, [(*ROW[:-1], error)], 130)[1].endswith(error)
+
+
 def test_id_and_state_overflow_rather_than_being_cut():
     assert render(COLUMNS, [ROW], 10)[1].split() == [ROW[0], "FAILED"]
 
