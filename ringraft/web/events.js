@@ -28,7 +28,8 @@ export const ROUTINE = [
 const item = (data) => itemLink(data.work_id);
 const node = (data) => nodeLink(data.node_id);
 const on = (data) => data.node_id && [" on ", node(data)];
-const by = (data) => (data.by ? ` by ${data.by}` : "");
+// A cluster without a secret calls every caller "anybody".
+const by = (data) => (data.by && data.by !== "anybody" ? ` by ${data.by}` : "");
 const why = (text) => (text ? `: ${text}` : "");
 const campaign = (data) => ["Campaign ", h("a", { href: href("campaigns") }, data.campaign_id)];
 const game = (config) => h("a", { href: href(["training", config]) }, gameName(config));

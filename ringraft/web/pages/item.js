@@ -214,7 +214,7 @@ function detailsCard(item, attempts) {
     { id: "details" },
     facts(
       ["Type", h("a", { href: href("work", { work_type: item.work_type }) }, item.work_type)],
-      ["Command", Array.isArray(item.config.command) && h("code", item.config.command.join(" "))],
+      ["Command", Array.isArray(item.config.command) && h("code", commandLine(item.config))],
       ["Node", nodeId && nodeLink(nodeId)],
       [
         "Gang",
@@ -276,4 +276,10 @@ function dependenciesCard(item, dependencies) {
     ),
     h("div.footer", muted(`If one of them fails, this item ${rule}.`)),
   );
+}
+
+/** The item's command with the values of its array row filled in. Other placeholders, such as {out}, stay. */
+function commandLine(config) {
+  const values = new Map(Object.entries({ index: config.index, ...config.values }));
+  return config.command.join(" ").replace(/(?<!\$)\{([^{}]+)\}/g, (whole, name) => values.get(name) ?? whole);
 }
