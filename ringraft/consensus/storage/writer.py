@@ -214,8 +214,8 @@ class _Failing:
 
     __slots__ = ("_operation", "_path", "_writer")
 
-    def __init__(self, tape: SegmentWriter, path: Path, operation: str) -> None:
-        self._writer = tape
+    def __init__(self, writer: SegmentWriter, path: Path, operation: str) -> None:
+        self._writer = writer
         self._path = path
         self._operation = operation
 
