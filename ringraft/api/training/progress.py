@@ -48,9 +48,10 @@ async def configs(call: Call) -> Reply:
         times = await call.node.archive.read(last_activity)
     except ArchiveBusy as error:
         raise Problem("rate_limited", str(error)) from None
+    trained = set(times)
     for name, record in call.node.replica.machine.tables.configs.items():
         times[name] = max(times.get(name, 0), record.games_wall_ms or 0, record.promoted_wall_ms or 0)
-    names = sorted((name for name in times if name), key=lambda name: (-times[name], name))
+    names = sorted((name for name in times if name), key=lambda name: (name not in trained, -times[name], name))
     return Reply({"items": [{"config": name, "active_at": rfc3339(times[name] or None)} for name in names]})
 
 
@@ -171,7 +172,7 @@ def routes() -> list[Route]:
     return [
         Route("GET", "/training/configs", configs, (Role.READER,), "The configs that have games, models or ratings",
               "training", problems=("rate_limited",), consistency=Consistency.STALE,
-              answers=[Answer(200, "The most recently active first.",
+              answers=[Answer(200, "Those with models or ratings first, then the most recently active.",
                               shape({"items": listed(shape({"config": TEXT, "active_at": TIME_OR_NULL}))}),
                               {"items": [{"config": "hex8_2p", "active_at": AT}]})]),
         Route("GET", "/training/progress", progress, (Role.READER,), "A config's models, ratings and games",

@@ -58,6 +58,13 @@ async def test_games_are_counted_per_config_and_per_hour(ask):
     assert (await ok(ask.get("/training/progress?config=hex5_2p")))["games"]["per_hour"] == 0
 
 
+async def test_a_config_with_a_model_comes_before_one_with_only_newer_games(ask):
+    await finish(ask, {"work_type": "training", **HEX}, result={"model": A})
+    ask.node.clock.advance_ms(1000)
+    await finish(ask, {"work_type": "selfplay", "board_type": "hex8"}, result={"games": 7})
+    assert [one["config"] for one in (await ok(ask.get("/training/configs")))["items"]] == ["hex5_2p", "hex8_2p"]
+
+
 async def test_an_unknown_config_and_odd_results_give_empty_lists(ask):
     await finish(ask, {"work_type": "training", **HEX}, result={"model": 5}, artifacts=[{"name": "a"}])
     await finish(ask, {"work_type": "selfplay"}, result={"games": 2**52})
