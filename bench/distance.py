@@ -34,7 +34,7 @@ from bench.failover import REQUEST_TIMEOUT_S, Contender, Writer, add, unknown
 from bench.hosts import Hosts
 from bench.membership import quantile
 from chaos.live.environment import CannotDo
-from chaos.live.switch import Weather
+from chaos.live.switch import LinkConditions
 from chaos.machine import machine_line
 from ringraft.consensus.config import RaftConfig
 
@@ -68,7 +68,7 @@ async def count_lost(session: aiohttp.ClientSession, url: str, names: Iterable[s
 async def measure(rtt_ms: int, options: argparse.Namespace) -> dict[str, object]:
     """Start a cluster at one distance and return its row of the table."""
     heartbeat_ms = max(RaftConfig().heartbeat_ms, rtt_ms if options.timers == "advised" else 0)
-    link = Weather(delay_ms=rtt_ms / 2, loss=options.loss / 100)
+    link = LinkConditions(delay_ms=rtt_ms / 2, loss=options.loss / 100)
     async with (
         Hosts(3, {"raft.heartbeat_ms": str(heartbeat_ms)}, link=link, build=options.build) as hosts,
         aiohttp.ClientSession(

@@ -14,7 +14,7 @@ from bench.cluster import POLL_S, SETTLE_S
 from chaos.live.environment import Ability, Setup
 from chaos.live.netns import Netns
 from chaos.live.network import CLIENT
-from chaos.live.switch import Weather
+from chaos.live.switch import LinkConditions
 from chaos.nemesis.base import Arena, Nemesis
 from chaos.nemesis.disks import SlowSync
 from chaos.nemesis.partitions import Isolate
@@ -36,7 +36,7 @@ class Hosts:
         voters: int,
         settings: Mapping[str, str] | None = None,
         *,
-        link: Weather | None = None,
+        link: LinkConditions | None = None,
         build: Path | None = None,
     ) -> None:
         """``link`` is the delay and loss between voters in each direction. ``build`` is another checkout to run."""

@@ -8,7 +8,7 @@ from math import inf
 
 from chaos.checkers.history import FinalState, History, Op, Violation
 from chaos.checkers.item_model import Event, ItemState, by_itself, fits
-from chaos.checkers.life import Life, UntoldGrants, lives
+from chaos.checkers.life import Life, UnreportedGrants, lives
 from chaos.checkers.linearizability import VISITS_MAX, Model, Verdict, check, first_misfit
 from chaos.checkers.run import WHOLE, Run
 
@@ -27,7 +27,7 @@ class Judgement:
     """Histories that exceeded the search bound, or whose item's fields were never observed."""
 
 
-def model_of(life: Life, untold: UntoldGrants) -> Model:
+def model_of(life: Life, untold: UnreportedGrants) -> Model:
     """Build the model of one item, allowing for grants that no claim response shows."""
     spec = life.spec
     return Model(

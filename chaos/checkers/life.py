@@ -51,7 +51,7 @@ def canonical(result: Any) -> str | None:
     return None if result is None else json.dumps(result, sort_keys=True, separators=(",", ":"))
 
 
-class UntoldGrants:
+class UnreportedGrants:
     """The intervals in which a claim may have granted items that its response does not list.
 
     A claim with a lost response may do so at any time after its invocation. A claim that returned fewer items than
@@ -80,7 +80,7 @@ def _untold(claim: Op) -> tuple[float, float] | None:
 
 def lives(
     history: History, finals: Iterable[FinalState] = (), run: Run = WHOLE
-) -> tuple[dict[str, Life], UntoldGrants]:
+) -> tuple[dict[str, Life], UnreportedGrants]:
     """Return the history of every item, and the intervals in which unreported grants are possible."""
     finals = tuple(finals)
     split = _Split(history, run)
@@ -90,7 +90,7 @@ def lives(
     for state in finals:
         split.take_final(state)
     split.explain_nameless()
-    return split.lives, UntoldGrants(history.of("claim"))
+    return split.lives, UnreportedGrants(history.of("claim"))
 
 
 class _Split:

@@ -36,7 +36,7 @@ ALWAYS = ("BaseSelectorEventLoop._accept_connection",)
 """Before Python 3.12, asyncio calls accept once more on a listener that was closed in the same loop iteration."""
 
 
-class Felt(NamedTuple):
+class FaultLog(NamedTuple):
     """The part of a node's log that was written while a fault affected the node."""
 
     kind: str
@@ -46,7 +46,7 @@ class Felt(NamedTuple):
     end: float = math.inf
 
 
-def check(node: str, lines: Iterable[bytes], felt: Collection[Felt] = ()) -> list[Violation]:
+def check(node: str, lines: Iterable[bytes], felt: Collection[FaultLog] = ()) -> list[Violation]:
     """Report ERROR and CRITICAL lines and bare tracebacks that no fault explains.
 
     Lines are matched to faults by byte offset, because clock faults make timestamps unreliable.
@@ -63,7 +63,7 @@ def check(node: str, lines: Iterable[bytes], felt: Collection[Felt] = ()) -> lis
     ]
 
 
-def _words(begin: int, end: int, felt: Collection[Felt]) -> Iterator[str]:
+def _words(begin: int, end: int, felt: Collection[FaultLog]) -> Iterator[str]:
     yield from ALWAYS
     for kind in {one.kind for one in felt if one.begin < end and begin < one.end}:
         yield from EXPLAINED.get(kind, ())

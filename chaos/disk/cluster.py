@@ -19,7 +19,7 @@ from typing import Any, Protocol
 from chaos.disk.load import Ledger, Load
 from chaos.disk.record import Figures
 from chaos.disk.votes import Votes
-from chaos.live.processes import Nodes, NotReady, Nursery
+from chaos.live.processes import ForkServer, Nodes, NotReady
 from chaos.live.volume import Volume
 from ringraft.client import Client, ClientError
 from ringraft.consensus.storage.segment import Unreadable
@@ -37,7 +37,7 @@ PAGE_ITEMS = 1000
 Show = Callable[[Figures], None]
 
 
-class Disaster(Protocol):
+class ClusterFault(Protocol):
     """A fault that is injected into a cluster."""
 
     async def strike(self, cluster: Cluster) -> None:
@@ -48,10 +48,10 @@ class Disaster(Protocol):
 class Cluster:
     """One cluster from its first start to its last check."""
 
-    def __init__(self, folder: Path, nursery: Nursery, count: int, rng: random.Random, figures: Figures) -> None:
+    def __init__(self, folder: Path, fork_server: ForkServer, count: int, rng: random.Random, figures: Figures) -> None:
         self.rng = rng
         self.figures = figures
-        self.voters = Nodes.plan(folder, count, nursery, SETTINGS)
+        self.voters = Nodes.plan(folder, count, fork_server, SETTINGS)
         self.volumes = {name: Volume(folder, name) for name in self.voters.nodes}
         self.votes = Votes()
         self.ledger = Ledger()
@@ -60,7 +60,7 @@ class Cluster:
     def names(self) -> list[str]:
         return list(self.voters.nodes)
 
-    async def run(self, disaster: Disaster, strikes: int, show: Show) -> None:
+    async def run(self, disaster: ClusterFault, strikes: int, show: Show) -> None:
         """Inject ``strikes`` faults, stopping at the first violation."""
         for volume in self.volumes.values():
             volume.make()
@@ -84,7 +84,7 @@ class Cluster:
         """Record these violations, if there are any."""
         self.figures.violations += [f"strike {self.figures.strikes}: {fault}" for fault in faults]
 
-    async def _run(self, client: Client, load: Load, disaster: Disaster, strikes: int, show: Show) -> None:
+    async def _run(self, client: Client, load: Load, disaster: ClusterFault, strikes: int, show: Show) -> None:
         await self.voters.ready()
         load.go()
         for _ in range(strikes):
@@ -167,7 +167,7 @@ class Cluster:
 
 async def strike_clusters(
     folder: Path,
-    disaster: Disaster,
+    disaster: ClusterFault,
     *,
     nodes: int,
     strikes: int,
@@ -178,10 +178,10 @@ async def strike_clusters(
     """Inject at least ``strikes`` faults, over as many clusters as needed. Stops at the first violation."""
     figures = Figures()
     rng = random.Random(seed)
-    async with Nursery(mutant) as nursery:
+    async with ForkServer(mutant) as fork_server:
         while figures.strikes < strikes and not figures.violations:
             place = folder / f"cluster-{figures.strikes}"
             place.mkdir()
-            cluster = Cluster(place, nursery, nodes, rng, figures)
+            cluster = Cluster(place, fork_server, nodes, rng, figures)
             await cluster.run(disaster, min(STRIKES_PER_CLUSTER, strikes - figures.strikes), show)
     return figures

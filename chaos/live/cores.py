@@ -23,7 +23,7 @@ def waited_s(pid: int) -> float | None:
         return None
 
 
-class Patience:
+class LoadAwareTimeout:
     """A time-out that excludes the time for which the given processes or this one waited for a core.
 
     The caller polls ``is_over``. For each interval between polls, the longest wait of any process is excluded.

@@ -1,6 +1,6 @@
 """A fork server for nodes. It imports the package once, so restarts are fast.
 
-``processes.Nursery`` starts it. It reads one JSON request per line on stdin and responds on stdout. ``{"start":
+``processes.ForkServer`` starts it. It reads one JSON request per line on stdin and responds on stdout. ``{"start":
 [arguments], "kind": "voter", "out": path, "log": path, "groups": [paths], "held": false}`` returns ``{"started":
 pid}``. A held node waits for SIGCONT, and ``groups`` are the control groups that the node joins first. A node's exit is
 reported as ``{"ended": pid, "code": exit code or -signal}``. All nodes end with the server.

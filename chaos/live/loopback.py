@@ -14,7 +14,7 @@ from chaos.live.clocks import Clock
 from chaos.live.environment import Ability, CannotDo, Setup
 from chaos.live.groups import Groups
 from chaos.live.network import Network
-from chaos.live.processes import NodeProcess, Nodes, Nursery
+from chaos.live.processes import ForkServer, NodeProcess, Nodes
 from chaos.live.volume import Volume
 from chaos.live.volume import folder as temporary_folder
 
@@ -91,19 +91,24 @@ class Loopback:
         folder = self._folder
         if folder is None:
             folder = self._stack.enter_context(temporary_folder())
-        nursery = await self._stack.enter_async_context(Nursery(setup.mutant))
+        fork_server = await self._stack.enter_async_context(ForkServer(setup.mutant))
         self._nodes = Nodes.plan(
-            folder, setup.voters, nursery, setup.settings, workers=setup.workers, worker_settings=setup.worker_settings
+            folder,
+            setup.voters,
+            fork_server,
+            setup.settings,
+            workers=setup.workers,
+            worker_settings=setup.worker_settings,
         )
         if Ability.CLOCK in setup.prepare:
             for name, node in self._nodes.nodes.items():
                 self._clocks[name] = clock = Clock(name, folder)
-                own = Nursery(setup.mutant, variables=clock.variables())
-                node.nursery = await self._stack.enter_async_context(own)
+                own = ForkServer(setup.mutant, variables=clock.variables())
+                node.fork_server = await self._stack.enter_async_context(own)
         first = {}
         for name in setup.voter_names if setup.first_build is not None else ():
             variables = self._clocks[name].variables() if name in self._clocks else {}
-            older = Nursery(package=setup.first_build, variables=variables)
+            older = ForkServer(package=setup.first_build, variables=variables)
             first[name] = await self._stack.enter_async_context(older)
         await self._nodes.start(first=first)
         await self._nodes.ready()

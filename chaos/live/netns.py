@@ -22,7 +22,7 @@ from chaos.live.groups import Groups
 from chaos.live.loopback import pause
 from chaos.live.namespaces import own_namespace, set_namespace
 from chaos.live.network import CLIENT, Network
-from chaos.live.processes import NodeProcess, Nodes, Nursery, node_process
+from chaos.live.processes import ForkServer, NodeProcess, Nodes, node_process
 from chaos.live.volume import Volume, enter_own_mounts
 from chaos.live.volume import folder as temporary_folder
 
@@ -133,13 +133,13 @@ class Netns:
             if Ability.CLOCK in setup.prepare:
                 self._clocks[name] = clock = Clock(name, folder)
                 variables = dict(clock.variables())
-            own = Nursery(setup.mutant, wrapper=wrapper, variables=variables)
-            nursery = await self._stack.enter_async_context(own)
+            own = ForkServer(setup.mutant, wrapper=wrapper, variables=variables)
+            fork_server = await self._stack.enter_async_context(own)
             if setup.first_build is not None and name in setup.voter_names:
-                older = Nursery(package=setup.first_build, wrapper=wrapper, variables=variables)
+                older = ForkServer(package=setup.first_build, wrapper=wrapper, variables=variables)
                 first[name] = await self._stack.enter_async_context(older)
             given = {**setup.settings, **(setup.worker_settings if name.startswith("w") else {})}
-            node = node_process(name, addresses, folder, nursery, {**settings, **given})
+            node = node_process(name, addresses, folder, fork_server, {**settings, **given})
             node.groups = self._groups.paths(name) if self._groups is not None else []
             self._nodes.nodes[name] = node
         self._live_with_clients(self._network)

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any
 
 from chaos.live.namespaces import Namespace
-from chaos.live.switch import SwitchProcess, Weather, rules, turn_offloads_off
+from chaos.live.switch import LinkConditions, SwitchProcess, rules, turn_offloads_off
 
 SUBNET = "10.77.0"
 CLIENT = "client"
@@ -66,7 +66,7 @@ class Network:
         """With ``has_weather``, a user-space switch replaces the kernel bridge. It is slower but can degrade links."""
         self._has_weather = has_weather
         self._switch: SwitchProcess | None = None
-        self._weather: dict[int, tuple[list[Direction], Weather]] = {}
+        self._weather: dict[int, tuple[list[Direction], LinkConditions]] = {}
         self._tickets = itertools.count()
         self.numbers = {name: FIRST_NUMBER + index for index, name in enumerate(hosts)} | {CLIENT: CLIENT_NUMBER}
         self.hosts: dict[str, Namespace] = {}
@@ -148,7 +148,7 @@ class Network:
 
     # Link degradation
 
-    async def worsen(self, directions: Iterable[Direction], weather: Weather) -> int:
+    async def worsen(self, directions: Iterable[Direction], weather: LinkConditions) -> int:
         """Degrade the links in these directions, and return a ticket for ``improve``."""
         async with self._one:
             ticket = next(self._tickets)
@@ -177,12 +177,12 @@ class Network:
 
     async def _tell_switch(self) -> None:
         assert self._switch is not None
-        weather: dict[Direction, Weather] = {}
+        weather: dict[Direction, LinkConditions] = {}
         for directions, one in self._weather.values():
             for way in directions:
-                weather[way] = weather.get(way, Weather()).and_(one)
+                weather[way] = weather.get(way, LinkConditions()).and_(one)
         ways = {
-            self._way(way): rules(weather.get(way, Weather()), is_cut=self.held[way] > 0)
+            self._way(way): rules(weather.get(way, LinkConditions()), is_cut=self.held[way] > 0)
             for way in {*weather, *(way for way, count in self.held.items() if count)}
         }
         await asyncio.to_thread(self._switch.tell, ways)

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from ringraft.cli.demo.local_cluster import LOCALHOST, free_ports
 from ringraft.config import inherited_environment
 
@@ -29,8 +29,8 @@ class NotReady(Exception):
     """A node exited or timed out before it was ready. The message includes the end of its log."""
 
 
-class Nursery:
-    """A client of the fork server in ``nursery.py``."""
+class ForkServer:
+    """A client of the fork server in ``fork_server.py``."""
 
     def __init__(
         self,
@@ -44,7 +44,7 @@ class Nursery:
 
         ``wrapper`` is a command prefix, for example to enter a namespace. ``variables`` are added to the environment.
         """
-        self._command = [*wrapper, sys.executable, "-m", "chaos.live.nursery"]
+        self._command = [*wrapper, sys.executable, "-m", "chaos.live.fork_server"]
         self._command += ["--mutant", mutant] if mutant else []
         self._command += ["--package", str(package)] if package else []
         self._variables = dict(variables or {})
@@ -54,7 +54,7 @@ class Nursery:
         self._ends: dict[int, asyncio.Future[int]] = {}
         self._one = asyncio.Lock()
 
-    async def __aenter__(self) -> Nursery:
+    async def __aenter__(self) -> ForkServer:
         self._process = await asyncio.create_subprocess_exec(
             *self._command,
             stdin=asyncio.subprocess.PIPE,
@@ -123,7 +123,7 @@ class NodeProcess:
     aside: Path
     """The directory for stdout and stderr, which disk faults do not affect."""
     arguments: list[str]
-    nursery: Nursery
+    fork_server: ForkServer
     groups: list[Path] = field(default_factory=list)
     """Control groups that it runs in."""
     pid: int = 0
@@ -156,23 +156,23 @@ class NodeProcess:
             return self.is_running and state in STOPPED_STATES
         return False
 
-    async def start(self, *, is_held: bool = False, nursery: Nursery | None = None) -> None:
+    async def start(self, *, is_held: bool = False, fork_server: ForkServer | None = None) -> None:
         """Fork the node; use ``ready`` to wait until it listens. A held node stops itself at once.
 
-        ``nursery`` overrides the fork server for this start, for example to run another build. Cancellation waits for
+        ``fork_server`` overrides the default for this start, for example to run another build. Cancellation waits for
         the fork, because an untracked process would otherwise hold the node's port and disk.
         """
-        starting = asyncio.create_task(self._start(is_held, nursery or self.nursery))
+        starting = asyncio.create_task(self._start(is_held, fork_server or self.fork_server))
         try:
             await asyncio.shield(starting)
         except asyncio.CancelledError:
             await asyncio.wait({starting})
             raise
 
-    async def _start(self, is_held: bool, nursery: Nursery) -> None:
+    async def _start(self, is_held: bool, fork_server: ForkServer) -> None:
         assert not self.is_running, f"{self.node_id} runs"
         self.out.unlink(missing_ok=True)
-        self.pid, self.ended = await nursery.start(
+        self.pid, self.ended = await fork_server.start(
             self.arguments, kind=self.kind, out=self.out, log=self.log, groups=self.groups, is_held=is_held
         )
         self.starts += 1
@@ -180,7 +180,7 @@ class NodeProcess:
 
     async def ready(self) -> None:
         """Wait for the node's ready line. Raises NotReady."""
-        patience = Patience(READY_S, lambda: [self.pid])
+        patience = LoadAwareTimeout(READY_S, lambda: [self.pid])
         while self.is_running and not patience.is_over():
             if self.is_ready:
                 return
@@ -236,7 +236,7 @@ class Nodes:
         cls,
         folder: Path,
         voters: int,
-        nursery: Nursery,
+        fork_server: ForkServer,
         settings: Mapping[str, str],
         *,
         workers: int = 0,
@@ -249,16 +249,16 @@ class Nodes:
         return cls(
             {
                 name: node_process(
-                    name, addresses, folder, nursery, of_workers if name.startswith("w") else settings
+                    name, addresses, folder, fork_server, of_workers if name.startswith("w") else settings
                 )
                 for name in names
             }
         )  # fmt: skip
 
-    async def start(self, names: list[str] | None = None, first: Mapping[str, Nursery] | None = None) -> None:
+    async def start(self, names: list[str] | None = None, first: Mapping[str, ForkServer] | None = None) -> None:
         """Start these nodes (default: all) without waiting for them. ``first`` overrides their fork servers."""
         for name in names or list(self.nodes):
-            await self.nodes[name].start(nursery=(first or {}).get(name))
+            await self.nodes[name].start(fork_server=(first or {}).get(name))
 
     async def ready(self) -> None:
         """Wait until every node that was started listens. Raises NotReady."""
@@ -277,7 +277,7 @@ class Nodes:
 
 
 def node_process(
-    name: str, addresses: Mapping[str, str], folder: Path, nursery: Nursery, settings: Mapping[str, str]
+    name: str, addresses: Mapping[str, str], folder: Path, fork_server: ForkServer, settings: Mapping[str, str]
 ) -> NodeProcess:
     """Configure one node. Names that start with w are workers, and the others are voters."""
     voters = {name: address for name, address in addresses.items() if not name.startswith("w")}
@@ -290,4 +290,4 @@ def node_process(
         arguments += ["--peers", ",".join(f"{voter}={address}" for voter, address in voters.items())]
     arguments += [word for key, value in settings.items() for word in ("--set", f"{key}={value}")]
     kind = "voter" if name in voters else "worker"
-    return NodeProcess(name, kind, addresses[name], directory, folder, arguments, nursery)
+    return NodeProcess(name, kind, addresses[name], directory, folder, arguments, fork_server)

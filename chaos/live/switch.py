@@ -42,7 +42,7 @@ ANSWER_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class LinkConditions:
     """The conditions of one direction of a link. Probabilities are per frame."""
 
     delay_ms: float = 0.0
@@ -52,9 +52,9 @@ class Weather:
     reorder: float = 0.0
     """The probability that a frame is delayed so that later frames overtake it."""
 
-    def and_(self, other: Weather) -> Weather:
+    def and_(self, other: LinkConditions) -> LinkConditions:
         """Combine two conditions: delays add up, and the higher probability applies."""
-        return Weather(
+        return LinkConditions(
             self.delay_ms + other.delay_ms,
             self.jitter_ms + other.jitter_ms,
             max(self.loss, other.loss),
@@ -181,7 +181,7 @@ class SwitchProcess:
         self._process.stdout.close()
 
 
-def rules(weather: Weather, *, is_cut: bool) -> dict[str, Any]:
+def rules(weather: LinkConditions, *, is_cut: bool) -> dict[str, Any]:
     """Encode link conditions for the switch."""
     return asdict(weather) | {"cut": is_cut}
 

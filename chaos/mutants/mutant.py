@@ -1,7 +1,7 @@
 """Plants a bug by patching the source of a product function, temporarily and in this process only.
 
 A mutant names a function and a text replacement, so it reads like a patch. If the product's text changes, planting
-raises ``Misfit``. Only the function's code object is swapped, so every existing reference to the function has the bug.
+raises ``MutantOutdated``. Only the function's code object is swapped, so every reference to it has the bug.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from types import CodeType, FunctionType
 from typing import Any
 
 
-class Misfit(Exception):
+class MutantOutdated(Exception):
     """The mutant does not match the product's current source."""
 
 
@@ -66,7 +66,7 @@ def function_of(edit: Edit) -> FunctionType:
         try:
             found = inspect.getattr_static(found, name)
         except AttributeError as fault:
-            raise Misfit(f"there is no {edit.where}: update the mutant") from fault
+            raise MutantOutdated(f"there is no {edit.where}: update the mutant") from fault
     if isinstance(found, property):
         found = found.fget
     if isinstance(found, classmethod | staticmethod):
@@ -83,7 +83,7 @@ def _source(function: FunctionType) -> str:
 def _edited(edit: Edit, source: str) -> str:
     count = source.count(edit.old)
     if count != 1:
-        raise Misfit(f"{edit.where} has {edit.old!r} {count} times, not once: update the mutant")
+        raise MutantOutdated(f"{edit.where} has {edit.old!r} {count} times, not once: update the mutant")
     return source.replace(edit.old, edit.new)
 
 
@@ -98,5 +98,5 @@ def _compiled(function: FunctionType, source: str) -> CodeType:
     exec(compile(factory, f"<{function.__qualname__}, mutated>", "exec"), function.__globals__, namespace)
     code: CodeType = namespace["factory"](*[None] * len(free)).__code__
     if code.co_freevars != free:
-        raise Misfit(f"{function.__qualname__} closes over {code.co_freevars} after the edit, not {free}")
+        raise MutantOutdated(f"{function.__qualname__} closes over {code.co_freevars} after the edit, not {free}")
     return code

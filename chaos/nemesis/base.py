@@ -76,7 +76,7 @@ class Effect:
 
 
 @dataclass(slots=True)
-class Excuse:
+class ExpectedFailure:
     """An interval, on the driver's clock, in which a fault explains a node's exit or error messages."""
 
     node: str
@@ -163,7 +163,7 @@ class Arena:
         self.say = say
         self.faults: list[str] = []
         """Unexplained behaviour: a node exited on its own, or did not exit when asked."""
-        self.excuses: list[Excuse] = []
+        self.excuses: list[ExpectedFailure] = []
         """The intervals so far in which faults explain exits and error messages."""
         self.stopping: set[str] = set()
         """Nodes that received SIGTERM and have not exited yet."""
@@ -265,7 +265,7 @@ class Arena:
 
     def may_end(self, name: str, kind: Family) -> None:
         """Declare that a fault may make this node exit. If it does, it stays down until ``must_run``."""
-        self.excuses.append(Excuse(name, kind, now_s()))
+        self.excuses.append(ExpectedFailure(name, kind, now_s()))
 
     def must_run(self, name: str, kind: Family) -> None:
         """The counterpart of ``may_end``."""
@@ -444,7 +444,7 @@ class Arena:
 
 
 @dataclass(slots=True)
-class Bites:
+class EffectCounter:
     """Counts a fault's effects, and collects the reasons for missing effects."""
 
     what: str

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Literal, Self
 
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene
@@ -115,7 +115,7 @@ async def empty_if_refused(arena: Arena, name: str) -> None:
     This waits for other faults that keep the node down, because only this fault knows that the disk is damaged.
     """
     node = arena.nodes[name]
-    patience = Patience(REFUSES_S, arena.pids)
+    patience = LoadAwareTimeout(REFUSES_S, arena.pids)
     while not node.is_ready and not patience.is_over():
         async with arena.starting:
             has_ended = not node.is_running and not arena.is_down(name)
@@ -128,7 +128,7 @@ async def empty_if_refused(arena: Arena, name: str) -> None:
             arena.hold_down(name)
             await arena.let_go(name)
         if arena.is_down(name):
-            patience = Patience(REFUSES_S, arena.pids)
+            patience = LoadAwareTimeout(REFUSES_S, arena.pids)
         await asyncio.sleep(0.02)
 
 

@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from chaos.live.datadir import wipe
 from chaos.live.environment import Ability
 from chaos.live.processes import NodeProcess
@@ -67,7 +67,7 @@ class Replace:
             arena.end_replacing(name)
 
     async def _back(self, arena: Arena, name: str) -> None:
-        patience = Patience(BACK_S, arena.pids)
+        patience = LoadAwareTimeout(BACK_S, arena.pids)
         others = [one for one in arena.voters if one != name]
         while not patience.is_over():
             leader = await arena.leader()

@@ -11,7 +11,7 @@ from typing import ClassVar, Self
 
 from chaos.live.environment import Ability
 from chaos.live.network import Direction
-from chaos.live.switch import Weather
+from chaos.live.switch import LinkConditions
 from chaos.nemesis.base import Arena, Effect, Family, Harm, Scene, short
 
 
@@ -96,7 +96,7 @@ class BadLinks:
         self._ways = [(a, b) for a, b in itertools.permutations(arena.nodes, 2) if a in chosen or b in chosen]
         network = arena.environment.network
         self._before = await network.befallen(self._ways)
-        weather = Weather(self.delay_ms, self.jitter_ms, self.loss, self.duplicate, self.reorder)
+        weather = LinkConditions(self.delay_ms, self.jitter_ms, self.loss, self.duplicate, self.reorder)
         self._ticket = await network.worsen(self._ways, weather)
 
     async def heal(self, arena: Arena) -> None:

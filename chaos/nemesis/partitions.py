@@ -12,7 +12,7 @@ from typing import ClassVar, Literal, Self
 
 from chaos.live.environment import Ability
 from chaos.live.network import Direction
-from chaos.nemesis.base import LEADER, Arena, Bites, Effect, Family, Harm, Scene, short
+from chaos.nemesis.base import LEADER, Arena, Effect, EffectCounter, Family, Harm, Scene, short
 
 CUT = frozenset({Ability.CUT})
 Shape = Literal["isolate", "halves", "ring", "bridge", "link"]
@@ -108,7 +108,7 @@ class Reject:
     needs: ClassVar[frozenset[Ability]] = CUT
     harm: ClassVar[Harm] = Harm.NONE
     _tables: dict[str, str] = field(default_factory=dict, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("packets rejected or dropped"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("packets rejected or dropped"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:

@@ -8,9 +8,9 @@ import signal
 from dataclasses import dataclass, field
 from typing import ClassVar, Self
 
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from chaos.live.environment import Ability
-from chaos.nemesis.base import Arena, Bites, Effect, Family, Harm, Scene, short
+from chaos.nemesis.base import Arena, Effect, EffectCounter, Family, Harm, Scene, short
 
 SIGNAL = frozenset({Ability.SIGNAL})
 DRAIN_S = 30.0
@@ -31,7 +31,7 @@ class Kill:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("processes killed"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -71,7 +71,7 @@ class Pause:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("processes seen standing still"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes seen standing still"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -106,7 +106,7 @@ class Flap:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("pauses seen"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("pauses seen"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -149,7 +149,7 @@ class Stop:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("processes stopped in order"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped in order"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -182,7 +182,7 @@ class RollingRestart:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("processes stopped in order"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped in order"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -227,7 +227,7 @@ class RestartAll:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: Bites = field(default_factory=lambda: Bites("processes killed"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes killed"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -266,7 +266,7 @@ class RestartAll:
         return self._bites.effect()
 
 
-async def stop_in_order(arena: Arena, name: str, bites: Bites) -> None:
+async def stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
     """Send SIGTERM and wait. A time-out or an unexpected exit code is recorded as a failure."""
     node = arena.nodes[name]
     if name in arena.stopping:
@@ -281,14 +281,14 @@ async def stop_in_order(arena: Arena, name: str, bites: Bites) -> None:
         arena.stopping.discard(name)
 
 
-async def _stop_in_order(arena: Arena, name: str, bites: Bites) -> None:
+async def _stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
     node = arena.nodes[name]
     if node.is_stopped or not node.signal(signal.SIGTERM):
         bites.excuses.append(f"{name} was down or stood still")
         node.kill()
         await node.wait()
         return
-    patience = Patience(DRAIN_S, lambda: [node.pid])
+    patience = LoadAwareTimeout(DRAIN_S, lambda: [node.pid])
     while node.is_running and not patience.is_over():  # noqa: ASYNC110 - others wait for the future itself
         await asyncio.sleep(0.01)
     if node.is_running:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from chaos.checkers.history import FinalState
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from chaos.live.processes import NodeProcess
 from ringraft.client import Client, ClientError
 
@@ -23,7 +23,7 @@ class NotSettled(Exception):
     """The cluster did not become quiescent in time after healing. The message describes its state."""
 
 
-async def listening(nodes: Mapping[str, NodeProcess], patience: Patience) -> None:
+async def listening(nodes: Mapping[str, NodeProcess], patience: LoadAwareTimeout) -> None:
     """Wait until every node listens. The caller restarts nodes that exit. Raises NotSettled."""
     while left := [node for node in nodes.values() if not node.is_ready]:
         if patience.is_over():
@@ -32,7 +32,7 @@ async def listening(nodes: Mapping[str, NodeProcess], patience: Patience) -> Non
         await asyncio.sleep(POLL_S)
 
 
-async def serving(client: Client, patience: Patience) -> None:
+async def serving(client: Client, patience: LoadAwareTimeout) -> None:
     """Wait until a write succeeds. Raises NotSettled."""
     while True:
         try:
@@ -46,7 +46,7 @@ async def serving(client: Client, patience: Patience) -> None:
         await asyncio.sleep(POLL_S)
 
 
-async def drained(client: Client, patience: Patience, told: Callable[[int], None]) -> None:
+async def drained(client: Client, patience: LoadAwareTimeout, told: Callable[[int], None]) -> None:
     """Wait until every item is final, passing the remaining count to ``told``. Raises NotSettled."""
     while True:
         left = {"?": 1}
@@ -65,7 +65,7 @@ async def drained(client: Client, patience: Patience, told: Callable[[int], None
         await asyncio.sleep(POLL_S)
 
 
-async def finals(client: Client, urls: Mapping[str, str], patience: Patience) -> list[FinalState]:
+async def finals(client: Client, urls: Mapping[str, str], patience: LoadAwareTimeout) -> list[FinalState]:
     """Read each voter's state once all have the same index and leader. Raises NotSettled."""
     views: list[dict[str, Any]] = []
     while not patience.is_over():

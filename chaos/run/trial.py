@@ -19,12 +19,12 @@ from chaos.checkers.report import report
 from chaos.checkers.run import Run
 from chaos.disk.votes import Votes
 from chaos.live.builds import older_build
-from chaos.live.cores import Patience
+from chaos.live.cores import LoadAwareTimeout
 from chaos.live.environment import Ability, CannotDo, Environment, Setup, can
 from chaos.live.loopback import Loopback
 from chaos.live.netns import Netns
 from chaos.live.processes import READY_S, NotReady
-from chaos.nemesis.base import Arena, Excuse, now_s
+from chaos.nemesis.base import Arena, ExpectedFailure, now_s
 from chaos.nemesis.members import Replace
 from chaos.nemesis.play import Play, Played
 from chaos.nemesis.schedule import Schedule
@@ -87,7 +87,7 @@ class Trial:
         self.scene: Scene | None = None
         self.watch: Watch | None = None
         self.schedule: Schedule | None = None
-        self._excuses: list[Excuse] = []
+        self._excuses: list[ExpectedFailure] = []
         self._folder = folder
         self._show = show
         self._rng = random.Random(plan.seed)
@@ -147,7 +147,7 @@ class Trial:
         self.scene = scene = Scene(urls, calling, self._rng, record)
         self.watch = watch = Watch(environment.nodes, session, self.outcome.began_s)
         watch.told = lambda: self._show(self.phase, self)
-        await serving(client, Patience(FIRST_S, arena.pids))
+        await serving(client, LoadAwareTimeout(FIRST_S, arena.pids))
         rest = _Rest(await watch.weigh())
         watching = asyncio.create_task(watch.run())
         playing = [asyncio.create_task(workload.run(scene)) for workload in self._workloads]
@@ -161,16 +161,16 @@ class Trial:
             self._enter("heal")
             self.outcome.healed_s = watch.now_s()
             self._judge_faults(play)
-            await listening(environment.nodes, Patience(READY_S, arena.pids))
+            await listening(environment.nodes, LoadAwareTimeout(READY_S, arena.pids))
             self._enter("wait")
-            await serving(client, Patience(SERVE_S, arena.pids))
+            await serving(client, LoadAwareTimeout(SERVE_S, arena.pids))
             self._enter("drain")
             scene.dusk.set()
-            await drained(client, Patience(DRAIN_S, arena.pids), self._drains)
+            await drained(client, LoadAwareTimeout(DRAIN_S, arena.pids), self._drains)
             scene.is_over = True
             await asyncio.gather(*playing)
             self._enter("final reads")
-            found = await finals(client, voters, Patience(SETTLE_S, arena.pids))
+            found = await finals(client, voters, LoadAwareTimeout(SETTLE_S, arena.pids))
         finally:
             for task in (watching, reviving, *playing):
                 task.cancel()
@@ -181,7 +181,7 @@ class Trial:
             await calling.close()
             record.close()
         self._judge(scene, found)
-        await self._rests(watch, rest, len(found[0].items), Patience(REST_S, arena.pids))
+        await self._rests(watch, rest, len(found[0].items), LoadAwareTimeout(REST_S, arena.pids))
 
     def _judge_faults(self, play: Play) -> None:
         """Fail the run if a kind of fault never had an effect.
@@ -279,7 +279,7 @@ class Trial:
         kept = {name: item for name, item in state.items.items() if not self._owned({"work_id": name})}
         return FinalState(state.node, state.index, state.digest, kept, state.archived)
 
-    async def _rests(self, watch: Watch, rest: _Rest, items: int, patience: Patience) -> None:
+    async def _rests(self, watch: Watch, rest: _Rest, items: int, patience: LoadAwareTimeout) -> None:
         """Wait until resource usage is back at its baseline, and report a leak if it does not return in time."""
         self._enter("rest")
         before = [_held(weight) for weight in rest.weights]

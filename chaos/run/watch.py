@@ -14,9 +14,9 @@ from typing import Any, Protocol
 
 import aiohttp
 
-from chaos.checkers.logs import Felt
+from chaos.checkers.logs import FaultLog
 from chaos.live.cores import waited_s
-from chaos.nemesis.base import Excuse
+from chaos.nemesis.base import ExpectedFailure
 
 LOOK_EVERY_S = 0.25
 WEIGH_EVERY_LOOKS = 8
@@ -106,11 +106,11 @@ class Watch:
         leading = [look for look in self.latest().values() if look.role == "leader"]
         return max(leading, key=lambda look: (look.generation, look.term)).node if leading else None
 
-    def felt(self, name: str, excuses: Iterable[Excuse]) -> list[Felt]:
+    def felt(self, name: str, excuses: Iterable[ExpectedFailure]) -> list[FaultLog]:
         """Return the byte ranges of a node's log in which faults explain errors, bounded by the nearest samples."""
         sizes = [(look.at_s + self.began_s, look.log_bytes) for look in self.looks if look.node == name]
         return [
-            Felt(
+            FaultLog(
                 one.kind,
                 max((log_bytes for at_s, log_bytes in sizes if at_s <= one.begin_s), default=0),
                 min((log_bytes for at_s, log_bytes in sizes if at_s >= one.end_s), default=math.inf),

@@ -19,11 +19,11 @@ from rich.progress import Progress
 from rich.table import Table
 
 from chaos.sim.batch import Asked, Outcome, Total, play, quiet, run_many
-from chaos.sim.picture import html
 from chaos.sim.plan import KINDS, MODES, OPS_PER_S, Plan
 from chaos.sim.results import FULL_S, RESULTS, SEEDS_GOAL, Recorder, clean_seeds, recorded, seeds_left
 from chaos.sim.shrink import Shrunk
 from chaos.sim.shrink import shrink as find_shortest
+from chaos.sim.svg import html
 from chaos.sim.table import render, render_kinds
 from chaos.sim.timeline import lines
 from chaos.sim.world import World

@@ -15,7 +15,7 @@ from typing import Any
 from chaos.checkers.history import Ending, Op
 from chaos.sim.clock import NodeClock
 from chaos.sim.context import WorldContext
-from chaos.sim.door import NOT_APPLIED, UNKNOWN, Answer, Request
+from chaos.sim.frontend import NOT_APPLIED, UNKNOWN, Answer, Request
 from chaos.sim.loop import NodeLoop
 
 WORK_TYPES = ("selfplay", "training", "evaluation")

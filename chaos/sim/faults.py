@@ -14,11 +14,11 @@ from dataclasses import replace
 from chaos.sim.context import WorldContext
 from chaos.sim.damage import damage, damage_last_batch
 from chaos.sim.disk import KEPT_MS
-from chaos.sim.net import Weather
+from chaos.sim.net import LinkConditions
 from chaos.sim.node import Machine, Process
-from chaos.sim.oldwords import refuse, speak
 from chaos.sim.orders import DEADLINE_S, give_order
 from chaos.sim.plan import LEADER, Fault
+from chaos.sim.stale_leaders import refuse, speak
 from ringraft.state.commands import SetMode
 from ringraft.state.model import Command
 
@@ -56,7 +56,7 @@ class Faults:
         self._healed = True
         for number in list(self._undo):
             self._end(number)
-        self._world.network.weather = Weather()
+        self._world.network.weather = LinkConditions()
         self._world.calls.answers_lost = 0.0
         for machine in self._world.machines.values():
             machine.deadly = None

@@ -59,7 +59,7 @@ NOT_APPLIED = Answer(Ending.NOT_APPLIED)
 UNKNOWN = Answer(Ending.UNKNOWN)
 
 
-class Door:
+class Frontend:
     """A node's request handler."""
 
     def __init__(self, node_id: str, loop: NodeLoop, replica: Replica, calls: Calls, rng: random.Random) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from chaos.sim.lockbook import LockBook
+from chaos.sim.lock_monitor import LockMonitor
 from ringraft.state.commands import Add, AddBatch, Begin, Claim, Configure, Renew
 from ringraft.state.model import Applied, Done, Entry, Epoch, Event, Limits
 
@@ -36,7 +36,7 @@ class Ledger:
         They are compared by identity, since ids can be reused.
         """
         self._limits = Limits()
-        self._locks = LockBook(break_promise)
+        self._locks = LockMonitor(break_promise)
         self.completed = 0
         self.added = 0
         self.elected = 0

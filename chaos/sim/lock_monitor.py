@@ -19,7 +19,7 @@ class Held:
     """Log time."""
 
 
-class LockBook:
+class LockMonitor:
     """Checks in log time that each lock has one holder, that tokens increase, and that only the newest token renews."""
 
     def __init__(self, break_promise: Callable[[str, str], None]) -> None:

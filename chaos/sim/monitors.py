@@ -14,7 +14,7 @@ from typing import NamedTuple
 from chaos.checkers.history import Violation
 from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.ledger import Ledger
-from chaos.sim.voterbook import VoterBook
+from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.core.messages import Message, RequestVote, Vote
 from ringraft.consensus.modes.lease_voter import GrantReason
 from ringraft.consensus.modes.messages import Granted, Victory
@@ -72,7 +72,7 @@ class Monitors:
         """The highest term on any disk that each node has lost."""
         self._committing_term = 0
         """The term of the node that first applied the newest entry."""
-        self.voters = VoterBook(())
+        self.voters = VoterTracker(())
         self.voters_changed: Callable[[str], None] = lambda by: None
         """Called when a membership change is first applied, before other nodes know that it is committed."""
         self._applied: dict[str, int] = {}

@@ -41,7 +41,7 @@ READ_MAX = 512
 
 
 @dataclass(slots=True)
-class Weather:
+class LinkConditions:
     """Network conditions: delays in seconds, and probabilities per message."""
 
     delay_s: tuple[float, float] = (0.0002, 0.0008)
@@ -72,7 +72,7 @@ class Connection:
 class Network:
     """All connections and cut directions."""
 
-    def __init__(self, queue: EventQueue, rng: random.Random, weather: Weather) -> None:
+    def __init__(self, queue: EventQueue, rng: random.Random, weather: LinkConditions) -> None:
         self.queue = queue
         self.weather = weather
         self.links: dict[str, SimLinks] = {}

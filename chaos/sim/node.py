@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from chaos.sim.clock import NodeClock
 from chaos.sim.disk import DiskHandle, Inode, SimDisk
-from chaos.sim.door import Door
+from chaos.sim.frontend import Frontend
 from chaos.sim.helper import HelperLock
 from chaos.sim.loop import EventQueue, NodeLoop
 from chaos.sim.monitors import Monitors, VoteWatch
@@ -157,7 +157,7 @@ class WatchedRebuilding(Rebuilding):
         return rubble
 
 
-class Shelf:
+class FinalItemStore:
     """Implements ``FinalItems``: stores each final item for the checkers when the first node applies it."""
 
     def __init__(self, world: NodeContext, process: Process) -> None:
@@ -346,7 +346,7 @@ class Process:
         self.replica = WatchedReplica(
             machine=StrictMachine(),
             clock=self.clock,
-            archive=Shelf(world, self),
+            archive=FinalItemStore(world, self),
             events=EventRing(EVENTS_KEPT),
             waiters_max=WAITERS_MAX,
         )
@@ -382,7 +382,7 @@ class Process:
         self.consensus.watcher = self._applies
         self.consensus.monitors = world.monitors
         self.replica.attach(self.consensus)
-        self.door = Door(self.node_id, loop, self.replica, world.calls, rng)
+        self.door = Frontend(self.node_id, loop, self.replica, world.calls, rng)
         self.membership: Membership | None = None
         self.is_ready = False
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ringraft.state.model import Event
 
 
-class VoterBook:
+class VoterTracker:
     """The history of voter sets."""
 
     def __init__(self, founders: Iterable[str]) -> None:

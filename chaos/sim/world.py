@@ -17,15 +17,15 @@ from chaos.sim.disk import SimDisk
 from chaos.sim.faults import Faults
 from chaos.sim.loop import WAKER, Event, EventQueue, NodeLoop
 from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
-from chaos.sim.net import Calls, Network, Weather
+from chaos.sim.net import Calls, LinkConditions, Network
 from chaos.sim.node import Machine, Process, limits
-from chaos.sim.oldwords import ask_the_replaced
 from chaos.sim.orders import give_order
 from chaos.sim.outages import Outages
 from chaos.sim.plan import OPS_PER_S, Plan
 from chaos.sim.replacing import Replacements
+from chaos.sim.stale_leaders import ask_the_replaced
 from chaos.sim.stalls import Stalls
-from chaos.sim.voterbook import VoterBook
+from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.base import Role
 from ringraft.consensus.modes.bully import Bully
 from ringraft.consensus.storage.disk import DiskFailed
@@ -83,9 +83,9 @@ def _lift(quarantine: LiftQuarantine, process: Process) -> Awaitable[object]:
     return process.replica.submit(Command(quarantine), deadline_s=STEP_S)
 
 
-def weather_of(plan: Plan) -> Weather:
+def link_conditions(plan: Plan) -> LinkConditions:
     """Return the plan's network conditions without faults."""
-    return Weather(
+    return LinkConditions(
         delay_s=(plan.delay_ms[0] / 1000, plan.delay_ms[1] / 1000),
         loss=plan.loss,
         duplicate=plan.duplicate,
@@ -107,7 +107,7 @@ class World:
         self._keeps_notes = keep_notes
         self.monitors = Monitors(self._rng("monitors"), lambda kind, text: self.tell("*", kind, text))
         self.limits = limits(plan.retention_ms)
-        self.network = Network(self.queue, self._rng("network"), weather_of(plan))
+        self.network = Network(self.queue, self._rng("network"), link_conditions(plan))
         self.network.on_message = self.monitors.said
         self.network.on_vote = self.monitors.promised
         self.network.on_election = self.monitors.elects
@@ -120,7 +120,7 @@ class World:
         self.calls = Calls(self.network, self._rng("calls"))
         self.calls.answers_lost = plan.answers_lost
         self.node_ids = [f"n{number + 1}" for number in range(plan.voters)]
-        self.monitors.voters = VoterBook(self.node_ids)
+        self.monitors.voters = VoterTracker(self.node_ids)
         disks: dict[str, SimDisk] = {}
         self.watch = VoteWatch(self.monitors, disks)
         self.machines: dict[str, Machine] = {}

@@ -144,7 +144,7 @@ class Worker(Reader):
             self.scene.count("result after giving up " + ("taken" if op.is_done else "refused"))
 
 
-class Gazer(Caller):
+class NewestReader(Caller):
     """Reads the newest acknowledged item from one node, without waiting for earlier reads.
 
     A deposed leader that was paused or partitioned finds these reads pending when it resumes, and must not answer them
@@ -200,7 +200,7 @@ class Queue:
             for caller in callers:
                 group.create_task(caller.run())
             for node in sorted(scene.urls):
-                group.create_task(Gazer(scene, node).run())
+                group.create_task(NewestReader(scene, node).run())
 
     def owns(self, work_id: str) -> bool:
         return False

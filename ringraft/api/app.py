@@ -154,8 +154,8 @@ def build_app(node: ServedNode, credentials: Credentials | None = None) -> web.A
 def begin_loops(app: web.Application, loops: Loops) -> None:
     """Start the background loops of a voter's API."""
     service = app[SERVICE]
-    loops.standing("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
-    loops.standing("local_adds", app[OFFLINE_ADDS].run)
+    loops.continuous("leaders", lambda: service.leaders.follow(service.node.consensus.watch()))
+    loops.continuous("local_adds", app[OFFLINE_ADDS].run)
     loops.every("output_sync", OUTPUT_SYNC_S, app[OUTPUT_SYNC].run, deadline_s=OUTPUT_SYNC_DEADLINE_S)
     loops.every("elo_sync", ELO_SYNC_S, app[ELO_SYNC].run, deadline_s=ELO_SYNC_DEADLINE_S)
     loops.every("archive_fill", ARCHIVE_SYNC_S, ArchiveSync(service).run, deadline_s=ARCHIVE_SYNC_DEADLINE_S)

@@ -1,6 +1,6 @@
 """Supervises a node's background loops, and reports their health.
 
-A periodic loop calls its body repeatedly, each time with a timeout. A standing loop runs its body until it is
+A periodic loop calls its body repeatedly, each time with a timeout. A continuous loop runs its body until it is
 cancelled. After an exception the body is restarted with exponential back-off, and ``/status`` and ``/health`` show the
 error until the loop recovers. If a vital loop fails, the node stops.
 """
@@ -28,7 +28,7 @@ BACKOFF_CAP_S = 300.0
 """Range of the exponential back-off after a failure."""
 
 STEADY_S = 60.0
-"""A standing loop counts as recovered after running this long without a failure."""
+"""A continuous loop counts as recovered after running this long without a failure."""
 
 
 @dataclass(slots=True)
@@ -76,7 +76,7 @@ class Loops:
         """Call ``body`` now, and again ``every_s`` seconds after each run. Exceeding ``deadline_s`` is a failure."""
         self._begin(LoopStats(name, every_s, deadline_s, vital), body)
 
-    def standing(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
+    def continuous(self, name: str, body: Callable[[], Awaitable[None]], *, vital: bool = False) -> None:
         """Run ``body`` until the node stops."""
         self._begin(LoopStats(name, None, None, vital), body)
 
@@ -119,7 +119,7 @@ class Loops:
         ]
 
     def _judged(self, stats: LoopStats) -> LoopStats:
-        """Clear the failures of a standing loop that has run for ``STEADY_S``."""
+        """Clear the failures of a continuous loop that has run for ``STEADY_S``."""
         if stats.every_s is None and stats.state == "running" and stats.last_started_s is not None:
             if self._clock.monotonic_s() - stats.last_started_s >= STEADY_S:
                 stats.mark_recovered()

@@ -404,7 +404,7 @@ class Node:
         self.loops.every("checkpoints", SWEEP_S, CheckpointSweeper(self.files, self._own_client).run, deadline_s=3600)
         if self.worker is not None:
             await self.worker.start()
-            self.loops.standing("worker", self.worker.wait, vital=True)
+            self.loops.continuous("worker", self.worker.wait, vital=True)
         self._gc.settle()
         self.loops.every("memory", LOOK_S, self._gc.look)
 
@@ -420,12 +420,12 @@ class Node:
             begin_loops(self._app, self.loops)
         if self.outgoing is not None:
             self._run_once_admitted("relay", self.outgoing.run)
-        self.loops.standing("suspicions", lambda: count_suspicions(self.membership, self.metrics))
+        self.loops.continuous("suspicions", lambda: count_suspicions(self.membership, self.metrics))
         if self.usage is not None:
             self.loops.every("usage", USAGE_SAMPLE_S, self.usage.sample)
         self.loops.every("load", SAMPLE_S, self.load.sample)
         self.loops.every("history", HISTORY_SAMPLE_S, self.history.sample)
-        self.loops.standing("loop_lag", self.load.watch_lag)
+        self.loops.continuous("loop_lag", self.load.watch_lag)
 
     def _machines(self) -> list[Machine]:
         assert self.voter is not None
@@ -544,13 +544,13 @@ class Node:
             await self._admitted()
             await loop()
 
-        self.loops.standing(name, run)
+        self.loops.continuous(name, run)
 
     async def _begin_detection(self) -> None:
         voter = self.voter
         if voter is not None:
             await self._membership_mode.begin(voter)
-            self.loops.standing("membership_mode", lambda: self._membership_mode.follow_log(voter))
+            self.loops.continuous("membership_mode", lambda: self._membership_mode.follow_log(voter))
         await self.membership.start()
 
     async def _raise_incarnation(self, known: int) -> int:

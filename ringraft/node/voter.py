@@ -311,10 +311,10 @@ class Voter:
             clock=self._clock,
             next_initial_command=self._next_initial_command,
         )
-        self._loops.standing("duties", duties.run, vital=True)
-        self._loops.standing("leadership", self._follow_leadership, vital=True)
-        self._loops.standing("archive", self.backlog.run)
-        self._loops.standing("drain", self._drain_transfer.run)
+        self._loops.continuous("duties", duties.run, vital=True)
+        self._loops.continuous("leadership", self._follow_leadership, vital=True)
+        self._loops.continuous("archive", self.backlog.run)
+        self._loops.continuous("drain", self._drain_transfer.run)
         self._loops.every("parked_claims", SWEEP_S, self._sweep)
         populator = Populator(
             replica=self.replica,

@@ -87,7 +87,7 @@ class AddressBook:
         now_s = self._now_s()
         ranked = sorted(
             dict.fromkeys(addresses),
-            key=lambda address: (self._is_shut(address, now_s), address != first, -self._standing(address, now_s)),
+            key=lambda address: (self._is_shut(address, now_s), address != first, -self._score(address, now_s)),
         )
         if ranked and (known := self._known.get(ranked[0])) is not None:
             known.breaker.admits(now_s)
@@ -173,7 +173,7 @@ class AddressBook:
         known = self._known.get(address)
         return known is not None and not known.breaker.would_admit(now_s)
 
-    def _standing(self, address: str, now_s: float) -> int:
+    def _score(self, address: str, now_s: float) -> int:
         known = self._known.get(address)
         return SCORE_STEPS // 2 if known is None else int(known.reputation.score(now_s) * SCORE_STEPS)
 

@@ -93,7 +93,7 @@ async def test_a_standing_loop_begins_again_and_time_says_that_it_does_well(quic
             raise ValueError("no such thing")
         await asyncio.Event().wait()
 
-    loops.standing("broken", broken_once)
+    loops.continuous("broken", broken_once)
     await eventually(lambda: len(begun) == 2)
     assert loops.faults() == ["loop broken failed: ValueError: no such thing"]
     clock.advance_ms(runner.STEADY_S * 1000)

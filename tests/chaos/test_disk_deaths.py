@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.disk.careless import BufferedDisk, DeafDisk
+from chaos.disk.buggy_disks import BufferedDisk, DeafDisk
 from chaos.disk.logdeaths import die_everywhere
 from chaos.disk.record import Figures
 from chaos.live import tracer, volume

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from chaos.checkers import items
 from chaos.checkers.history import Ending, FinalState, History, Op
 from chaos.checkers.item_model import Event, Spec, View
-from chaos.checkers.life import Life, UntoldGrants
+from chaos.checkers.life import Life, UnreportedGrants
 from chaos.checkers.linearizability import Model, Verdict, check
 from chaos.checkers.report import report
 from tests.breadth import examples
@@ -368,6 +368,6 @@ def small_events(draw: st.DrawFn) -> list[Event]:
 @settings(max_examples=examples(400), deadline=None)
 @given(small_events(), st.sampled_from([Told(), Told().claim((0, 1), None), Told().claim_nothing((2, 3))]))
 def test_it_agrees_with_trying_every_order(events: list[Event], claims: Told) -> None:
-    model = items.model_of(Life("a", Spec(may_retire=False)), UntoldGrants(claims.ops))
+    model = items.model_of(Life("a", Spec(may_retire=False)), UnreportedGrants(claims.ops))
     expected = Verdict.LINEARIZABLE if brute(model, events, model.start) else Verdict.BROKEN
     assert check(model, events) is expected

@@ -7,7 +7,7 @@ from typing import Any
 from chaos.checkers import flat, locks, logs
 from chaos.checkers.flat import Held
 from chaos.checkers.history import Ending, History, Op
-from chaos.checkers.logs import Felt
+from chaos.checkers.logs import FaultLog
 
 AT = "2026-01-01T00:00:00.000Z"
 FULL = (
@@ -49,24 +49,24 @@ def test_a_token_that_falls_is_shared_or_renews_after_a_newer_one_is_found() -> 
 
 def test_an_error_line_needs_a_fault_that_explains_it() -> None:
     assert rules(logs.check("n1", [FULL])) == ["unexplained_error"]
-    assert rules(logs.check("n1", [FULL], [Felt("kill", 0)])) == ["unexplained_error"]
-    assert logs.check("n1", [FULL], [Felt("disk", 0)]) == []
+    assert rules(logs.check("n1", [FULL], [FaultLog("kill", 0)])) == ["unexplained_error"]
+    assert logs.check("n1", [FULL], [FaultLog("disk", 0)]) == []
     assert logs.check("n1", [f"{AT} WARNING ringraft.x slow\n".encode(), b"    more of it\n"]) == []
 
 
 def test_a_fault_explains_only_what_was_written_while_it_was_felt() -> None:
     lines = [f"{AT} INFO ringraft.x starts\n".encode(), FULL]
     before, after = len(lines[0]), len(lines[0] + FULL)
-    assert logs.check("n1", lines, [Felt("disk", before - 1, before + 1)]) == []
-    assert rules(logs.check("n1", lines, [Felt("disk", 0, before)])) == ["unexplained_error"]
-    assert rules(logs.check("n1", lines, [Felt("disk", after)])) == ["unexplained_error"]
+    assert logs.check("n1", lines, [FaultLog("disk", before - 1, before + 1)]) == []
+    assert rules(logs.check("n1", lines, [FaultLog("disk", 0, before)])) == ["unexplained_error"]
+    assert rules(logs.check("n1", lines, [FaultLog("disk", after)])) == ["unexplained_error"]
 
 
 def test_a_traceback_by_itself_is_told_whole() -> None:
     lines = [b"Traceback (most recent call last):\n", b'  File "x.py", line 1\n', b"ValueError: no\n", FULL]
-    [found] = logs.check("n1", lines, [Felt("disk", 0)])
+    [found] = logs.check("n1", lines, [FaultLog("disk", 0)])
     assert "ValueError: no" in found.told
-    assert logs.check("n1", [lines[0], b"OSError: [Errno 28] No space left on device"], [Felt("disk", 0)]) == []
+    assert logs.check("n1", [lines[0], b"OSError: [Errno 28] No space left on device"], [FaultLog("disk", 0)]) == []
 
 
 def test_what_grows_beyond_its_bound_is_found() -> None:

@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 
 from chaos.checkers.history import Ending, Op
-from chaos.checkers.logs import Felt
-from chaos.live.cores import Patience
-from chaos.nemesis.base import Excuse, Family
+from chaos.checkers.logs import FaultLog
+from chaos.live.cores import LoadAwareTimeout
+from chaos.nemesis.base import ExpectedFailure, Family
 from chaos.run.finals import NotSettled, drained
 from chaos.run.outcome import Outcome
 from chaos.run.page import html
@@ -54,8 +54,8 @@ def test_waits_for_a_core_excuse_as_many_elections_and_nothing_before_the_healin
 def test_a_disk_fault_is_felt_on_its_own_node_and_until_a_while_after_it() -> None:
     watch = Watch({}, cast(aiohttp.ClientSession, None), began_s=100.0)
     watch.looks = [Look(second, node, "leader", log_bytes=10 * second) for second in range(60) for node in ("n1", "n2")]
-    excuses = [Excuse("n1", Family.DISK, 110.5, 130.5), Excuse("n1", Family.MEMORY, 150.0)]
-    assert watch.felt("n1", excuses) == [Felt("disk", 100, 310), Felt("memory", 500, math.inf)]
+    excuses = [ExpectedFailure("n1", Family.DISK, 110.5, 130.5), ExpectedFailure("n1", Family.MEMORY, 150.0)]
+    assert watch.felt("n1", excuses) == [FaultLog("disk", 100, 310), FaultLog("memory", 500, math.inf)]
     assert watch.felt("n2", excuses) == []
 
 
@@ -84,5 +84,5 @@ class OneBehind:
 async def test_a_node_that_is_behind_does_not_end_the_drain() -> None:
     told: list[int] = []
     with pytest.raises(NotSettled, match="PENDING"):
-        await drained(cast(Client, OneBehind()), Patience(0.0), told.append)
+        await drained(cast(Client, OneBehind()), LoadAwareTimeout(0.0), told.append)
     assert told[0] == 1

@@ -9,7 +9,7 @@ import pytest
 
 from chaos.mutants.catalogue import MUTANTS
 from chaos.mutants.hunt import START_APART, Catch, Hunt, hunt, record, recorded, row
-from chaos.mutants.mutant import Edit, Misfit, Mutant, function_of
+from chaos.mutants.mutant import Edit, Mutant, MutantOutdated, function_of
 from chaos.sim.batch import quiet
 from chaos.sim.plan import DAMAGED_TAIL, Fault, Plan
 from chaos.sim.world import World
@@ -42,7 +42,7 @@ def test_they_have_names_and_sentences_of_their_own() -> None:
 def test_a_mutant_that_does_not_fit_says_so() -> None:
     where = "ringraft.state.decide.item:check_token"
     for edit in (Edit(where, "what was never there", ""), Edit(where.replace("check_token", "absent"), "", "")):
-        with pytest.raises(Misfit, match="update the mutant"), Mutant("m", "", "", (edit,)).planted():
+        with pytest.raises(MutantOutdated, match="update the mutant"), Mutant("m", "", "", (edit,)).planted():
             pass
 
 

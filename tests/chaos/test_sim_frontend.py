@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import cast
 
 from chaos.checkers.history import Ending
-from chaos.sim.door import Answer, Door, Request
+from chaos.sim.frontend import Answer, Frontend, Request
 from chaos.sim.loop import NodeLoop
 from chaos.sim.net import Calls
 from ringraft.consensus.base import NotLeader
@@ -41,7 +41,7 @@ class Leaders:
 def answered(leaders: Leaders, request: Request) -> Answer:
     async def ask() -> Answer:
         loop = cast(NodeLoop, asyncio.get_running_loop())
-        door = Door("n1", loop, cast(Replica, leaders), cast(Calls, leaders), random.Random(0))
+        door = Frontend("n1", loop, cast(Replica, leaders), cast(Calls, leaders), random.Random(0))
         serving = asyncio.ensure_future(door.serve(request))
         while not serving.done():
             door.leadership_changed()

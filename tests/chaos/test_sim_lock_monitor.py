@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.sim.lockbook import LockBook
+from chaos.sim.lock_monitor import LockMonitor
 from ringraft.state import commands as ops
 from ringraft.state.model import Command, Done, Event
 
@@ -21,7 +21,7 @@ class Locks:
     """One lock ``a``, for a second each time."""
 
     def __init__(self) -> None:
-        self.book = LockBook(found)
+        self.book = LockMonitor(found)
 
     def _answered(self, log_ms: int, op: ops.Op, holder: str, token: int) -> Locks:
         value = {"granted": True, "name": "a", "holder": holder, "token": token, "expires_in_ms": 1000}

@@ -14,7 +14,7 @@ from chaos.sim.batch import Asked, play, quiet
 from chaos.sim.disk import Inode, SimDisk
 from chaos.sim.monitors import Broken, Lease, Monitors, VoteWatch
 from chaos.sim.plan import MODES, Fault, Plan, draw
-from chaos.sim.voterbook import VoterBook
+from chaos.sim.voter_tracker import VoterTracker
 from chaos.sim.world import World
 from ringraft.consensus.modes.lease_voter import GrantReason
 from ringraft.consensus.modes.messages import Granted, Victory, encode
@@ -63,7 +63,7 @@ def test_two_holders_of_one_epoch_are_found() -> None:
 def holding(voters: set[str]) -> Monitors:
     """n1 holds epoch 3 and counts the grants of these."""
     watch = monitors()
-    watch.voters = VoterBook(["n1", "n2", "n3"])
+    watch.voters = VoterTracker(["n1", "n2", "n3"])
     watch.leases = lambda: {"n1": Lease(3, frozenset(voters))}
     return watch
 

@@ -10,7 +10,7 @@ from chaos.sim.batch import quiet
 from chaos.sim.monitors import Broken
 from chaos.sim.plan import LEADER, MODES, REPLACE_VOTER, RESIZE, Fault, Plan, draw
 from chaos.sim.replacing import BLOWS
-from chaos.sim.voterbook import VoterBook
+from chaos.sim.voter_tracker import VoterTracker
 from chaos.sim.world import World
 from tests.breadth import sampled
 
@@ -54,7 +54,7 @@ def test_five_voters_become_one_and_five_again_with_a_blow_at_each_change(mode: 
 
 
 def test_a_majority_is_one_of_the_voters_then_or_one_change_before() -> None:
-    book = VoterBook(["n1"])
+    book = VoterTracker(["n1"])
     for index, node_id in ((10, "n2"), (15, "n2"), (20, "n3")):
         book.happened(SimpleNamespace(type="VOTER_ADMITTED", index=index, data={"node_id": node_id}))
     assert [book.is_majority(["n1"], index) for index in (9, 19, 20)] == [True, True, False]

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from chaos.sim.monitors import Broken, Monitors
-from chaos.sim.voterbook import VoterBook
+from chaos.sim.voter_tracker import VoterTracker
 from ringraft.consensus.core.messages import Vote
 
 TERM = 24
@@ -20,7 +20,7 @@ def votes_again(*, is_wiped: bool, admitted_in: int | None) -> None:
     if is_wiped:
         monitors.forget("n3")
     if admitted_in is not None:
-        monitors.voters, monitors.holders = VoterBook(["n4"]), lambda index, term: ["n4"]
+        monitors.voters, monitors.holders = VoterTracker(["n4"]), lambda index, term: ["n4"]
         monitors.committed("n4", 2, TERM - 1, b"", own_term=admitted_in)
         monitors.admitted("n3")
     monitors.said("n3", "n2", Vote(TERM))

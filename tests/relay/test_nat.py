@@ -18,7 +18,7 @@ import pytest
 
 from chaos.live import namespaces
 from chaos.live.namespaces import Namespace, own_namespace, set_namespace
-from chaos.live.processes import NodeProcess, Nodes, Nursery, node_process
+from chaos.live.processes import ForkServer, NodeProcess, Nodes, node_process
 
 reason = namespaces.missing()
 pytestmark = pytest.mark.skipif(bool(reason), reason=f"a real NAT: {reason}")
@@ -109,10 +109,10 @@ class Home:
             "relay.ping_s": "0.5",
         }
         for name in addresses:
-            nursery = await self._stack.enter_async_context(Nursery(wrapper=self.hosts[name].wrapper))
+            fork_server = await self._stack.enter_async_context(ForkServer(wrapper=self.hosts[name].wrapper))
             of_worker = {"node.advertise": worker_advertises, "worker.executors": json.dumps(ECHO)}
             more = of_worker if name == "w1" else {}
-            self.nodes.nodes[name] = node_process(name, addresses, self.folder, nursery, {**given, **more})
+            self.nodes.nodes[name] = node_process(name, addresses, self.folder, fork_server, {**given, **more})
         self._stack.push_async_callback(self.nodes.kill)
         home = own_namespace()
         self._stack.callback(os.close, home)

@@ -14,11 +14,11 @@ from typing import Any, cast
 import pytest
 
 from chaos.live.loopback import pause
-from chaos.live.processes import NodeProcess, Nursery
+from chaos.live.processes import ForkServer, NodeProcess
 from chaos.nemesis.base import Arena
 
 
-class SlowNursery:
+class SlowForkServer:
     """Forks when it is let, and tells of an end when it is asked to: as on a machine without a free core."""
 
     def __init__(self) -> None:
@@ -41,8 +41,8 @@ class SlowNursery:
 class OneNode:
     """An environment of one node."""
 
-    def __init__(self, folder: Path, nursery: SlowNursery) -> None:
-        node = NodeProcess("n1", "voter", "127.0.0.1:1", folder / "n1", folder, [], cast(Nursery, nursery))
+    def __init__(self, folder: Path, fork_server: SlowForkServer) -> None:
+        node = NodeProcess("n1", "voter", "127.0.0.1:1", folder / "n1", folder, [], cast(ForkServer, fork_server))
         self.nodes = {"n1": node}
         self.headers: dict[str, str] = {}
 
@@ -52,13 +52,13 @@ class OneNode:
 
 @pytest.fixture
 async def place(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
-    nursery = SlowNursery()
-    environment = OneNode(tmp_path, nursery)
+    fork_server = SlowForkServer()
+    environment = OneNode(tmp_path, fork_server)
     try:
         async with Arena(cast(Any, environment), random.Random(1)) as arena:
-            yield SimpleNamespace(arena=arena, node=environment.nodes["n1"], nursery=nursery)
+            yield SimpleNamespace(arena=arena, node=environment.nodes["n1"], fork_server=fork_server)
     finally:
-        for process in nursery.processes:
+        for process in fork_server.processes:
             process.kill()
             process.wait()
 
@@ -76,52 +76,52 @@ async def turns() -> None:
 
 
 async def test_a_kill_that_met_a_start_is_not_taken_for_an_end_by_itself(place: SimpleNamespace) -> None:
-    arena, node, nursery = place.arena, place.node, place.nursery
+    arena, node, fork_server = place.arena, place.node, place.fork_server
     arena.hold_down("n1")
     healing = asyncio.create_task(arena.let_go("n1"))
     await turns()
     arena.hold_down("n1")
     assert not node.kill(), "a second fault finds nothing to kill"
-    nursery.may_fork.set()
+    fork_server.may_fork.set()
     await healing
     healing = asyncio.create_task(arena.let_go("n1"))
     await turns()
-    nursery.tell()
+    fork_server.tell()
     await healing
     await arena.revive()
     assert arena.faults == []
     assert node.is_running, "it is started again once the second fault is over"
-    assert len(nursery.processes) == 2
+    assert len(fork_server.processes) == 2
 
 
 async def test_an_end_that_was_told_late_is_still_of_the_harness(place: SimpleNamespace) -> None:
-    arena, node, nursery = place.arena, place.node, place.nursery
-    nursery.may_fork.set()
+    arena, node, fork_server = place.arena, place.node, place.fork_server
+    fork_server.may_fork.set()
     await node.start()
     node.kill()
-    nursery.tell()
+    fork_server.tell()
     await arena.revive()
     assert arena.faults == []
     node.signal(signal.SIGKILL)
-    nursery.tell()
+    fork_server.tell()
     await arena.revive()
     assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 ended by itself with -9"]
 
 
 async def test_a_start_is_whole_though_nobody_waits_for_it_any_more(place: SimpleNamespace) -> None:
-    arena, node, nursery = place.arena, place.node, place.nursery
-    nursery.may_fork.set()
+    arena, node, fork_server = place.arena, place.node, place.fork_server
+    fork_server.may_fork.set()
     await node.start()
     node.kill()
-    nursery.tell()
-    nursery.may_fork.clear()
+    fork_server.tell()
+    fork_server.may_fork.clear()
     reviving = asyncio.create_task(arena.keep_alive())
     await turns()
     reviving.cancel()
     await turns()
-    nursery.may_fork.set()
+    fork_server.may_fork.set()
     await asyncio.wait({reviving})
     assert node.is_running
-    assert node.pid == nursery.processes[-1].pid
+    assert node.pid == fork_server.processes[-1].pid
     await arena.revive()
-    assert len(nursery.processes) == 2, "the one that was killed, and one more"
+    assert len(fork_server.processes) == 2, "the one that was killed, and one more"

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from chaos.live.cores import STRETCH_MAX, Patience, waited_s
+from chaos.live.cores import STRETCH_MAX, LoadAwareTimeout, waited_s
 
 
 class Machine:
@@ -19,8 +19,8 @@ class Machine:
         self.now_s = 0.0
         self.waits = {os.getpid(): 0.0, 7: 5.0}
 
-    def patience(self, seconds: float) -> Patience:
-        return Patience(seconds, lambda: [7], now_s=lambda: self.now_s, waited_s=self.waits.get)
+    def patience(self, seconds: float) -> LoadAwareTimeout:
+        return LoadAwareTimeout(seconds, lambda: [7], now_s=lambda: self.now_s, waited_s=self.waits.get)
 
     def passes(self, seconds: float, starved_s: float = 0.0) -> None:
         self.now_s += seconds
@@ -75,7 +75,7 @@ def test_the_kernel_counts_who_waits_for_a_core() -> None:
     spinning = [subprocess.Popen([sys.executable, "-c", spin]) for _ in range(2)]
     try:
         before_s = time.monotonic()
-        patience = Patience(60.0, lambda: [one.pid for one in spinning])
+        patience = LoadAwareTimeout(60.0, lambda: [one.pid for one in spinning])
         while patience.starved_s < 0.05 and time.monotonic() < before_s + 20:
             assert not patience.is_over()
             time.sleep(0.02)  # the kernel counts meanwhile, and tells nobody
