@@ -170,6 +170,8 @@ async def list_items(target: Target, limit: int, quiet: bool, history: bool, **f
 async def show(target: Target, work_id: str) -> int:
     """Show an item, its result and its attempts.
 
+    For its output, use "work logs"; for its loss curves, "work metrics".
+
     \b
     Examples:
       ringraft work show 7f3a
