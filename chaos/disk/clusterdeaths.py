@@ -28,7 +28,8 @@ REACH_S = 1.0
 END_S = 10.0
 """The time that a voter has to exit after a WAL call has failed."""
 FULL_SHARE = 0.1
-STOPS = "action=consensus_failed"
+STOPS = ("action=consensus_failed", "this node is stopping: free up space or repair the disk")
+"""What a voter logs when its disk fails while it runs, and while it starts."""
 LOG_PLACES = ("/data/log", "/data/snapshot")
 
 
@@ -122,7 +123,8 @@ class SystemCalls:
             cluster.report([f"{node.node_id} goes on after {what}: {calls}"])
             return
         code = await node.wait()
-        if code not in (1, 2) or STOPS not in node.log.read_text("utf-8", "replace")[said_before:]:
+        logged = node.log.read_text("utf-8", "replace")[said_before:]
+        if code not in (1, 2) or not any(message in logged for message in STOPS):
             cluster.report([f"{node.node_id} ended with {code} after {what}: {node.log_tail()}: {calls}"])
 
     async def _others_go_on(self, cluster: Cluster) -> None:

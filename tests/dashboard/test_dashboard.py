@@ -96,7 +96,8 @@ async def test_the_first_screen_answers_the_three_questions_and_leads_to_a_failu
     url = cluster.nodes["n2"].url
     await sign_in(page, url, "")
     await page.shows("#gpus", "1 of 2 busy")
-    assert "GPU 1 of w1 has been idle" in await page.text("#gpus") and "$3.60 per hour" in await page.text("#gpus")
+    await page.shows("#gpus", "GPU 1 of w1 has been idle")
+    assert "$3.60 per hour" in await page.text("#gpus")
     assert await page.text("#strength .badge") == "Yes"
     assert "Generation 6 compared with generation 1" in await page.text("#strength")
     assert await page.column("#failed .count") == ["3", "1"]

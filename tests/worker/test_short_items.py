@@ -126,14 +126,17 @@ async def test_results_are_on_disk_while_the_cluster_is_away(start, cluster, tmp
     for number in range(10):
         cluster.add(f"s{number}", "quick", {"until": str(tmp_path / "go")})
     await until(lambda: len(cluster.reports["complete"]) == 20 and worker.status()["claimed_ahead"])
+    await until(lambda: cluster.state("s0") == cluster.state("s1") == "RUNNING")
     cluster.away = True
-    held = 2 + worker.status()["claimed_ahead"]
     (tmp_path / "go").touch()
-    await until(lambda: worker.status()["spooled"] >= held)
+    # Items that were claimed ahead run too, but only until a batch fails. Later ones wait for the cluster.
+    await until(lambda: {"s0", "s1"}.isdisjoint(run["work_id"] for run in worker.status()["running"]))
+    spooled = worker.status()["spooled"]
     lines = [
         line for path in (tmp_path / "data" / "spool" / "results").iterdir() for line in path.read_text().splitlines()
     ]
-    assert len({json.loads(line)["work_id"] for line in lines}) >= held
+    on_disk = {json.loads(line)["work_id"] for line in lines}
+    assert {"s0", "s1"} <= on_disk and len(on_disk) >= spooled
     cluster.away = False
     await until(lambda: len(cluster.reports["complete"]) == 30, 60)
 
