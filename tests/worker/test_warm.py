@@ -1,15 +1,18 @@
 """Warm executors keep their process between items, and keep the items apart."""
 
+import asyncio
 import itertools
 import os
 import signal
 import sys
+import time
 
 import pytest
 
 from ringraft.base.endings import Broken
 from ringraft.worker.answers import ANSWER_BYTES_MAX, Answers, interpret
 from ringraft.worker.process import clear_leftovers
+from ringraft.worker.warm_entry import RECORD_AFTER_S
 from tests.worker.kit import HERE, Config, alive, entry, until
 
 COMMAND = {"command": [sys.executable, "-S", str(HERE / "warm_program.py")], "warm": True}
@@ -181,9 +184,11 @@ async def test_the_result_of_a_long_item_outlives_a_worker_that_has_not_read_it(
     cluster.add("a", "function", {"until": str(tmp_path / "go")})
     await until(lambda: cluster.progress.get("a"))
     (directory,) = (tmp_path / "data" / "runs").glob("a.*")
-    await until(lambda: run.worker.status()["running"][0]["since_s"] > 0.1 and cluster.paths().count("/work/renew") > 1)
+    await asyncio.sleep(RECORD_AFTER_S)  # Counted from the function's progress, because its process may start late.
     (tmp_path / "go").touch()
+    end_s = time.monotonic() + 30
     while not (directory / "exit-code").exists() or not (directory / "exit-code").read_text():
+        assert time.monotonic() < end_s, "the process recorded no result"
         os.sched_yield()  # The worker shares this thread, so it reads nothing meanwhile.
     (tmp_path / "copy").mkdir()
     directory.rename(tmp_path / "copy" / directory.name)
