@@ -3,7 +3,6 @@
 import io
 import json
 import re
-import sys
 
 import click
 import pytest
@@ -148,7 +147,6 @@ def fill(live, tmp_path):
     ]  # fmt: skip
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="needs a pseudo-terminal")
 def test_every_table_at_80_columns_on_a_terminal(crew, live, tmp_path):
     """Commands that have ``--watch`` and need no argument are found automatically."""
     commands = fill(live, tmp_path) + [
