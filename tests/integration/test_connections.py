@@ -6,7 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from statistics import median
 
@@ -179,11 +179,26 @@ def test_a_slow_body_is_refused_and_an_idle_connection_ended(node: Process) -> N
         assert 1.5 < time.monotonic() - begun_s < 2 + PROMPT_S
 
 
+def hold_slot(node: Process) -> socket.socket | None:
+    """Occupy an ordinary connection slot with a long poll. Returns None if the node has none free.
+
+    The first of the two pipelined requests is answered only in an ordinary slot. Without that proof, a connection of an
+    earlier test that the node has not yet closed could keep a slot now and free it later.
+    """
+    requests = (b"GET /none", b"GET /events?wait_s=60&since=%d" % 2**50)
+    connection = dial(node, b"".join(request + b" HTTP/1.1\r\nHost: localhost\r\n\r\n" for request in requests))
+    with suppress(ConnectionResetError):
+        if connection.recv(12) == b"HTTP/1.1 404":
+            return connection
+    connection.close()
+    return None
+
+
 def test_a_full_node_answers_health_and_peers_only(node: Process) -> None:
-    eventually(lambda: call(node.url, "GET", "/livez").status == 200)
-    held = [dial(node, b"GET /events?wait_s=20&since=999999 HTTP/1.1\r\nHost: localhost\r\n\r\n") for _ in range(210)]
+    held: list[socket.socket] = []
     try:
-        eventually(lambda: b" 429 " in rest_of(node, b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+        for _ in range(210):
+            held.append(eventually(lambda: hold_slot(node)))
         status, problem = problem_of(rest_of(node, b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n"))
         assert (status, problem["code"], problem["retryable"]) == (429, "rate_limited", True)
         assert "connections_per_address_max" in str(problem["detail"])

@@ -325,9 +325,14 @@ def test_a_secret_of_a_command_is_in_nothing_that_is_stored_or_served(jobs, queu
         ]
 
 
-def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(jobs, queue):
-    script = "echo $RANK $(ls $RINGRAFT_CHECKPOINT_DIR); cd $RINGRAFT_CHECKPOINT_DIR; [ -e 0 ] && exec sleep 1"
-    executors = {(kind := fresh()): {"command": ["sh", "-c", script + "; touch $RANK; sleep 1; exit $((1 - RANK))"]}}
+def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(jobs, queue, tmp_path):
+    # Rank 0 fails the first attempt. It ends an attempt only after rank 1 has printed its line.
+    script = f"""
+    cd $RINGRAFT_CHECKPOINT_DIR; found=$(ls); echo $RANK $found; touch $RANK {tmp_path}/printed.$RANK.$found
+    until [ -e {tmp_path}/printed.1.$found ]; do sleep 0.05; done
+    [ "$found" ] || exit $((1 - RANK))
+    """
+    executors = {(kind := fresh()): {"command": ["sh", "-c", script]}}
     workers = [jobs.hire(executors) for _ in range(2)]
     work_id = jobs.add(work_type=kind, gang={"size": 2})
     assert jobs.final(work_id)["state"] == "COMPLETED"

@@ -64,7 +64,11 @@ async def test_each_attempt_is_told_with_its_outcome_in_the_trace_of_its_item(
     assert (told["gone"].facts["ringraft.outcome"], told["gone"].has_failed) == ("cancelled", False)
 
 
-@pytest.mark.parametrize("leaves", ["sleep 600 & echo $!", "setsid sleep 600 & echo $!"])
+# The program exits only when its child is in a new session. Until then the child would be killed with the old one.
+NEW_SESSION = "mkfifo moved; setsid sh -c 'echo > moved; exec sleep 600' & read line < moved; echo $!"
+
+
+@pytest.mark.parametrize("leaves", ["sleep 600 & echo $!", NEW_SESSION], ids=["same session", "new session"])
 async def test_an_item_ends_with_its_program_whoever_holds_the_output(
     make: Start, cluster: FakeCluster, leaves: str
 ) -> None:
