@@ -17,10 +17,10 @@ TOKENS_PER_ENTRY = 4096
 
 @dataclass(slots=True)
 class Totals:
-    """The counts of a total-queue check."""
+    """The result of the conservation check, in the categories of Jepsen's total-queue checker."""
 
     acknowledged: int = 0
-    """Items whose add was acknowledged."""
+    """The number of items whose add was acknowledged."""
     lost: list[str] = field(default_factory=list)
     """Acknowledged items that are missing at the end."""
     unexpected: list[str] = field(default_factory=list)
@@ -66,7 +66,7 @@ def _adds(history: History, finals: Sequence[FinalState], totals: Totals) -> Non
         for name, op in answered.items():
             if name not in there:
                 totals.lost.append(name)
-                told = f"{name} was acknowledged at {op.returned_s:.3f} s and is not on {state.node} at the end"
+                told = f"{name} was acknowledged at {op.returned_s:.3f} s but is missing on {state.node} at the end"
                 totals.violations.append(Violation("lost_add", told, (op,)))
     everywhere = {name for state in finals for name in state.items.keys() | state.archived.keys()}
     for op in history:
@@ -74,7 +74,7 @@ def _adds(history: History, finals: Sequence[FinalState], totals: Totals) -> Non
             continue
         for name in {str(one.get("work_id", "")).lower() for one in asked_items(op)}:
             if name in everywhere and name not in answered and name not in asked:
-                told = f"{name} is there, and every add of it ended as not applied, which means never"
+                told = f"item {name} exists, although every request to add it was reported as not applied"
                 totals.violations.append(Violation("applied_after_all", told, (op,)))
                 asked[name] = op
     unnamed = sorted(everywhere - answered.keys() - asked.keys())
@@ -84,8 +84,8 @@ def _adds(history: History, finals: Sequence[FinalState], totals: Totals) -> Non
         return
     totals.unexpected = unnamed
     told = (
-        f"{len(unnamed)} items are there that no add named ({', '.join(unnamed[:8])}), and only {nameless} adds "
-        "without an id went unanswered: at least one was added twice or by nobody"
+        f"{len(unnamed)} items exist that no add requested by id ({', '.join(unnamed[:8])}), but only {nameless} adds "
+        "without an id have an unknown outcome: at least one item was added twice or never requested"
     )
     totals.violations.append(Violation("unexpected_item", told))
 
@@ -115,14 +115,14 @@ def one_completion(history: History, finals: Iterable[FinalState], run: Run = WH
                 continue
             first = accepted.setdefault(key, (token, op))
             if first[0] != token and key not in other_life:
-                told = f"{name} was completed twice, with the tokens {first[0]} and {token}: two results count"
+                told = f"item {name} was completed twice, with fencing tokens {first[0]} and {token}"
                 violations.append(Violation("double_completion", told, (first[1], op)))
             if (
                 (key, token) not in grants
                 and (key, token) not in seen
                 and not any(s <= op.invoked_s for s in lost_claims)
             ):
-                told = f"{name} was completed with the token {token}, which no claim was ever granted"
+                told = f"item {name} was completed with fencing token {token}, which no claim was granted"
                 violations.append(Violation("completed_unclaimed", told, (op,)))
     for state in finals:
         for name, (_, op) in accepted.items():
@@ -130,10 +130,10 @@ def one_completion(history: History, finals: Iterable[FinalState], run: Run = WH
             if item is None or name in other_life:
                 continue
             if item["state"] != "COMPLETED":
-                told = f"{name} was acknowledged as completed and is {item['state']} on {state.node} at the end"
+                told = f"{name} was acknowledged as completed, but its final state on {state.node} is {item['state']}"
                 violations.append(Violation("lost_completion", told, (op,)))
             elif "result" in item and canonical(item["result"]) not in results[name]:
-                told = f"{name} has on {state.node} a result that nobody sent: {item.get('result')}"
+                told = f"item {name} on {state.node} has a result that no client sent: {item.get('result')}"
                 violations.append(Violation("foreign_result", told, (op,)))
     return violations
 
@@ -172,7 +172,7 @@ def tokens_rise(history: History) -> list[Violation]:
             for before_token, before in newest.setdefault(name.lower(), []):
                 assert before.returned_s is not None
                 if before.returned_s < history.first_call_s(op) and before_token >= token:
-                    told = f"{name} was granted with the token {before_token}, and later with {token}: tokens only rise"
+                    told = f"the fencing token of {name} did not increase: {token} was granted after {before_token}"
                     violations.append(Violation("token_fell", told, (before, op)))
             newest[name.lower()].append((token, op))
     return violations
@@ -186,7 +186,7 @@ def one_grant_a_token(history: History) -> list[Violation]:
         for name, token in granted(op):
             first = holders.setdefault((name.lower(), token), op)
             if first is not op and (first.key is None or first.key != op.key):
-                told = f"the token {token} of {name} was handed to two claims: both hold the item"
+                told = f"fencing token {token} of item {name} was granted to two different claims"
                 violations.append(Violation("token_shared", told, (first, op)))
     return violations
 
@@ -208,40 +208,40 @@ def one_effect_a_key(history: History, run: Run = WHOLE) -> list[Violation]:
             continue  # The key may have expired.
         names, names_before = ([name for name, _, _ in born(one)] for one in (op, before))
         if op.verb in ("add", "add_batch") and names != names_before:
-            told = f"the key {op.key} added {', '.join(names_before)} and then {', '.join(names)}: one key, two effects"
+            told = f"idempotency key {op.key} added {', '.join(names_before)} and later {', '.join(names)}"
             violations.append(Violation("key_forgotten", told, (before, op)))
         if op.verb == "claim":
             # A retry returns the remaining leases of the first grant, which was one log entry.
             entries = {token // TOKENS_PER_ENTRY for one in (before, op) for _, token in granted(one)}
             if len(entries) > 1:
-                told = f"the key {op.key} was granted {granted(before)} and {granted(op)}: one key, two effects"
+                told = f"idempotency key {op.key} got two different grants: {granted(before)} and {granted(op)}"
                 violations.append(Violation("key_forgotten", told, (before, op)))
     return violations
 
 
 def histories_in_order(finals: Iterable[FinalState]) -> list[Violation]:
-    """Check that tokens increase within an item's own history, and that at most one attempt completed it."""
+    """Check that fencing tokens increase in each item's list of attempts, and that at most one attempt completed."""
     violations = []
     for state in finals:
         for name, item in (*state.items.items(), *state.archived.items()):
             tokens = [entry["token"] for entry in item.get("history", ())]
             if sorted(tokens) != tokens:
-                told = f"the history of {name} on {state.node} has the tokens {tokens}: they do not rise"
+                told = f"the attempts of item {name} on {state.node} have fencing tokens out of order: {tokens}"
                 violations.append(Violation("token_fell", told))
             completed = [entry["token"] for entry in item.get("history", ()) if entry["outcome"] == "completed"]
             if len(completed) > 1:
-                told = f"the history of {name} on {state.node} has it completed with {completed}: once is all"
+                told = f"item {name} on {state.node} has several completed attempts, with tokens {completed}"
                 violations.append(Violation("double_completion", told))
     return violations
 
 
 def unfinished(finals: Iterable[FinalState]) -> list[Violation]:
-    """Check that every item is final after the drain."""
+    """Check that every item is in a final state after the workers have drained the queue."""
     violations = []
     for state in finals:
         left = {name: item["state"] for name, item in state.items.items() if item["state"] not in FINAL}
         if left:
             shown = ", ".join(f"{name} {at}" for name, at in sorted(left.items())[:8])
-            told = f"{len(left)} items are not final on {state.node} although workers had the time: {shown}"
+            told = f"{len(left)} items are unfinished on {state.node} after the queue should have drained: {shown}"
             violations.append(Violation("unfinished", told))
     return violations

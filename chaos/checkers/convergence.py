@@ -14,14 +14,14 @@ def check(history: History, finals: Sequence[FinalState]) -> list[Violation]:
 
 
 def same_digest(finals: Sequence[FinalState]) -> list[Violation]:
-    """Nodes at the same index have the same digest."""
+    """Check that nodes at the same applied index have the same state digest."""
     violations = []
     first: dict[int, FinalState] = {}
     for state in finals:
         other = first.setdefault(state.index, state)
         if other.digest != state.digest:
             told = (
-                f"{other.node} and {state.node} both applied entry {state.index} and differ: digests "
+                f"{other.node} and {state.node} both applied entry {state.index} but their states differ: digests "
                 f"{other.digest[:12]}… and {state.digest[:12]}…; {_difference(other, state)}"
             )
             violations.append(Violation("diverged", told))
@@ -36,7 +36,7 @@ def same_index(finals: Sequence[FinalState]) -> list[Violation]:
     if not behind:
         return []
     shown = ", ".join(f"{node} at {index}" for node, index in sorted(behind.items()))
-    return [Violation("left_behind", f"the newest entry applied is {newest}, and healed nodes stay behind: {shown}")]
+    return [Violation("left_behind", f"after healing, some nodes have not applied the last entry ({newest}): {shown}")]
 
 
 def _difference(one: FinalState, other: FinalState) -> str:
@@ -44,5 +44,5 @@ def _difference(one: FinalState, other: FinalState) -> str:
         name for name in one.items.keys() | other.items.keys() if one.items.get(name) != other.items.get(name)
     )
     if not names:
-        return "their items are equal, so something beside the items differs"
-    return f"{len(names)} items differ, first {names[0]}"
+        return "their items are equal, so the difference is in other state"
+    return f"{len(names)} items differ, starting with {names[0]}"

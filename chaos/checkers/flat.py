@@ -11,15 +11,21 @@ from dataclasses import dataclass
 from chaos.checkers.history import Violation
 
 FDS_MORE = 64
-"""Allows for forwarding connections to other voters (25 were observed) and an open segment or snapshot."""
+"""The allowed growth in open files.
+
+It covers forwarding connections to other voters (25 were observed) and an open WAL segment or snapshot.
+"""
 THREADS_MORE = 12
-"""Executors start their threads when they are first used."""
+"""The allowed growth in threads. Thread pools start their threads on first use."""
 TASKS_MORE = 64
-"""One or two for each connection."""
+"""The allowed growth in asyncio tasks. Each connection needs one or two."""
 RSS_MORE_BYTES = 64 * 1024 * 1024
-"""Allows for the interpreter's arenas and caches after warm-up; 15 to 30 MiB were observed."""
+"""The allowed growth in memory. The interpreter's allocator and caches were observed to grow by 15 to 30 MiB."""
 ITEM_BYTES = 24 * 1024
-"""Memory for one item with the largest config that the workloads send, its keys, its history and two snapshots."""
+"""The memory allowed per retained item.
+
+It covers the largest config that the workloads send, the item's keys and attempts, and two snapshots.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +41,7 @@ class Held:
 
 
 def check(before: Iterable[Held], after: Iterable[Held], items: int) -> list[Violation]:
-    """Compare each idle node before the first call and after the last.
+    """Compare each idle node's resource usage before and after the workload.
 
     A restarted process is compared with the node's first process. ``items`` is the number of items retained at the end.
     """
@@ -54,6 +60,6 @@ def check(before: Iterable[Held], after: Iterable[Held], items: int) -> list[Vio
             limits.append(("tasks", base.tasks, held.tasks, TASKS_MORE))
         for what, was, now, more in limits:
             if now > was + more:
-                told = f"{held.node} (pid {held.pid}) held {was:,} {what} at first and holds {now:,} at rest"
-                violations.append(Violation("not_flat", f"{told}: more than {more:,} more"))
+                told = f"{held.node} (pid {held.pid}) used {was:,} {what} before the run and {now:,} after it"
+                violations.append(Violation("not_flat", f"{told}; the allowed growth is {more:,}"))
     return violations

@@ -1,7 +1,7 @@
 """The client-side history of a run: one record per operation, from invocation to response.
 
 The simulator and runs against real processes write the same records, so both use the same checkers.
-Times are seconds on the driver's monotonic clock, which is virtual in the simulator. ``args`` is the
+Times are seconds on the test harness's monotonic clock, which is virtual in the simulator. ``args`` is the
 body of the REST request and ``answer`` is the body of the response, with the field names of the REST
 contract. The functions below extract facts from these bodies.
 
@@ -22,8 +22,8 @@ retry    ``{work_id}`` or ``{group}``                            ``{status: retr
 get      ``{work_id, consistency: linearizable|leader|stale}``   the item: ``{work_id, state, attempt, lease, …}``
 ======== ======================================================= ===============================================
 
-A refused operation's answer is the problem: ``{code, state?}``; a ``get`` of an item that is not
-there is refused with ``not_found``. Answers of operations that are not applied or unknown are None.
+The answer of a refused operation is its problem document: ``{code, state?}``. A ``get`` of a missing item is
+refused with ``not_found``. The answer is None if the operation was not applied or its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ VERBS = frozenset(
         "get",
     }
 )
-"""The queue operations."""
+"""The names of the queue operations."""
 LOCK_VERBS = frozenset({"lock", "lock_renew", "unlock", "lock_status"})
 """The operations on named locks. Only ``locks.py`` checks them."""
 
@@ -74,25 +74,27 @@ class Op:
     """One operation of one client."""
 
     client: str
-    """A client runs one operation at a time. After an unknown outcome it continues under a new name."""
+    """The client's name. A client runs one operation at a time, and takes a new name after an unknown outcome."""
     number: int
-    """Counts the client's operations from 0."""
+    """The operation's position among those of its client, from 0."""
     verb: str
     args: dict[str, Any]
     node: str
     """The node that received the request, which may have forwarded it."""
     invoked_s: float
     returned_s: float | None
-    """None if no response arrived."""
+    """The time of the response, or None if no response arrived."""
     ending: Ending
     answer: dict[str, Any] | None = None
 
     def __post_init__(self) -> None:
-        assert self.verb in VERBS | LOCK_VERBS, f"{self.verb!r} is no verb of a history: {sorted(VERBS | LOCK_VERBS)}"
-        assert self.returned_s is None or self.invoked_s <= self.returned_s, f"{self} returned before it was called"
+        assert self.verb in VERBS | LOCK_VERBS, (
+            f"unknown verb {self.verb!r}; expected one of {sorted(VERBS | LOCK_VERBS)}"
+        )
+        assert self.returned_s is None or self.invoked_s <= self.returned_s, f"{self} returned before it was invoked"
         if self.ending is Ending.DONE or self.ending is Ending.REFUSED:
-            assert self.returned_s is not None, f"{self} has an answer, and no time of it"
-            assert self.answer is not None, f"{self} was decided, and has no answer"
+            assert self.returned_s is not None, f"{self} has a response but no response time"
+            assert self.answer is not None, f"{self} is done or refused but has no response body"
 
     @property
     def is_done(self) -> bool:
@@ -233,7 +235,7 @@ class History:
         return History(op for op in self.ops if op.verb in verbs)
 
     def first_call_s(self, op: Op) -> float:
-        """Return the first invocation with this operation's key, which is the earliest time that it can take effect."""
+        """Return when the operation's idempotency key was first sent. The operation cannot take effect earlier."""
         return op.invoked_s if op.key is None else self._called_s[op.key]
 
     def lines(self) -> Iterator[str]:
@@ -249,7 +251,7 @@ class History:
                 fields = json.loads(line)
                 ops.append(Op(**{**fields, "ending": Ending(fields["ending"])}))
             except (ValueError, TypeError, KeyError, AssertionError) as fault:
-                raise ValueError(f"line {number} is no operation of a history: {fault}") from fault
+                raise ValueError(f"line {number} is not a valid history record: {fault}") from fault
         return cls(ops)
 
     def save(self, path: Path) -> None:
@@ -272,7 +274,7 @@ class FinalState:
     items: dict[str, dict[str, Any]]
     """The items in the state machine, by lower-case id, in the format of GET /work/item."""
     archived: dict[str, dict[str, Any]]
-    """Retired items, in the same format. In a run without an archive, the driver collects them."""
+    """Retired items, in the same format. In a run without an archive, the test harness collects them."""
 
 
 @dataclass(frozen=True, slots=True)

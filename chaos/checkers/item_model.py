@@ -1,11 +1,11 @@
 """A sequential model of one work item: the state changes and responses that each operation allows.
 
 The model follows the REST contract, not the implementation. It has no clock: a lease may expire at any moment
-(``by_itself``), and ``leases`` checks whether it expired too early. A state therefore has several successors, and an
-operation fits if one of them gives the observed response.
+(``by_itself``), and ``leases.py`` checks whether it expired too early. A state therefore has several successors. An
+operation is legal if one successor gives the observed response.
 
-A claim may grant a lease whose token no client sees, because the response was lost or the lease ended before the
-response was built. Such a token is ``GUESS``, and is only known to be above ``floor``.
+A claim may grant a lease whose fencing token no client sees, because the response was lost or the lease ended before
+the response was built. The model stores such a token as ``GUESS``, and knows only that it is above ``floor``.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 GUESS = -1
-"""A token that no client has seen."""
+"""The placeholder for a fencing token that no client has seen."""
 
 FINAL = frozenset({"COMPLETED", "FAILED", "CANCELLED"})
 LEASED = frozenset({"ASSIGNED", "RUNNING"})
@@ -39,7 +39,7 @@ class ItemState(NamedTuple):
     is_retired: bool = False
     """The item is final and was removed from the state machine; ``state`` is its final state."""
     floor: int = 0
-    """Future tokens are greater than this."""
+    """A lower bound: every future fencing token is greater than this value."""
     token: int = 0
     """The token of the newest grant, or 0."""
     verdict: str = ""
@@ -80,7 +80,7 @@ class Event(NamedTuple):
     returned_s: float
     """Infinite if the operation may take effect at any later time."""
     is_certain: bool
-    """True if the operation must appear in the linearization; otherwise it may be omitted."""
+    """True if the operation must appear in the linearization. An indeterminate operation may be omitted."""
     token: int = 0
     answers: frozenset[str] | None = None
     """The observed response, as named by ``outcomes``; None if unknown."""
@@ -94,7 +94,7 @@ class Event(NamedTuple):
 
 
 Step = tuple[ItemState, str]
-"""(next state, response)."""
+"""One outcome of an operation: (next state, response)."""
 
 
 def by_itself(at: ItemState, spec: Spec, may_be_granted: bool) -> Iterator[ItemState]:
@@ -234,7 +234,7 @@ def _retry(at: ItemState, event: Event, spec: Spec) -> Iterator[Step]:
 
 
 def _same_token(at: ItemState, token: int) -> Iterator[ItemState]:
-    """Yield the state if ``token`` is its newest token. A guessed token may resolve to ``token``."""
+    """Yield the state if ``token`` is its newest fencing token. A token that no client has seen may be ``token``."""
     if at.token == token:
         yield at
     elif at.token == GUESS and token > at.floor:

@@ -24,7 +24,7 @@ class Judgement:
     histories: int = 0
     """The number of objects whose history was checked."""
     undecided: int = 0
-    """Histories that exceeded the search bound, or whose item's fields were never observed."""
+    """The number of histories without a result: the search reached its bound, or the item's fields are unknown."""
 
 
 def model_of(life: Life, untold: UnreportedGrants) -> Model:
@@ -64,10 +64,10 @@ def _told(life: Life, model: Model, visits_max: int) -> Violation:
         {id(event.source): event.source for event in before if event.source is not source}.values(),
         key=lambda op: op.invoked_s,
     )
-    until = "at the end" if misfit.returned_s == inf else f"until {misfit.returned_s:.3f} s"
+    until = "up to the final read" if misfit.returned_s == inf else f"up to {misfit.returned_s:.3f} s"
     told = (
-        f"the answers about work item {life.work_id} {until} fit no order of its operations: whatever came first, "
-        f"{source.client}#{source.number} ({source.verb}) cannot have been answered so"
+        f"the history of item {life.work_id} {until} is not linearizable: no order of its operations "
+        f"explains the response to {source.client}#{source.number} ({source.verb})"
     )
     return Violation("not_linearizable", told, (*others[-OPS_SHOWN:], source))
 

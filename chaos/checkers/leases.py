@@ -40,15 +40,15 @@ def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
         before = last.get(grant.work_id)
         if before is not None and (before.ended_log_ms is None or before.ended_log_ms > grant.granted_log_ms):
             told = (
-                f"{grant.work_id} was granted to {grant.node_id} (token {grant.token}) at log time "
-                f"{grant.granted_log_ms} ms, while {before.node_id} holds token {before.token} until "
-                f"{before.expires_log_ms} ms: two live leases"
+                f"two leases overlap: {grant.work_id} was granted to {grant.node_id} (token {grant.token}) at log time "
+                f"{grant.granted_log_ms} ms, while {before.node_id} held token {before.token} until "
+                f"{before.expires_log_ms} ms"
             )
             violations.append(Violation("two_leases", told))
         if grant.ending == "expired" and grant.ended_log_ms is not None and grant.ended_log_ms < grant.expires_log_ms:
             told = (
-                f"the lease {grant.token} of {grant.work_id} was taken back at log time {grant.ended_log_ms} ms, "
-                f"before it ended at {grant.expires_log_ms} ms"
+                f"the lease on {grant.work_id} (token {grant.token}) expired at log time {grant.ended_log_ms} ms, "
+                f"but it was valid until {grant.expires_log_ms} ms"
             )
             violations.append(Violation("expired_early", told))
         last[grant.work_id] = grant
@@ -58,8 +58,8 @@ def exclusive_in_log_time(grants: Iterable[LoggedGrant]) -> list[Violation]:
 def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Violation]:
     """Check that an item is not granted again until its lease can have expired or been ended by a client.
 
-    A lease is counted from the invocation of its claim or last renewal, on the driver's clock. ``rate_max`` is the
-    highest rate of a leader's clock relative to the driver's; it shortens leases by that factor.
+    A lease is counted from the invocation of its claim or last renewal, on the test harness's clock. ``rate_max`` is
+    the highest rate of a leader's clock relative to that clock. Lease durations are divided by it.
     """
     violations = []
     ends = _Ends(history)
@@ -81,8 +81,8 @@ def exclusive_in_real_time(history: History, rate_max: float = 1.0) -> list[Viol
                 over_s = min(over_s, ends.times_out_s(key, before_token, rate_max))
                 if op.returned_s < over_s - GRAIN_S:
                     told = (
-                        f"{name} was granted again (token {token}) by {op.returned_s:.3f} s, and the lease with token "
-                        f"{before_token} lasts until {over_s:.3f} s at least: nobody had ended it"
+                        f"{name} was granted again (token {token}) by {op.returned_s:.3f} s, but the lease with token "
+                        f"{before_token} was valid until at least {over_s:.3f} s and no client had ended it"
                     )
                     violations.append(Violation("two_leases", told, (before, op)))
             holds.setdefault(key, []).append((history.first_call_s(op), lease_s, token, op))

@@ -34,10 +34,10 @@ DONE_ANSWERS = {
 
 @dataclass(slots=True)
 class Life:
-    """One item's events, and the fields that affect its state transitions."""
+    """The operations on one item, and the fields that affect its state transitions."""
 
     work_id: str
-    """Lower case."""
+    """The item's id in lower case."""
     spec: Spec
     events: list[Event] = field(default_factory=list)
     is_asked: bool = False
@@ -119,13 +119,13 @@ class _Split:
             self._learn_groups(op)
             if op.ending is Ending.UNKNOWN:
                 known = self._names.get(op.key) if op.key is not None else None
-                # An add's key expires with its items, so a late retry may add new items.
+                # An add's idempotency key expires with its items, so a late retry may add new items.
                 is_told = known is not None and self._last_s < run.retention_s
                 if not is_told and any(one.get("work_id") is None for one in asked_items(op)):
                     self._nameless.append(op)
 
     def learn(self, finals: tuple[FinalState, ...]) -> None:
-        """Learn from reads the fields of items whose add's response was lost."""
+        """Collect the fields of items from reads. An add whose response was lost does not reveal them."""
         shown = [op.answer for op in self._history.of("get") if op.is_done and op.answer is not None]
         for state in finals:
             shown += [*state.items.values(), *state.archived.values()]
@@ -209,7 +209,8 @@ class _Split:
                 continue
             if not name:
                 continue
-            # If the key's response named a duplicate by unique key, the lost try did not add that duplicate.
+            # If the response for this key named an existing item with the same unique key, the lost try did not add
+            # that item.
             if _is_own(name, status or by_key[1], asked):
                 self._ask(name, asked)
             answers = frozenset({status}) if status else None

@@ -14,7 +14,10 @@ from math import inf
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 VISITS_MAX = 200_000
-"""The bound on configurations visited per object, about 2 s. A history of 60 operations needs a few hundred."""
+"""The maximum number of configurations that the search visits per object, which takes about 2 s.
+
+A history of 60 operations needs a few hundred.
+"""
 
 
 class Timed(Protocol):
@@ -33,9 +36,10 @@ S = TypeVar("S")
 
 
 class Model(NamedTuple):
-    """An object's behaviour: ``fits(state, operation)`` and ``by_itself(state, since_s, until_s)`` yield next states.
+    """The sequential model of an object.
 
-    ``since_s`` and ``until_s`` are the lower and upper bounds on the current time.
+    ``fits(state, operation)`` yields the states that can follow an operation. ``by_itself(state, since_s, until_s)``
+    yields the states that can follow without an operation, at a time between ``since_s`` and ``until_s``.
     """
 
     start: Any

@@ -14,7 +14,7 @@ from chaos.checkers.leases import GRAIN_S
 
 
 def check(history: History, rate_max: float = 1.0) -> list[Violation]:
-    """Check every lock. ``rate_max`` is the highest rate of a leader's clock relative to the driver's."""
+    """Check every lock. ``rate_max`` is the highest rate of a leader's clock relative to the test harness's clock."""
     by_name: dict[str, list[Op]] = defaultdict(list)
     for op in history.of("lock", "lock_renew", "unlock"):
         by_name[op.args["name"]].append(op)
@@ -44,13 +44,13 @@ def _tokens(name: str, grants: list[Op]) -> list[Violation]:
     for op in grants:
         first = holders.setdefault(_token(op), op)
         if _holder(first) != _holder(op):
-            told = f"the token {_token(op)} of lock {name} was given to {_holder(first)} and to {_holder(op)}"
+            told = f"token {_token(op)} of lock {name} was granted to both {_holder(first)} and {_holder(op)}"
             violations.append(Violation("lock_token_shared", told, (first, op)))
     for op in sorted(grants, key=lambda one: one.invoked_s):
         before = [one for one in grants if one.returned_s is not None and one.returned_s < op.invoked_s]
         newest_returned = max(before, key=_token, default=None)
         if newest_returned is not None and _token(newest_returned) > _token(op):
-            told = f"lock {name} was granted with token {_token(newest_returned)}, and later with {_token(op)}"
+            told = f"the token of lock {name} decreased from {_token(newest_returned)} to {_token(op)}"
             violations.append(Violation("lock_token_fell", told, (newest_returned, op)))
     return violations
 
@@ -81,8 +81,8 @@ def _exclusive(name: str, grants: list[Op], ops: list[Op], rate_max: float) -> l
             over_s = max(over_s, renewal.invoked_s + float(renewal.args.get("ttl_s", ttl_s)) / rate_max)
         if op.returned_s < min(over_s, ended_s.get(token, inf)) - GRAIN_S:
             told = (
-                f"lock {name} was granted to {_holder(op)} (token {_token(op)}) by {op.returned_s:.3f} s, and "
-                f"{_holder(before)} holds it with token {token} until {over_s:.3f} s at least"
+                f"lock {name} was granted to {_holder(op)} (token {_token(op)}) by {op.returned_s:.3f} s, but "
+                f"{_holder(before)} held it with token {token} until at least {over_s:.3f} s"
             )
             violations.append(Violation("two_holders", told, (before, *renewals[token][-1:], op)))
     return violations
@@ -100,6 +100,6 @@ def _stale(name: str, grants: list[Op], ops: list[Op]) -> list[Violation]:
             if _token(one) > int(op.args["token"]) and one.returned_s is not None and one.returned_s < op.invoked_s
         ]
         if newer:
-            told = f"lock {name} was renewed with token {op.args['token']} after {_token(newer[0])} was granted"
+            told = f"lock {name} was renewed with stale token {op.args['token']} after {_token(newer[0])} was granted"
             violations.append(Violation("lock_renewed_stale", told, (newer[0], op)))
     return violations

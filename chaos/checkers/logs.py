@@ -33,16 +33,19 @@ EXPLAINED: Mapping[str, tuple[str, ...]] = {
 
 
 ALWAYS = ("BaseSelectorEventLoop._accept_connection",)
-"""Before Python 3.12, asyncio calls accept once more on a listener that was closed in the same loop iteration."""
+"""Errors that are expected without a fault.
+
+Before Python 3.12, asyncio calls accept once more on a listener that was closed in the same loop iteration.
+"""
 
 
 class FaultLog(NamedTuple):
     """The part of a node's log that was written while a fault affected the node."""
 
     kind: str
-    """A key of ``EXPLAINED``. Other kinds explain no errors."""
+    """The kind of fault. Only the keys of ``EXPLAINED`` explain errors."""
     begin: float
-    """A byte offset in the log, like ``end``."""
+    """The byte offset in the log at which the part starts. ``end`` is a byte offset too."""
     end: float = math.inf
 
 
@@ -58,7 +61,7 @@ def check(node: str, lines: Iterable[bytes], felt: Collection[FaultLog] = ()) ->
         and not any(word in entry for word in _words(begin, end, felt))
     ]
     return [
-        Violation("unexplained_error", f"{node} wrote what no fault explains: {entry[:TOLD_CHARS_MAX]}")
+        Violation("unexplained_error", f"{node} logged an error that no fault explains: {entry[:TOLD_CHARS_MAX]}")
         for entry in found[:LINES_SHOWN]
     ]
 

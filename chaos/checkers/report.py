@@ -18,10 +18,10 @@ class Report:
     histories: int
     """The number of item and unique-key histories checked for linearizability."""
     undecided: int
-    """Histories for which the check gave no result."""
+    """The number of histories for which the linearizability check gave no result."""
     acknowledged: int
     recovered: int
-    """Items that exist although their add was never acknowledged."""
+    """The number of items that exist although their add was never acknowledged."""
 
     @property
     def is_clean(self) -> bool:
@@ -29,8 +29,8 @@ class Report:
 
     def __str__(self) -> str:
         books = (
-            f"{self.histories} histories, {self.undecided} undecided; {self.acknowledged} adds acknowledged, "
-            f"{self.recovered} more found; {len(self.violations)} violations"
+            f"{self.histories} histories checked, {self.undecided} undecided; {self.acknowledged} adds acknowledged, "
+            f"{self.recovered} unacknowledged adds took effect; {len(self.violations)} violations"
         )
         return "\n".join((books, *(str(one) for one in self.violations)))
 
@@ -40,8 +40,8 @@ def report(
 ) -> Report:
     """Run all queue checkers.
 
-    ``drained`` means that the run ended healed, with enough time to finish all items. ``rate_max`` is the highest rate
-    of a node's clock relative to the driver's.
+    ``drained`` means that all faults were healed and the workers had enough time to finish all items. ``rate_max`` is
+    the highest rate of a node's clock relative to the test harness's clock.
     """
     totals = conservation.judge(history, finals, run)
     by_item = items.judge(history, finals, run)

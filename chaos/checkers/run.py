@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """The settings that limit which behaviour is legal.
+    """The cluster settings that determine which histories are legal.
 
-    Times are on the driver's clock: divide a log time by the highest relative rate of a node's clock.
+    Times are on the test harness's clock: divide a log time by the highest relative rate of a node's clock.
     """
 
     retention_s: float = 0.0

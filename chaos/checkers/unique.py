@@ -49,8 +49,9 @@ def judge(history: History, visits_max: int = VISITS_MAX) -> Judgement:
         elif verdict is Verdict.BROKEN:
             misfit, before = first_misfit(model, events, _doubted, visits_max)
             told = (
-                f"the unique_key {unique_key} had two live items at once, or one that nobody added: "
-                f"{misfit.source.client}#{misfit.source.number} ({misfit.source.verb}) cannot have been answered so"
+                f"unique_key {unique_key} was held by two unfinished items at once, or by an item that no client "
+                "added: no order of the operations explains the response to "
+                f"{misfit.source.client}#{misfit.source.number} ({misfit.source.verb})"
             )
             ops = {id(event.source): event.source for event in before}
             found.violations.append(

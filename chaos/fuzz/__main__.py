@@ -29,17 +29,17 @@ def main(names: tuple[str, ...], seconds: float, seed: int | None) -> None:
     ):
         known = {target.name: target for target in (*network.targets(), *on_disk)}
         if unknown := set(names) - known.keys():
-            raise click.UsageError(f"{', '.join(sorted(unknown))}: no such target; there are {', '.join(known)}")
+            raise click.UsageError(f"unknown target {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
         chosen = [known[name] for name in names or known]
         print(f"seed {seed}")
-        print(f"{'target':<10}{'inputs':>12}{'taken':>12}{'CPU s':>9}{'slowest ms':>12}")
+        print(f"{'target':<10}{'inputs':>12}{'accepted':>12}{'CPU s':>9}{'slowest ms':>12}")
         for target in chosen:
             try:
                 tried = attack(target, seed, until_s=time.monotonic() + seconds / len(chosen))
             except Broken as broken:
                 kept = Path(f"fuzz-{target.name}-{seed}.bin")
                 kept.write_bytes(broken.data)
-                sys.exit(f"{broken}\nthe whole input is in {kept}")
+                sys.exit(f"{broken}\nthe full input was saved to {kept}")
             print(
                 f"{tried.target:<10}{tried.inputs:>12,}{tried.taken:>12,}{tried.cpu_s:>9.1f}{tried.slowest_ms:>12.1f}",
                 flush=True,

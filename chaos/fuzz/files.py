@@ -44,7 +44,7 @@ def _machine() -> StateMachine:
 
 
 class Journals:
-    """A WAL directory in which one file is replaced by the input."""
+    """Fuzzes WAL recovery: each input replaces one file of a valid WAL directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory / "log"
@@ -121,7 +121,7 @@ def _backups(directory: Path) -> tuple[bytes, Callable[[bytes], bool]]:
 
 
 def _take_image(data: bytes) -> bool:
-    """Decode a snapshot without its checksums. Only a bug or a forged checksum lets bad data get this far."""
+    """Decode a snapshot's content without checksums. In production, only a bug or a forged checksum gets this far."""
     try:
         StateMachine.restore([data])
     except CodecError:

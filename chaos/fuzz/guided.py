@@ -20,7 +20,7 @@ CORPUS = 200
 STALL_S = 1
 """The time limit per input. Coverage instrumentation makes the code about ten times slower."""
 END = re.compile(r"^Done (\d+) runs in (\d+) second", re.MULTILINE)
-"""The last line of libFuzzer when it reaches its time limit without a finding."""
+"""Matches the last line that libFuzzer prints when it reaches its time limit without a finding."""
 COVERED = re.compile(r"^#\d+\s+\w+\s+cov: (\d+)", re.MULTILINE)
 
 
@@ -38,7 +38,7 @@ def main(name: str, seconds: int, path: Path | None) -> None:
     with tempfile.TemporaryDirectory() as place, files.targets(Path(place)) as on_disk:
         known = {target.name: target for target in (*network.targets(), *on_disk)}
         if name not in known:
-            raise click.UsageError(f"{name}: no such target; there are {', '.join(known)}")
+            raise click.UsageError(f"unknown target {name}; choose from {', '.join(known)}")
         target, corpus = known[name], Path(place) / "corpus"
         corpus.mkdir()
         make = target.make(time.time_ns() % 1_000_000)

@@ -30,7 +30,7 @@ WORK = "/work/"
 
 
 class Bodies:
-    """Takes a request body through parsing, validation, encoding, the state machine and the response.
+    """Passes a request body through parsing, validation, encoding, the state machine and the response.
 
     The first byte of an input selects the route.
     """
@@ -48,7 +48,7 @@ class Bodies:
         return [{**(route.body_example or {})} for route in self.routes]
 
     def make(self, seed: int) -> Callable[[], bytes]:
-        """Return an input generator for all routes, weighted towards the queue's."""
+        """Return an input generator for all routes. At least half of its inputs go to the work queue's routes."""
         rng = random.Random(seed)
         makers = [JsonMutator([sample], rng) for sample in self.samples()]
         queue = [number for number, route in enumerate(self.routes) if route.path.startswith(WORK)]
@@ -70,7 +70,7 @@ class Bodies:
         checker = self._checkers[number]
         if not checker.accepts(body):
             faults = checker.faults(body)
-            assert faults, "refused without a reason"
+            assert faults, "the body was rejected without a validation error"
             self._tell(of_faults(faults))
             return False
         verb = self._submission.verbs.get(self.routes[number].path.removeprefix(WORK))

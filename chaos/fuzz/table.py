@@ -1,4 +1,4 @@
-"""Summarise recorded coverage-guided runs: ``python -m chaos.fuzz.table``."""
+"""The ``python -m chaos.fuzz.table`` command: summarizes the recorded coverage-guided runs."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ RESULTS = Path(__file__).parent.parent / "results" / "fuzz.jsonl"
 
 
 def table(lines: list[str]) -> str:
-    """Each reader's runs together, in Markdown."""
+    """Return a Markdown table with the totals of each target's runs."""
     rows = [json.loads(line) for line in lines]
-    told = ["| reader | inputs led by coverage | minutes | branches reached | found |", "|---|---|---|---|---|"]
+    told = ["| target | coverage-guided inputs | minutes | branches reached | findings |", "|---|---|---|---|---|"]
     for name in dict.fromkeys(row["target"] for row in rows):
         runs = [row for row in rows if row["target"] == name]
         inputs, seconds = (sum(row[key] or 0 for row in runs) for key in ("inputs", "seconds"))

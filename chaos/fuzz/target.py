@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 STALL_S = 0.1
-"""An event loop that is blocked for this long misses heartbeats."""
+"""The default CPU time limit per input. An event loop that is blocked for this long misses heartbeats."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ def attack(target: Target, seed: int, *, inputs: int | None = None, until_s: flo
             target.take(data)
             took_s = time.thread_time() - before_s
             if took_s > target.stall_s:
-                raise Broken(target.name, count, seed, data, f"it took {took_s * 1000:.0f} ms")
+                raise Broken(target.name, count, seed, data, f"parsing took {took_s * 1000:.0f} ms of CPU time")
         slowest_s = max(slowest_s, took_s)
         count += 1
     return Tried(target.name, count, taken, time.thread_time() - begun_s, slowest_s * 1000)

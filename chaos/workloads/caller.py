@@ -1,6 +1,6 @@
 """A client that times out early, loses responses and retries with the same idempotency key.
 
-Each request is one record of the history (``chaos.checkers.history``), timed on the driver's monotonic clock.
+Each request is one record of the history (``chaos.checkers.history``), timed on the test harness's monotonic clock.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LOCK_PATHS = {"lock": "/lease/request", "lock_renew": "/lease/renew", "unlock": 
 
 
 class Caller:
-    """Runs one operation at a time, and takes a new name after an unknown outcome."""
+    """A client that runs one operation at a time, and takes a new name after an unknown outcome."""
 
     def __init__(self, scene: Scene, name: str) -> None:
         self.scene = scene
@@ -37,7 +37,10 @@ class Caller:
         self._keys = 0
 
     async def call(self, verb: str, body: dict[str, Any], *, is_keyed: bool = False) -> dict[str, Any] | None:
-        """Send a request, retrying a few times if it is undecided. Returns the response on success, or None."""
+        """Send a request, and retry a few times until it succeeds or is rejected.
+
+        Returns the response on success, and None otherwise.
+        """
         if is_keyed:
             self._keys += 1
             body = {**body, "idempotency_key": f"{self.name}-k{self._keys}"}
@@ -86,7 +89,8 @@ class Caller:
         if response.status < 400:
             return Ending.DONE, answer
         if response.status == 500 or answer.get("outcome") not in ("not_applied", "unknown", "applied"):
-            scene.faults.append(Violation("bad_answer", f"{verb} at {node} was answered {response.status} {answer}"))
+            told = f"{verb} on {node} got a response that violates the API contract: {response.status} {answer}"
+            scene.faults.append(Violation("bad_answer", told))
         if answer.get("outcome") == "unknown":
             return Ending.UNKNOWN, None
         if response.status in TAKEN_UNDECIDED:
@@ -95,7 +99,7 @@ class Caller:
 
 
 def _request(verb: str, fields: dict[str, Any]) -> tuple[str, str, dict[str, Any] | None]:
-    """Method, path with query, and body of an operation."""
+    """Return the HTTP method, the path with its query, and the body of an operation."""
     if verb == "get":
         return "GET", f"/work/item/{fields['work_id']}?consistency={fields['consistency']}", None
     if verb == "lock_status":

@@ -1,7 +1,8 @@
-"""Real workers run a program with an input file, checkpoints, output, metrics and an artifact, while faults strike.
+"""The checkpoint workload: real workers run a program that has an input, checkpoints, output, metrics and an artifact.
 
-Each acknowledged item must complete with the right artifact. It must never start from half a checkpoint, nor from an
-older one than the log was seen to hold. Its output and metrics may lack their end, but must not be wrong.
+Each acknowledged item must complete with the correct artifact. An attempt must never resume from a partial checkpoint,
+or from a checkpoint older than one that the cluster had recorded. An item's output and metrics may be truncated, but
+must not be wrong.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ringraft.client import Client, ClientError, Queue, TransferError
 PREFIX = "resume-"
 WORK_TYPE = "resumable"
 ATTEMPTS = 50
-"""So many that no worker's death makes an item fail."""
+"""Enough attempts that killed workers do not make an item fail."""
 POLL_S = 0.3
 EXECUTOR = {"command": [sys.executable, "-S", resumable.__file__], "inputs": ["data"], "collect": True}
 WORKER_SETTINGS = {"worker.executors": json.dumps({WORK_TYPE: EXECUTOR}), "worker.checkpoint_s": "0.1"}
@@ -33,16 +34,16 @@ WORKER_SETTINGS = {"worker.executors": json.dumps({WORK_TYPE: EXECUTOR}), "worke
 
 @dataclass(slots=True)
 class Observed:
-    """What was seen of one acknowledged item."""
+    """The workload's observations of one acknowledged item."""
 
     data: bytes
     saved_steps: dict[int, int] = field(default_factory=dict)
-    """By token, the newest step of which the log held a checkpoint."""
+    """For each fencing token, the newest step for which the cluster had recorded a checkpoint."""
     artifact: bytes | None = None
     output: str | None = None
-    """Of the last attempt."""
+    """The output of the item's last attempt."""
     steps: list[int] = field(default_factory=list)
-    """Of the metrics."""
+    """The step numbers in the item's metrics."""
 
 
 class Checkpoints:
@@ -71,7 +72,7 @@ class Checkpoints:
                         observed.artifact = path.read_bytes()
 
     async def _run_one(self, scene: Scene, queue: Queue, adder: Caller, folder: Path) -> None:
-        # The same body each time, so that a repeat after a lost answer is the same item.
+        # A retry after a lost response sends the same id and body, so it cannot add a second item.
         number = len(self._items)
         work_id, data = f"{PREFIX}{number}", f"input {number}\n".encode() * 1000
         (folder / "data").write_bytes(data)
@@ -108,21 +109,33 @@ class Checkpoints:
 
 
 def check(name: str, item: Mapping[str, Any] | None, observed: Observed) -> list[Violation]:
-    """The violations of one acknowledged item in its final state."""
+    """Return the violations in the final state of one acknowledged item."""
     if item is None:
-        return [Violation("lost_add", f"{name} was acknowledged and is missing")]
+        return [Violation("lost_add", f"{name} was acknowledged but is missing at the end")]
     if item["state"] != "COMPLETED":
-        return [Violation("unfinished", f"{name} is {item['state']}: {item.get('error')}")]
+        return [Violation("unfinished", f"{name} is {item['state']} instead of COMPLETED: {item.get('error')}")]
     first, last_token = item["result"]["resumed_at"], item["history"][-1]["token"]
     saved = max((step for token, step in observed.saved_steps.items() if token < last_token), default=0)
     output = f"from {first}\n" + "".join(f"step {step}\n" for step in range(first + 1, resumable.STEPS + 1))
     lines = (observed.output or "").splitlines(keepends=True)
-    printed = "".join(line for line in lines if line.startswith(("from ", "step ")))  # Not the worker's notes.
+    printed = "".join(line for line in lines if line.startswith(("from ", "step ")))  # Skips the worker's own lines.
     rules = (
-        ("torn_checkpoint", item["result"]["torn"], "was restored from files that do not belong together"),
-        ("lost_checkpoint", first < saved, f"resumed at step {first}, after step {saved} was recorded"),
-        ("lost_artifact", observed.artifact != resumable.weights(observed.data, resumable.STEPS), "lacks its model"),
-        ("wrong_output", observed.output is None or not output.startswith(printed), f"printed {observed.output!r}"),
-        ("wrong_metrics", observed.steps != sorted(set(observed.steps)), f"has the steps {observed.steps}"),
+        ("torn_checkpoint", item["result"]["torn"], "resumed from a checkpoint with inconsistent files"),
+        ("lost_checkpoint", first < saved, f"resumed at step {first}, although step {saved} was checkpointed"),
+        (
+            "lost_artifact",
+            observed.artifact != resumable.weights(observed.data, resumable.STEPS),
+            "has a missing or wrong artifact",
+        ),
+        (
+            "wrong_output",
+            observed.output is None or not output.startswith(printed),
+            f"has missing or wrong output: {observed.output!r}",
+        ),
+        (
+            "wrong_metrics",
+            observed.steps != sorted(set(observed.steps)),
+            f"has duplicate or unordered metric steps: {observed.steps}",
+        ),
     )
     return [Violation(rule, f"{name} {detail}") for rule, is_broken, detail in rules if is_broken]

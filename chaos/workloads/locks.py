@@ -1,4 +1,4 @@
-"""The named-lock workload: several holders compete for a few locks, and renew, release or outlive them."""
+"""The named-lock workload: several clients compete for a few locks, and renew them, release them or let them expire."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.workloads.scene import Scene
 
 NAMES = ("ladder", "merge", "upload")
 TTL_S = 5
-"""The minimum TTL."""
+"""The shortest time to live that the API accepts for a lock."""
 PAUSE_S_MAX = 0.4
 
 
@@ -40,7 +40,7 @@ class Holder(Caller):
 
 
 class Locks:
-    """Several lock holders and one status reader."""
+    """A workload of several lock holders and one client that reads the status of the locks."""
 
     def __init__(self, holders: int = 3, *, rate_max: float = 1.0) -> None:
         self._holders = holders

@@ -20,12 +20,14 @@ WORK_TYPES = ("chaos-game", "chaos-match")
 GRAVE_TYPE = "chaos-grave"
 """The work type of the zombie workload. Normal workers claim it only during the drain."""
 LEASE_S = 5
-"""The minimum lease, so that leases expire within a run."""
+"""The shortest lease that the API accepts, so that leases expire within a run."""
 CLAIM_WAIT_S = 1.0
 REGRET_SHARE = 0.5
 GAZE_EVERY_S, GAZES_MAX = 0.2, 25
 GAZE_AGAIN_S, GAZES_OPEN = 0.03, 5
-"""After an add, a node is read at most this often, and only while it has few reads outstanding."""
+"""The minimum interval between reads of one node, and the number of outstanding reads above which the reader slows
+down.
+"""
 LOOK_BACK_SHARE = 0.3
 """The share of writes that are read back at once, usually from another node, to expose stale reads."""
 
@@ -106,7 +108,7 @@ class Worker(Reader):
             await asyncio.sleep(self.rng.uniform(0, 0.1))
 
     async def _hand(self, item: dict[str, Any]) -> None:
-        """Process the item with its own caller, because a caller runs one operation at a time."""
+        """Process the item with a new client, because a client runs one operation at a time."""
         self._keys += 1
         hand = Worker(self.scene, f"{self.name}-h{self._keys}")
         await hand.work(self.name, item["work_id"], item["lease"]["token"])
@@ -185,7 +187,7 @@ class NewestReader(Caller):
 
 
 class Queue:
-    """Submitters and workers of one queue."""
+    """A workload of submitters, workers and one reader per node."""
 
     def __init__(self, submitters: int = 3, workers: int = 4) -> None:
         self._submitters = submitters

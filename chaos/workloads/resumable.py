@@ -1,7 +1,7 @@
-"""The program of the ``checkpoints`` workload. It reads an input file, saves after each step, and leaves one file.
+"""The program that the ``checkpoints`` workload runs. It reads an input, checkpoints each step and writes an artifact.
 
-Its checkpoint is two files that are written one after the other. A restored checkpoint whose files do not belong
-together ends the item with the result ``torn``.
+A checkpoint consists of two files that are written one after the other. If the files of a restored checkpoint come from
+different steps, the program reports ``torn`` in its result.
 """
 
 import hashlib
@@ -13,12 +13,15 @@ from pathlib import Path
 
 STEPS = 3
 STEP_S = 1.3
-"""Long enough for a worker to find the directory unchanged and store it."""
+"""The duration of a step. It is long enough for the worker to see the checkpoint directory unchanged and upload it."""
 UNIT_BYTES = 256 << 10
 
 
 def weights(data: bytes, step: int) -> bytes:
-    """The model after ``step``. Its size tells the step, so the size of a checkpoint does too."""
+    """Return the fake model after ``step``.
+
+    Its size is proportional to the step, so a checkpoint's size shows its step.
+    """
     return hashlib.shake_128(data + bytes([step])).digest(step * UNIT_BYTES)
 
 

@@ -37,7 +37,7 @@ class Record:
 
 @dataclass(slots=True)
 class Scene:
-    """The state that all callers share."""
+    """The state that all clients of a run share."""
 
     urls: dict[str, str]
     session: aiohttp.ClientSession
@@ -48,7 +48,7 @@ class Scene:
     news: asyncio.Event = field(default_factory=asyncio.Event)
     """Set and replaced by a new event whenever an id is added to ``known``."""
     dusk: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when submission stops. Callers then only finish existing items."""
+    """Set when submission stops. Clients then only finish existing items."""
     is_over: bool = False
     faults: list[Violation] = field(default_factory=list)
     """Responses that violate the API contract."""
@@ -93,5 +93,5 @@ class Workload(Protocol):
         ...
 
     def seen(self, scene: Scene) -> Mapping[str, int]:
-        """Return counters of the events that must occur for this workload to prove anything."""
+        """Return counters of the events that this workload tries to provoke. A zero means that a case went untested."""
         ...

@@ -1,4 +1,4 @@
-"""The self-play workload: real workers play real games while faults strike.
+"""The self-play workload: real workers play real games while faults are injected.
 
 The workers' calls are not recorded, so only the final state is checked: each acknowledged item must be completed with
 the requested number of games.
@@ -59,12 +59,14 @@ class SelfPlay:
             for work_id, games in self._acknowledged.items():
                 item = state.items.get(work_id)
                 if item is None:
-                    violations.append(Violation("lost_add", f"{work_id} was acknowledged and is not on {state.node}"))
+                    violations.append(
+                        Violation("lost_add", f"{work_id} was acknowledged but is missing on {state.node}")
+                    )
                 elif item["state"] != "COMPLETED":
-                    told = f"{work_id} is {item['state']} on {state.node}, with workers at work: {item.get('error')}"
+                    told = f"{work_id} is {item['state']} on {state.node} instead of COMPLETED: {item.get('error')}"
                     violations.append(Violation("unplayed", told))
                 elif (item["result"] or {}).get("games") != games:
-                    told = f"{work_id} has the result {item['result']} on {state.node}, not {games} games"
+                    told = f"{work_id} has the result {item['result']} on {state.node}; expected {games} games"
                     violations.append(Violation("unplayed", told))
         scene.notes["games played"] = sum(self._acknowledged.values())
         return violations

@@ -1,7 +1,7 @@
 """The zombie workload: workers that stall beyond their lease and still submit a result.
 
-They have their own work type and fewer items than workers, so another zombie usually holds the item by then. Only the
-result with the newest token may count.
+The zombies have their own work type and outnumber its items, so another zombie has usually claimed the item by the time
+of the late result. Only the result with the newest fencing token may be accepted.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from chaos.workloads.queue import GRAVE_TYPE, LEASE_S, claim
 from chaos.workloads.scene import Scene
 
 SLEEP_LEASES = (1.05, 1.6)
-"""The range of a stall's duration, in leases."""
+"""The range of a stall's duration, as a multiple of the lease duration."""
 RENEW_AT = 0.7
 GRAVES = 3
 """The number of items. It is below the number of zombies, so an idle zombie claims each expired item."""

@@ -48,7 +48,7 @@ def test_an_acknowledged_item_that_is_gone_is_named_with_its_add() -> None:
     history = History([add(0, "a"), add(1, "b")])
     (violation,) = conservation.check(history, [final(a="PENDING")])
     assert violation.rule == "lost_add"
-    assert str(violation).startswith("lost_add: b was acknowledged at 1.500 s and is not on n1 at the end")
+    assert str(violation).startswith("lost_add: b was acknowledged at 1.500 s but is missing on n1 at the end")
     assert violation.ops == (history.ops[1],)
 
 
@@ -120,8 +120,8 @@ def test_nodes_that_differ_or_stay_behind_or_leave_work_undone() -> None:
     finals = [final(a="COMPLETED"), final("n2", digest="e", a="PENDING"), final("n3", index=4)]
     found = convergence.check(History(), finals)
     assert rules(found) == ["left_behind", "diverged", "unfinished"]
-    assert "n1 and n2 both applied entry 9 and differ" in found[1].told
-    assert "1 items differ, first a" in found[1].told
+    assert "n1 and n2 both applied entry 9 but their states differ" in found[1].told
+    assert "1 items differ, starting with a" in found[1].told
     assert convergence.check(History(), [final(a="COMPLETED"), final("n2", a="COMPLETED")]) == []
 
 
@@ -183,4 +183,4 @@ def test_a_clean_run_is_clean_and_says_how_much_was_judged() -> None:
     play = Play(11, steps=150)
     told = report(play.history(), [play.final()], play.run, drained=False)
     assert told.is_clean
-    assert str(told).startswith(f"{told.histories} histories, ")
+    assert str(told).startswith(f"{told.histories} histories checked, ")

@@ -29,7 +29,7 @@ def test_operations_stand_in_the_order_of_their_calls() -> None:
 
 
 def test_a_damaged_line_is_named() -> None:
-    with pytest.raises(ValueError, match="line 2 is no operation"):
+    with pytest.raises(ValueError, match="line 2 is not a valid history record"):
         History.parse([next(History([op("start", {}, {})]).lines()), '{"client": "c1"}'])
 
 

@@ -180,7 +180,7 @@ def test_a_violation_names_the_operation_that_does_not_fit() -> None:
     (violation,) = items.judge(History(history)).violations
     assert violation.rule == "not_linearizable"
     assert violation.ops[-1].verb == "get"
-    assert "a until 7.000 s fit no order" in violation.told
+    assert "a up to 7.000 s is not linearizable" in violation.told
     assert "[6.000–7.000 s]" in str(violation)
 
 
