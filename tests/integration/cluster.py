@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import signal
 import ssl
 import subprocess
@@ -11,7 +12,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -303,3 +304,14 @@ def meanwhile(function: Callable[[], T]) -> Iterator[Future[T]]:
 def fresh(prefix: str = "t") -> str:
     """A name nobody used."""
     return f"{prefix}-{uuid.uuid4().hex[:12]}"
+
+
+def files_containing(directory: Path, text: str) -> list[Path]:
+    """The files under ``directory`` that contain ``text``. Running nodes may delete files during the search."""
+    found = []
+    for parent, _, names in os.walk(directory):
+        for path in (Path(parent, name) for name in names):
+            with suppress(FileNotFoundError):
+                if path.is_file() and text.encode() in path.read_bytes():
+                    found.append(path)
+    return found

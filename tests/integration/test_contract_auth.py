@@ -10,7 +10,7 @@ import aiohttp
 import msgpack
 import pytest
 
-from tests.integration.cluster import Cluster, clean_environment, free_ports, fresh, refused_start
+from tests.integration.cluster import Cluster, clean_environment, files_containing, free_ports, fresh, refused_start
 
 SECRET = "a-secret-of-more-than-sixteen-characters"
 OPEN = ("/health", "/livez", "/readyz")
@@ -68,11 +68,8 @@ def test_open_routes_tell_no_secret(guarded: Cluster) -> None:
 def test_secrets_are_not_logged_or_kept(guarded: Cluster) -> None:
     guarded.post("n1", "/work/add", {"work_type": fresh()}).ok()
     guarded.get("n1", "/status", headers={"Authorization": "Bearer wrong-credential"})
-    for file in guarded.directory.rglob("*"):
-        if file.is_file() and file.name != "secret":
-            content = file.read_bytes()
-            assert SECRET.encode() not in content, file
-            assert b"wrong-credential" not in content, file
+    assert [file for file in files_containing(guarded.directory, SECRET) if file.name != "secret"] == []
+    assert files_containing(guarded.directory, "wrong-credential") == []
 
 
 async def test_the_stream_checks_at_the_handshake(guarded: Cluster) -> None:

@@ -13,7 +13,7 @@ import yaml
 from ringraft.client import SyncQueue
 from ringraft.data.output import HEAD_BYTES, SERIES_POINTS_MAX, TAIL_BYTES
 from tests import forking
-from tests.integration.cluster import Cluster, eventually, fresh
+from tests.integration.cluster import Cluster, eventually, files_containing, fresh
 
 pytestmark = pytest.mark.timeout(300)
 SECRET = "s" * 32
@@ -320,9 +320,7 @@ def test_a_secret_of_a_command_is_in_nothing_that_is_stored_or_served(jobs, queu
     assert queue.logs(item["work_id"]) == '***\n{"note": "***"}\n'
     worker.terminate()
     for node in (*(jobs.nodes[name] for name in VOTERS), worker):
-        assert not [
-            path for path in node.data_dir.rglob("*") if path.is_file() and secret.encode() in path.read_bytes()
-        ]
+        assert files_containing(node.data_dir, secret) == []
 
 
 def test_each_member_of_a_gang_has_its_output_and_gets_the_checkpoint_of_rank_0(jobs, queue, tmp_path):

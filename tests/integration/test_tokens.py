@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests import forking
-from tests.integration.cluster import Cluster, clean_environment, eventually
+from tests.integration.cluster import Cluster, clean_environment, eventually, files_containing
 
 SECRET = "a-cluster-secret-of-forty-characters-000"
 RUNS = "t-run"
@@ -67,11 +67,8 @@ def test_a_worker_with_a_token_only_works_and_its_token_is_replaced_while_it_run
 
     listed = json.loads(ringraft(guarded, "token", "list", "--json"))["items"]
     assert [row["token_id"] for row in listed] == [second.split("_")[1]]
-    for kept in directory.rglob("*"):
-        if kept.is_file() and kept not in (file, directory / "secret"):
-            content = kept.read_bytes()
-            for token in (first, second):
-                assert token.split("_", 2)[2].encode() not in content, kept
+    for token in (first, second):
+        assert set(files_containing(directory, token.split("_", 2)[2])) <= {file}
 
 
 def test_its_own_port_asks_the_cluster_who_somebody_is(guarded: Cluster) -> None:

@@ -14,7 +14,7 @@ from ringraft.base.run_config import RUN_TYPE
 from ringraft.client import ApiError, Client, SyncQueue
 from ringraft.client.runs import LARGE_INPUT_BYTES
 from tests import forking
-from tests.integration.cluster import Cluster, eventually, fresh
+from tests.integration.cluster import Cluster, eventually, files_containing, fresh
 from tests.node.processes import ROOT
 
 pytestmark = pytest.mark.timeout(400)
@@ -64,13 +64,19 @@ def private(path, text):
     return path
 
 
+def print_gang_variables(marker):
+    """A command for a gang of two. Rank 0 waits for rank 1, because its exit would stop the other member."""
+    values = " ".join(f"${name}" for name in GANG_VARIABLES)
+    return ["sh", "-c", f"echo {values}; touch {marker}.$RANK; until [ -e {marker}.1 ]; do sleep 0.05; done"]
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     found = Secured(tmp_path_factory.mktemp("run"))
     try:
         found.start()
         key = private(found.directory / "key", f"\ufeff{API_KEY}\r\n")
-        variables = {"command": ["sh", "-c", 'echo "$MASTER_ADDR $MASTER_PORT $NODE_RANK $NNODES $RANK $WORLD_SIZE"']}
+        variables = {"command": print_gang_variables(found.directory / "declared")}
         found.hire(
             "keyed", allow_code=True, secrets={"API_KEY": str(key), "LOST": "/no/such"}, executors={"g": variables}
         )
@@ -242,8 +248,7 @@ def test_a_secret_reaches_the_program_and_nothing_that_is_stored_or_answered(clu
     assert f"key *** {len(API_KEY)}\n" in queue.logs(good.work_id)
     [plain] = queue.wait_all(queue.run(["sh", "-c", 'test -z "$API_KEY"'], target_node="keyed"), wait_s=END_S)
     assert plain.is_completed
-    stored = [path for path in cluster.directory.rglob("*") if path.is_file() and "runs" not in path.parts]
-    assert [path.name for path in stored if API_KEY.encode() in path.read_bytes()] == ["key"]
+    assert [path.name for path in files_containing(cluster.directory, API_KEY) if "runs" not in path.parts] == ["key"]
 
 
 def test_why_names_the_missing_secret_and_the_workers_that_allow_no_code(cluster, queue):
@@ -256,9 +261,9 @@ def test_why_names_the_missing_secret_and_the_workers_that_allow_no_code(cluster
         assert cluster.post("n1", "/work/claim", {"node_id": "any", "work_types": types}).ok()["items"] == []
 
 
-def test_every_member_of_a_gang_gets_the_variables_of_torch_distributed(cluster, queue):
-    script = "echo " + " ".join(f"${name}" for name in GANG_VARIABLES)
-    for work_id in (queue.run(["sh", "-c", script], nodes=2).work_ids[0], queue.add("g", gang={"size": 2}).work_id):
+def test_every_member_of_a_gang_gets_the_variables_of_torch_distributed(cluster, queue, tmp_path):
+    command = print_gang_variables(tmp_path / "run")
+    for work_id in (queue.run(command, nodes=2).work_ids[0], queue.add("g", gang={"size": 2}).work_id):
         assert queue.wait(work_id, wait_s=END_S).is_completed
         first, second = (eventually(lambda w=work_id, r=rank: queue.logs(w, rank=r)).split() for rank in (0, 1))
         assert first == ["127.0.0.1", first[1], "0", "2", "0", "2"] and 20_000 <= int(first[1]) < 30_000
