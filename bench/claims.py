@@ -1,11 +1,10 @@
-"""What a claim costs the state machine when much is pending: 12 configs, 8 requirements each, 8 GPU models.
+"""Measures the state machine's CPU time per claim in a deep queue: 12 configs, 8 GPU requirements, 8 GPU models.
 
-    python -m bench.claims                      100,000 pending beside 1,000; about half a minute
+    python -m bench.claims                      100,000 pending items against 1,000; about half a minute
     python -m bench.claims --pending 1000000
 
-Two queues in one process take the same claims in turns, so that a slow moment of the machine hits both: what to
-believe is the ratio. Times are of CPU, so what else the machine does hardly counts. What is claimed is completed and
-added anew, so that as much stays pending.
+Two queues in one process serve the same claims alternately, so changes in machine load affect both. Their ratio is the
+reliable figure. Each claimed item is completed and added again, which keeps the queue's depth constant.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ NEEDS_GB: Final = (8, 16, 24, 32, 48, 80, 96, 141)
 GPUS: Final = {
     "RTX 3080": 10, "RTX 4080": 16, "RTX 4090": 24, "RTX 5090": 32, "L40S": 48, "H100": 80, "GH200": 96, "H200": 141,
 }  # fmt: skip
-"""Model -> GiB. The smallest may run an eighth of the shapes, the largest all."""
+"""GPU memory in GiB, by model. The smallest GPU can run an eighth of the items, and the largest can run all."""
 NODES: Final = 50
 FEW: Final = 1_000
 BATCH_ITEMS: Final = 1_000
@@ -42,7 +41,7 @@ LEASE_MS: Final = 600_000
 
 @dataclass(slots=True)
 class Pending:
-    """A state machine with so many items that wait, and what claims of them have taken."""
+    """A state machine with ``count`` pending items, and the CPU time of each claim by GPU model."""
 
     count: int
     machine: StateMachine = field(default_factory=lambda: StateMachine(version=COMMAND_VERSION))
@@ -60,14 +59,14 @@ class Pending:
             self.do(ops.AddBatch(tuple(item(rng) for _ in range(size))))
 
     def do(self, op: Any) -> dict[str, Any]:
-        """Apply one command as an entry of its own."""
+        """Apply one command in its own log entry, and return its result."""
         index = self.machine.index + 1
         [outcome] = self.machine.apply(index, Entry(index, index, Epoch(0, 1), (Command(op),))).outcomes
         assert isinstance(outcome, Done), outcome
         return outcome.value
 
     def claim(self, number: int) -> None:
-        """One claim by a node, timed; what it got is done and added anew."""
+        """Time one claim by node ``number``, then complete the claimed item and add it again."""
         model = list(GPUS)[number % len(GPUS)]
         op = ops.Claim(f"w{number}", None, 1, LEASE_MS, None)
         began_s = time.thread_time()
@@ -79,7 +78,7 @@ class Pending:
         self.do(ops.AddBatch((spec.new,)))
 
     def figures(self) -> dict[str, float]:
-        """Microseconds of CPU of a claim: over all, and the median of each GPU model."""
+        """Return the CPU time per claim in microseconds: overall p50 and p99, and the median for each GPU model."""
         ordered = sorted(taken_s for times_s in self.times_s.values() for taken_s in times_s)
         return {
             "p50": _us(ordered, 0.5),
@@ -89,7 +88,7 @@ class Pending:
 
 
 def item(rng: random.Random) -> NewItem:
-    """One of 96 shapes."""
+    """Return an item with one of the 96 combinations of config and GPU requirement."""
     needs = msgpack.packb({"gpu": {"min_vram_gb": rng.choice(NEEDS_GB)}})
     priority = rng.choice((50, 75, 100))
     return NewItem("selfplay", b"\x80", class_key=rng.choice(CONFIGS), requirements=needs, priority=priority)
@@ -100,20 +99,20 @@ def _us(ordered: Sequence[float], share: float) -> float:
 
 
 def measure(pending: int, claims: int, seed: int = 1) -> dict[str, dict[str, float]]:
-    """Figures of ``few`` and ``many`` pending, and their ``ratio``."""
+    """Return the claim times of the shallow queue (``few``) and the deep queue (``many``), and their ``ratio``."""
     few, many = Pending(min(FEW, pending)), Pending(pending)
     for queue in (few, many):
         queue.fill(random.Random(seed))
     rng = random.Random(seed)
     gc.collect()
-    # When it collects is chance here; ``bench.million`` shows what that costs.
+    # Garbage collection would add noise. ``bench.million`` measures its cost.
     gc.disable()
     for number in range(WARM_UP + claims):
         if number == WARM_UP:
             for queue in (few, many):
                 queue.times_s = {model: [] for model in GPUS}
         node = rng.randrange(NODES)
-        # Whoever is first finds the caches as the other has left them.
+        # Alternate the order, because it affects the CPU caches.
         for queue in (few, many) if number % 2 else (many, few):
             queue.claim(node)
     gc.enable()
@@ -124,8 +123,8 @@ def measure(pending: int, claims: int, seed: int = 1) -> dict[str, dict[str, flo
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--pending", type=int, default=100_000, help="items that wait (100,000)")
-    parser.add_argument("--claims", type=int, default=10_000, help="of each queue (10,000)")
+    parser.add_argument("--pending", type=int, default=100_000, help="pending items in the deep queue (100,000)")
+    parser.add_argument("--claims", type=int, default=10_000, help="claims to time on each queue (10,000)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     found = measure(options.pending, options.claims)
@@ -133,10 +132,10 @@ def main() -> int:
         print(json.dumps({"machine": machine_line(), "pending": options.pending, **found}, indent=2))
         return 0
     print(machine_line())
-    print(f"| µs a claim | {min(FEW, options.pending):,} pending | {options.pending:,} pending | ratio |")
+    print(f"| µs per claim | {min(FEW, options.pending):,} pending | {options.pending:,} pending | ratio |")
     print("|---|---|---|---|")
     for name, ratio in found["ratio"].items():
-        told = name if name in ("p50", "p99") else f"p50 by {name}"
+        told = name if name in ("p50", "p99") else f"p50 on {name}"
         print(f"| {told} | {found['few'][name]} | {found['many'][name]} | {ratio} |")
     return 0
 

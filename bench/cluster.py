@@ -74,7 +74,7 @@ class Cluster:
 
     @property
     def voters(self) -> list[str]:
-        """The node ids, running or not."""
+        """The ids of all voters, including those that are down."""
         return [node.node_id for node in self._local.voter_nodes()]
 
     def url(self, node_id: str) -> str:
@@ -89,7 +89,7 @@ class Cluster:
         return [node.pid for node in self._local.voter_nodes() if node.is_running]
 
     def cpu_s(self) -> float:
-        """CPU seconds that the running voters have used so far."""
+        """Return the CPU seconds that the running voters have used so far."""
         times = [psutil.Process(pid).cpu_times() for pid in self.pids()]
         return sum(used.user + used.system for used in times)
 
@@ -119,7 +119,7 @@ class Cluster:
         await node.start()
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
-        """``/status`` of each voter that answers."""
+        """Return ``/status`` of each voter that responds."""
         assert self._client is not None
         found = {}
         for node in self._local.voter_nodes():
@@ -131,7 +131,7 @@ class Cluster:
         return found
 
     async def wait_leader(self) -> str:
-        """The leader that every running voter agrees on. TimeoutError when there is none in time."""
+        """Wait until all running voters agree on a leader, and return its id. Raises TimeoutError."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 statuses = await self.statuses()

@@ -45,7 +45,7 @@ READERS = 64
 async def write_latencies(
     session: aiohttp.ClientSession, url: str, rtt_s: float, options: argparse.Namespace
 ) -> dict[str, float]:
-    """The latency in seconds of each acknowledged write, by item id."""
+    """Run the writers, and return the latency in seconds of each acknowledged write, by work_id."""
     latencies: dict[str, float] = {}
     numbers, end_s = itertools.count(), time.monotonic() + options.seconds
 

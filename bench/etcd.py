@@ -187,7 +187,7 @@ class Etcd:
         return max(int(status["raftTerm"]) for status in (await self.statuses()).values())
 
     async def wait_leader(self) -> str:
-        """The leader that every member agrees on. TimeoutError when there is none in time."""
+        """Wait until all members agree on a leader, and return its name. Raises TimeoutError."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 statuses = await self.statuses()

@@ -265,20 +265,20 @@ async def run(
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--fault", choices=[*FAULTS, *HOST_FAULTS], default="kill", help="how the leader goes (kill)")
-    parser.add_argument("--mode", choices=("raft", "bully", "hybrid"), default="raft", help="who leads (raft)")
-    parser.add_argument("--times", type=int, default=30, help="how often it goes (30)")
-    parser.add_argument("--timers", choices=list(TIMERS), default="default", help="of elections (default)")
-    parser.add_argument("--tls", action="store_true", help="with certificates")
-    parser.add_argument("--vs", choices=("etcd",), help="in turns with this")
+    parser.add_argument("--fault", choices=[*FAULTS, *HOST_FAULTS], default="kill", help="the leader's fault (kill)")
+    parser.add_argument("--mode", choices=("raft", "bully", "hybrid"), default="raft", help="consensus mode (raft)")
+    parser.add_argument("--times", type=int, default=30, help="number of faults (30)")
+    parser.add_argument("--timers", choices=list(TIMERS), default="default", help="Raft time-outs (default)")
+    parser.add_argument("--tls", action="store_true", help="use TLS for peers and clients")
+    parser.add_argument("--vs", choices=("etcd",), help="also measure this system, alternating with ringraft")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     if options.vs is not None and etcd.missing():
         sys.exit(etcd.missing())
     if options.vs is not None and options.fault not in WITH_ETCD:
-        parser.error(f"--fault {options.fault} --vs {options.vs}: one of {', '.join(WITH_ETCD)}")
+        parser.error(f"--vs {options.vs} does not support --fault {options.fault}; use one of {', '.join(WITH_ETCD)}")
     if options.tls and options.fault in HOST_FAULTS:
-        parser.error(f"--tls --fault {options.fault}: one of {', '.join(FAULTS)}")
+        parser.error(f"--tls does not support --fault {options.fault}; use one of {', '.join(FAULTS)}")
     load = os.getloadavg()[0]
     asked = (options.fault, options.times, options.mode, options.timers, options.vs)
     found = asyncio.run(run(*asked, has_tls=options.tls))

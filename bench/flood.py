@@ -125,11 +125,11 @@ async def measure(items: int, in_flight: int, spans: int, seconds: float, *, is_
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--items", type=int, action="append", help="items a request of the flood (1, 100, 1000)")
-    parser.add_argument("--in-flight", type=int, default=64, help="requests of the flood at once (64)")
-    parser.add_argument("--spans", type=int, default=5, help="spans of each kind (5)")
-    parser.add_argument("--seconds", type=float, default=4.0, help="length of one (4)")
-    parser.add_argument("--stream", action="store_true", help="the flood comes over /work/stream")
+    parser.add_argument("--items", type=int, action="append", help="items per flood request (1, 100, 1000)")
+    parser.add_argument("--in-flight", type=int, default=64, help="concurrent flood requests (64)")
+    parser.add_argument("--spans", type=int, default=5, help="intervals with the flood, and as many without (5)")
+    parser.add_argument("--seconds", type=float, default=4.0, help="length of each interval (4)")
+    parser.add_argument("--stream", action="store_true", help="send the flood over /work/stream")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--flood", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -144,7 +144,7 @@ def main() -> int:
         print(json.dumps({"machine": machine_line(), "rows": rows}))
         return 0
     print(machine_line())
-    print(f"{'items a request':>15} {'p99 alone':>10} {'beside':>9} {'times':>6} {'flood':>13}")
+    print(f"{'items/request':>15} {'p99 alone':>10} {'flooded':>9} {'ratio':>6} {'flood':>13}")
     for row in rows:
         print(
             f"{row['items']:>15} {row['alone_p99_ms']:>7} ms {row['beside_p99_ms']:>6} ms {row['times']:>6}"

@@ -1,12 +1,12 @@
 """Measures how fast a change spreads by gossip, and the bandwidth that gossip uses.
 
-    python -m bench.gossip                    20 nodes over HTTP, 200 simulated; the table
-    python -m bench.gossip --record           and append the figures to bench/results/gossip.jsonl
-    python -m bench.gossip --table            the table of what was recorded last
+    python -m bench.gossip                    measure 20 nodes over HTTP and 200 simulated nodes
+    python -m bench.gossip --record           also append the results to bench/results/gossip.jsonl
+    python -m bench.gossip --table            print the newest recorded results
 
-"20 over HTTP": the gossip of 20 nodes, each with its own port, server, client and credentials, in one
-process on loopback; bytes are those of the bodies. "200 simulated": the same core on a virtual clock
-with 2 ms a message. Both at the default settings: every node's load changes all the time.
+"20 over HTTP" runs the gossip service of 20 nodes in one process on loopback, each with its own port, server, client
+and credentials. Only message bodies count as bytes sent. "200 simulated" runs the same protocol code on a virtual
+clock, with a delay of 2 ms per message. Both use the default settings, and every node's load changes continuously.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ RESULTS = Path(__file__).parent / "results" / "gossip.jsonl"
 SECRET = "a secret for measurements only"
 SETTLE_S = 3.0
 COST_S = 120.0
-"""Two gossip intervals of a cluster with 10 or more nodes."""
+"""The time over which bytes are counted: two gossip intervals of a cluster with 10 or more nodes."""
 DEADLINE_S = 30.0
 LOOK_S = 0.005
 
@@ -111,7 +111,7 @@ def _load(rng: random.Random) -> dict[str, float]:
 
 
 async def over_http(count: int, times: int, cost_s: float) -> dict[str, Any]:
-    """The figures of ``count`` nodes over HTTP."""
+    """Measure ``count`` nodes that gossip over HTTP."""
     places = [Place(f"n{number}") for number in range(count)]
     for place in places:
         await place.listen()
@@ -146,7 +146,7 @@ async def _spread(places: list[Place], rng: random.Random, value: str) -> float:
 
 
 def simulated(count: int, times: int, cost_s: float) -> dict[str, Any]:
-    """The figures of ``count`` nodes on a virtual clock."""
+    """Measure ``count`` simulated nodes on a virtual clock."""
     rng, spreads_s = random.Random(1), []
     network = Network(count, 1)
     network.run(SETTLE_S)
@@ -183,9 +183,9 @@ def _figures(what: str, spreads_s: list[float], bytes_per_s: float, **more: Any)
 
 
 def table(rows: list[dict[str, Any]]) -> str:
-    """The recorded figures as a table, the newest of each kind."""
+    """Return a Markdown table with the newest row for each cluster."""
     newest = {row["nodes"]: row for row in rows}
-    lines = ["| nodes | changes | spread p50 / p99 / max | bytes a node and second |", "|---|---|---|---|"]
+    lines = ["| nodes | changes | spread p50 / p99 / max | bytes per node per second |", "|---|---|---|---|"]
     for row in newest.values():
         spread = " / ".join(f"{row[f'spread_{name}_s']:.2f}" for name in ("p50", "p99", "max"))
         lines.append(f"| {row['nodes']} | {row['changes']} | {spread} s | {row['bytes_per_node_and_s']} |")
@@ -194,11 +194,11 @@ def table(rows: list[dict[str, Any]]) -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--times", type=int, default=30, help="changes that are timed (30)")
-    parser.add_argument("--cost-s", type=float, default=COST_S, help="how long bytes are counted (120)")
-    parser.add_argument("--only", choices=("http", "simulated"), help="one of the two")
+    parser.add_argument("--times", type=int, default=30, help="number of changes to time (30)")
+    parser.add_argument("--cost-s", type=float, default=COST_S, help="seconds over which to count bytes (120)")
+    parser.add_argument("--only", choices=("http", "simulated"), help="measure only this cluster")
     parser.add_argument("--record", action="store_true", help="append to bench/results/gossip.jsonl")
-    parser.add_argument("--table", action="store_true", help="only print what was recorded last")
+    parser.add_argument("--table", action="store_true", help="print the newest recorded results and exit")
     options = parser.parse_args()
     if options.table:
         print(table([json.loads(line) for line in RESULTS.read_text("utf-8").splitlines()]))

@@ -66,7 +66,7 @@ class Hosts:
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """Credentials: these nodes listen beyond 127.0.0.1."""
+        """The credentials for requests, which nodes require when they listen beyond 127.0.0.1."""
         return self._environment.headers
 
     @property
@@ -99,7 +99,7 @@ class Hosts:
             raise RuntimeError(f"{fault} of {node_id} had no effect")
 
     async def statuses(self) -> dict[str, dict[str, Any]]:
-        """``/raft/status`` of each voter that answers."""
+        """Return ``/raft/status`` of each voter that responds."""
         answers = await asyncio.gather(*(self._arena.get(name, "/raft/status") for name in self.voters))
         return {name: answer for name, answer in zip(self.voters, answers, strict=True) if answer is not None}
 
@@ -107,7 +107,7 @@ class Hosts:
         return max(int(status["term"]) for status in (await self.statuses()).values())
 
     async def wait_leader(self) -> str:
-        """The leader that every voter agrees on. TimeoutError when there is none in time."""
+        """Wait until all voters agree on a leader, and return its id. Raises TimeoutError."""
         async with asyncio.timeout(SETTLE_S):
             while True:
                 leaders = [status["leader_id"] for status in (await self.statuses()).values()]

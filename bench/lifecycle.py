@@ -1,11 +1,11 @@
-"""Work lifecycles (add, claim, complete) per second, each step acknowledged by the cluster.
+"""Measures item lifecycles (add, claim, complete) per second, with each step acknowledged by the cluster.
 
-    python -m bench.lifecycle                        3 voters, stream and HTTP, one and 100 per call
+    python -m bench.lifecycle                        3 voters, stream and HTTP, 1 and 100 items per call
     python -m bench.lifecycle --only stream-16       one scenario
     python -m bench.lifecycle --json
 
-Three voter processes on loopback and the project's own client in this process. The figure of a
-scenario is the median of ``--repeat`` runs of ``--seconds`` each; CPU is what the three servers used.
+Three voter processes run on loopback, and ringraft's client runs in this process. A scenario's figure is the median of
+``--repeat`` runs of ``--seconds`` each. Server CPU time is the sum over the three voters.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
 """A 200-byte config once encoded."""
 
 Call = Callable[[str, dict[str, object]], Awaitable[dict[str, object]]]
-"""One acknowledged step: (verb, body) to the answer's body."""
+"""Sends one request. Takes the verb and the request body, and returns the response body."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """How the client drives the cluster."""
+    """A client load: the transport, the number of concurrent requests and the items per request."""
 
     name: str
     transport: str
@@ -67,7 +67,7 @@ async def one_lifecycle(call: Call, node_id: str) -> int:
 
 
 async def batch_lifecycle(call: Call, node_id: str, per_call: int) -> int:
-    """The same for ``per_call`` items in each step; a short claim is made up for by the next ones."""
+    """Add, claim and complete ``per_call`` items in batches. Claims repeat until that many were granted."""
     await call("add_batch", {"items": [{"work_type": "bench", "config": CONFIG}] * per_call})
     left = per_call
     while left:
@@ -110,7 +110,7 @@ async def measure(scenario: Scenario, call: Call, cluster: Cluster, seconds: flo
 
 
 async def run_scenario(scenario: Scenario, seconds: float, repeat: int) -> Run:
-    """A fresh cluster for each scenario, a short warm-up, then the median of ``repeat`` runs."""
+    """Start a new cluster, warm it up, and return the median of ``repeat`` runs."""
     async with Cluster(voters=3) as cluster:
         leader = await cluster.wait_leader()
         async with Client([cluster.url(leader)], timeout_s=30) as client:
@@ -142,7 +142,7 @@ def main() -> int:
     parser.add_argument(
         "--only", action="append", metavar="NAME", help="one of: " + " ".join(s.name for s in SCENARIOS)
     )
-    parser.add_argument("--no-naive", action="store_true", help="leave out the naive use of the library")
+    parser.add_argument("--no-naive", action="store_true", help="skip the baseline, a naive PySyncObj queue")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     chosen = [s for s in SCENARIOS if not options.only or s.name in options.only]

@@ -44,7 +44,7 @@ class Asked:
     incarnation: int = 1
     data_id: str = ""
     voters: dict[str, str] = field(default_factory=dict)
-    """Empty for a worker."""
+    """The voters' addresses by node id. Empty if this node is a worker."""
     join: list[str] = field(default_factory=list)
     secret: str | None = "a secret for measurements only"
     heartbeat_s: float = 1.0

@@ -102,7 +102,7 @@ class Fleet:
             )
 
         if not self.wait(settled, SETTLE_S):
-            raise SystemExit(f"the {self.mode} cluster of {len(self.names)} did not settle in {SETTLE_S:g} s")
+            raise SystemExit(f"the voters did not see all {len(self.names)} nodes alive within {SETTLE_S:g} s")
         time.sleep(MEET_S)
 
     def kill(self, name: str) -> list[float]:
@@ -113,7 +113,7 @@ class Fleet:
         self.processes[name].send_signal(signal.SIGKILL)
         self.processes[name].wait()
         if not self.wait(lambda: all(self.views[by].get(name) == dead for by in others), DEATH_S):
-            raise SystemExit(f"{name} was killed and not called dead by all in {DEATH_S:g} s")
+            raise SystemExit(f"{name} was killed, but not every voter reported it dead within {DEATH_S:g} s")
         told = [one for one in self.said[from_line:] if one["node"] == name and one["state"] == "dead"]
         return [next(one["at_s"] for one in told if one["by"] == by) - begun_s for by in others]
 
@@ -149,7 +149,7 @@ def detect(mode: str, count: int, kills: int) -> dict[str, Any]:
     each_s: list[float] = []
     with running(mode, count) as fleet:
         for _ in range(kills):
-            time.sleep(chance.uniform(1, 2))  # at any moment between two probes
+            time.sleep(chance.uniform(1, 2))  # Kill at a random moment between two probes.
             name = chance.choice(fleet.names)
             took_s = fleet.kill(name)
             first_s.append(min(took_s))
@@ -181,7 +181,7 @@ def throttled(process: subprocess.Popen[str], name: str) -> Iterator[None]:
         yield
         stalls = dict(line.split() for line in (group / "cpu.stat").read_text().splitlines())
         if not int(stalls["nr_throttled"]):
-            raise SystemExit(f"{name} was never throttled, so this measured nothing")
+            raise SystemExit(f"{name} was never throttled, so the measurement is invalid")
     finally:
         burner.kill()
         burner.wait()
@@ -200,7 +200,7 @@ def throttle(mode: str, count: int, minutes: float) -> dict[str, Any]:
         time.sleep(minutes * 60)  # The measured interval; threads collect the reports.
         for name, process in fleet.processes.items():
             if process.poll() is not None:
-                raise SystemExit(f"{name} ended with {process.returncode}")
+                raise SystemExit(f"{name} exited with code {process.returncode}")
         said = [one for one in fleet.said[begun:] if one["by"] in fleet.voters]
     return {
         "minutes": minutes,
@@ -212,14 +212,14 @@ def throttle(mode: str, count: int, minutes: float) -> dict[str, Any]:
 
 
 def table() -> str:
-    """The newest row of each kind, mode and size."""
+    """Return a Markdown table with the newest results for each mode and cluster size."""
     newest: dict[tuple[str, str, int], dict[str, Any]] = {}
     for line in RESULTS.read_text().splitlines() if RESULTS.exists() else ():
         row = json.loads(line)
         newest[row["kind"], row["mode"], row["nodes"]] = row
     lines = [
         "| membership | nodes | kill -9 to dead at the first voter, p50 / p99 | at each voter, p50 / p99 | kills | "
-        "false verdicts | suspicions | minutes |",
+        "false positives | suspicions | minutes |",
         "|---|---|---|---|---|---|---|---|",
     ]
     for mode, nodes in sorted({(mode, nodes) for _, mode, nodes in newest}, key=lambda k: (k[1], k[0])):

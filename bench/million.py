@@ -3,8 +3,8 @@
     python -m bench.million                          1,000,000 items, about six minutes
     python -m bench.million --items 100000 --json
 
-Three voter processes on loopback, each with a probe on its own event loop (``bench.probed_voter``). One is
-killed before the fill and started again after it, so that it is sent a snapshot of everything.
+Three voter processes run on loopback, each with a probe on its event loop (``bench.probed_voter``). One voter is killed
+before the items are added and restarted afterwards, so that it must install a full snapshot.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from ringraft.cli.demo.local_cluster import LOCALHOST, LocalNode, free_ports
 from ringraft.client import Client, ClientError, Stream
 
 CONFIG = {"board_type": "hex8", "num_players": 2, "payload": "x" * 150}
-"""200 bytes encoded."""
+"""A config that encodes to 200 bytes."""
 BATCH_ITEMS = 1000
 BATCHES_IN_FLIGHT = 4
 CLAIMS = 1000
@@ -70,7 +70,7 @@ class Voter:
 
 
 class Bench:
-    """One run."""
+    """One run of the benchmark, with its three voters and its results."""
 
     def __init__(self, directory: Path, items: int) -> None:
         names = ["n1", "n2", "n3"]
@@ -208,7 +208,7 @@ async def snapshot(client: Client) -> None:
 
 async def poll(holds: Callable[[], bool]) -> None:
     """Poll until the condition is true."""
-    while not holds():  # noqa: ASYNC110 - another process makes it so
+    while not holds():  # noqa: ASYNC110  # another process changes the condition
         await asyncio.sleep(POLL_S)
 
 
@@ -232,7 +232,7 @@ async def lifecycle(stream: Stream, node_id: str) -> None:
 
 
 def spread(times_s: list[float]) -> dict[str, float]:
-    """Median, 99th percentile and worst, in milliseconds."""
+    """Return the median, 99th percentile and maximum, in milliseconds."""
     ordered = sorted(times_s)
     if not ordered:
         return {}
@@ -249,32 +249,32 @@ def table(figures: dict[str, Any]) -> list[tuple[str, str]]:
         return f"{found['stall_ms']:.0f} ms ({found['stall_cpu_ms']:.0f} ms of CPU)"
 
     few, many = figures["claim_at_1000_ms"], figures["claim_ms"]
-    memory = f"{figures['rss_bytes'] / mib:,.0f} MiB, {figures['rss_bytes_per_item']:,} bytes an item"
+    memory = f"{figures['rss_bytes'] / mib:,.0f} MiB, {figures['rss_bytes_per_item']:,} bytes per item"
     took = figures["installed"]
     installed = f"{took['took_s']} s ({took['cpu_s']} s of CPU), {figures['term_changes']} elections"
-    disk = f"{figures['disk_bytes'] / mib:,.0f} MiB, {figures['disk_per_live']} of the image"
+    disk = f"{figures['disk_bytes'] / mib:,.0f} MiB, {figures['disk_per_live']} times the snapshot"
     return [
         ("memory of the leader", memory),
         ("claim, p50 / p99, 1,000 pending", f"{few['p50']} / {few['p99']} ms"),
         (f"claim, p50 / p99, {figures['items']:,} pending", f"{many['p50']} / {many['p99']} ms"),
-        ("snapshot made beside traffic", f"{figures['made']['took_s']} s"),
-        ("installed at an empty voter beside traffic", installed),
-        ("restored at start", f"{figures['start_s']} s ({figures['start_cpu_s']} s of CPU)"),
-        ("longest stall: filling", stall("fill")),
-        ("longest stall: making", stall("making")),
-        ("longest stall: sending", stall("sending")),
-        ("longest stall: installing", stall("installing")),
+        ("snapshot creation under load", f"{figures['made']['took_s']} s"),
+        ("snapshot installation on an empty voter under load", installed),
+        ("snapshot restore at start-up", f"{figures['start_s']} s ({figures['start_cpu_s']} s of CPU)"),
+        ("longest stall: adding the items", stall("fill")),
+        ("longest stall: creating a snapshot", stall("making")),
+        ("longest stall: sending a snapshot", stall("sending")),
+        ("longest stall: installing a snapshot", stall("installing")),
         (f"longest stall: {BURST:,} adds at once", stall("burst_of_adds")),
         (f"longest stall: {BURST:,} claims at once", stall("burst_of_claims")),
         ("log and snapshots on disk", disk),
-        ("a full collection, which the policy never runs", f"{figures['full_gc_ms']:.0f} ms"),
-        ("longest collection while making", f"{max(figures['making']['gc_ms']):.0f} ms"),
+        ("a full garbage collection, which a node never runs", f"{figures['full_gc_ms']:.0f} ms"),
+        ("longest garbage collection during a snapshot", f"{max(figures['making']['gc_ms']):.0f} ms"),
     ]
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--items", type=int, default=1_000_000, help="how many are pending (1,000,000)")
+    parser.add_argument("--items", type=int, default=1_000_000, help="number of pending items (1,000,000)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     local_cluster.READY_S = READY_S

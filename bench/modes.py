@@ -1,12 +1,12 @@
-"""Failover, failure detection and gossip in every mode, as one table.
+"""Measures failover, failure detection and gossip in every mode, and prints the results as tables.
 
-    python -m bench.modes run                        every cell that has no row yet, one after the other (about 2.5 h)
-    python -m bench.modes run --again                every cell
-    python -m bench.modes run --only failover        one part: failover, membership, gossip
-    python -m bench.modes table                      the table of what was recorded last
+    python -m bench.modes run                        run each measurement that has no recorded result (about 2.5 h)
+    python -m bench.modes run --again                run every measurement
+    python -m bench.modes run --only failover        run one part: failover, membership or gossip
+    python -m bench.modes table                      print the newest recorded results
 
-Each cell is one run of ``bench.failover``, ``bench.membership`` or ``bench.gossip``, which append their rows
-to ``bench/results``. Nothing else should run beside; the load before each run stands in its row.
+Each table cell is one run of ``bench.failover``, ``bench.membership`` or ``bench.gossip``, which append their rows to
+``bench/results``. Keep the machine otherwise idle. Failover and membership rows record the load before their run.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def run(part: str | None, again: bool) -> int:
 
 
 def table(found: dict[Cell, Row]) -> str:
-    """Two small tables in Markdown, and gossip in a sentence; a dash where nothing was measured."""
+    """Return Markdown tables for failover and failure detection, and a sentence on gossip. A dash means no result."""
     lines = ["| write gap, p50 / p99 | " + " | ".join(FAULTS.values()) + " | lost |", "|---" * (len(FAULTS) + 2) + "|"]
     for mode in CONSENSUS:
         of_mode = {fault: found[cell] for fault in FAULTS if (cell := ("failover", fault, mode)) in found}
@@ -89,7 +89,7 @@ def table(found: dict[Cell, Row]) -> str:
     heads = " | ".join(f"{nodes} nodes" for nodes in SIZES)
     lines += [
         "",
-        f"| kill -9 until each voter calls it dead, p50 / p99 | {heads} | false verdicts |",
+        f"| kill -9 until each voter reports it dead, p50 / p99 | {heads} | false positives |",
         "|---|---|---|---|",
     ]
     for mode in MEMBERSHIP:
@@ -97,11 +97,11 @@ def table(found: dict[Cell, Row]) -> str:
         slow = [row for n in SIZES if (row := found.get(("membership", "throttle", mode, str(n)))) is not None]
         false = f"{sum(row['false_dead'] for row in slow)} in {sum(row['minutes'] for row in slow):g} min"
         lines.append(f"| `membership.mode` {mode} | {' | '.join(seen)} | {false} |")
-    lines += ["", "False verdicts: with two nodes at 10 % of a CPU. Gossip brings a change to"]
+    lines += ["", "False positives are counted with two nodes at 10 % of a CPU. Gossip spreads a change to"]
     for name, which in (("20 over HTTP", "20 nodes in"), ("200 simulated", "200 simulated ones in")):
         row = found.get(("gossip", name))
         cost = "–" if row is None else f"{row['bytes_per_node_and_s']:,}"
-        lines.append(f"{which} {_pair(row, 'spread_p50_s', 'spread_p99_s')}, for {cost} bytes a node and second;")
+        lines.append(f"{which} {_pair(row, 'spread_p50_s', 'spread_p99_s')}, for {cost} bytes per node per second;")
     lines[-1] = lines[-1].removesuffix(";") + "."
     return "\n".join([*lines, _origin(list(found.values()))])
 
@@ -114,14 +114,14 @@ def _origin(measured: list[Row]) -> str:
     machines = sorted({row["machine"].partition(", commit")[0] for row in measured})
     commits = sorted({row["commit"] for row in measured})
     measured_on = f"{'; '.join(machines)}; commits {', '.join(commits)}"
-    return f"At least {TIMES} faults a cell, `python -m bench.modes run`; {measured_on}."
+    return f"At least {TIMES} faults per cell, `python -m bench.modes run`; {measured_on}."
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", choices=("run", "table"))
-    parser.add_argument("--only", choices=("failover", "membership", "gossip"), help="one part")
-    parser.add_argument("--again", action="store_true", help="cells that have a row, too")
+    parser.add_argument("--only", choices=("failover", "membership", "gossip"), help="run only this part")
+    parser.add_argument("--again", action="store_true", help="also repeat measurements that have a recorded result")
     options = parser.parse_args()
     if options.what == "run":
         return run(options.only, options.again)

@@ -66,7 +66,7 @@ def serve(address: str, others: list[str], journal: str, pipe: Connection) -> No
 
 
 def load(queue: NaiveQueue, seconds: float, in_flight: int) -> float:
-    """Finished lifecycles per second with ``in_flight`` threads that block on each step."""
+    """Return the lifecycles per second that ``in_flight`` threads achieve, each blocking on every step."""
     stop_at = time.monotonic() + seconds
     counts = [0] * in_flight
 
@@ -87,7 +87,7 @@ def load(queue: NaiveQueue, seconds: float, in_flight: int) -> float:
 
 
 def run_naive(seconds: float, in_flight: int) -> dict[str, object]:
-    """One row for the table of ``bench.lifecycle``."""
+    """Measure the baseline, and return its row for the table of ``bench.lifecycle``."""
     context = multiprocessing.get_context("spawn")
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
     with tempfile.TemporaryDirectory(prefix="ringraft-naive-") as folder:
@@ -122,7 +122,7 @@ def run_naive(seconds: float, in_flight: int) -> dict[str, object]:
 
 
 def find_leader(pipes: list[Connection], wait_s: float = 30.0) -> Connection:
-    """Ask every replica until one leads."""
+    """Poll the replicas until one is the leader, and return its pipe. Raises TimeoutError."""
     stop_at = time.monotonic() + wait_s
     while time.monotonic() < stop_at:
         for pipe in pipes:
@@ -131,4 +131,4 @@ def find_leader(pipes: list[Connection], wait_s: float = 30.0) -> Connection:
         if leaders:
             return leaders[0]
         time.sleep(0.05)  # The library has no notification of a new leader.
-    raise TimeoutError(f"no naive replica led within {wait_s} s")
+    raise TimeoutError(f"the PySyncObj replicas elected no leader within {wait_s} s")

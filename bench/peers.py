@@ -91,7 +91,7 @@ async def replicas(commands: list[list[str]], folder: Path) -> AsyncIterator[lis
 
 
 def installed(program: str, package: str) -> str:
-    """The path of a server's program. Exits with an install hint if it is missing."""
+    """Return the path of a server's executable. Exits with an install hint if it is missing."""
     found = shutil.which(program)
     if found is None:
         sys.exit(f"{program} is not installed: apt-get install {package}")
@@ -230,7 +230,7 @@ async def etcd(folder: Path) -> AsyncIterator[Contender]:
                 status = await call(url, "maintenance/status", {})
                 if status.get("leader") == status["header"]["member_id"]:
                     return url
-            raise ConnectionError("no member leads yet")
+            raise ConnectionError("etcd has no leader yet")
 
         leader = await retried(leader_url)
         numbers = iter(range(1 << 62))
@@ -243,7 +243,7 @@ async def etcd(folder: Path) -> AsyncIterator[Contender]:
 
 
 async def etcd_lifecycle(call: Any, worker: int, per_call: int, numbers: Any) -> None:
-    """Put, find and take, finish: one transaction each."""
+    """Add, claim and complete ``per_call`` items in etcd, with one transaction for each step."""
     value = base64.b64encode(PAYLOAD).decode()
     ready, taken, done = (f"{state}/{worker}/" for state in ("ready", "taken", "done"))
 
@@ -285,17 +285,17 @@ async def retried(attempt: Callable[[], Awaitable[Any]]) -> Any:
         except Exception as error:
             # Each client raises its own exception types while its servers start.
             if time.monotonic() > stop_at:
-                raise TimeoutError(f"the peer was not ready in {START_S:g} s") from error
+                raise TimeoutError(f"the compared system was not ready within {START_S:g} s") from error
             await asyncio.sleep(0.2)
 
 
 def cpu_s(pids: list[int]) -> float:
-    """CPU seconds that these processes have used."""
+    """Return the CPU seconds that these processes have used."""
     return sum(sum(psutil.Process(pid).cpu_times()[:2]) for pid in pids)
 
 
 async def drive(contender: Contender, in_flight: int, per_call: int, seconds: float) -> Round:
-    """Lifecycles with ``in_flight`` workers for ``seconds``."""
+    """Run lifecycles with ``in_flight`` workers for ``seconds``, and return their rate and CPU cost."""
     finished = 0
     began, server_s, client_s = time.monotonic(), cpu_s(contender.pids()), time.process_time()
     stop_at = began + seconds
@@ -318,7 +318,7 @@ CONTENDERS = {"nats": nats, "nats-durable": nats_durable, "etcd": etcd}
 async def race(
     peers: list[str], scenarios: Sequence[tuple[int, int]], rounds: int, seconds: float
 ) -> list[dict[str, object]]:
-    """One row per contender and scenario."""
+    """Measure all systems alternately, and return one row per system and scenario."""
     rows: list[dict[str, object]] = []
     async with AsyncExitStack() as stack:
         contenders = []
@@ -362,7 +362,7 @@ def main() -> int:
     parser.add_argument("--peer", action="append", choices=sorted(CONTENDERS), help="default: nats-durable and etcd")
     parser.add_argument("--row", action="append", choices=rows_by_name, help="in flight x items per call; default: all")
     parser.add_argument("--rounds", type=int, default=4, help="rounds per row (4)")
-    parser.add_argument("--seconds", type=float, default=2.0, help="time for one contender in one round (2)")
+    parser.add_argument("--seconds", type=float, default=2.0, help="time for each system in each round (2)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     scenarios = [rows_by_name[name] for name in options.row or rows_by_name]

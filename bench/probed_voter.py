@@ -2,8 +2,8 @@
 
     python -m bench.probed_voter --node-id n1 --data-dir DIR --bind HOST:PORT --peers … --end-with-parent PID
 
-SIGUSR1 writes what was measured since the last time to ``DIR/probe.json``; SIGUSR2 runs a full collection
-over everything, as the interpreter's own policy does whenever the number of objects has grown by a quarter.
+SIGUSR1 writes the measurements since the previous SIGUSR1 to ``DIR/probe.json``. SIGUSR2 times a full garbage
+collection, which CPython by default runs whenever the number of long-lived objects has grown by a quarter.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     for name in ("--node-id", "--data-dir", "--bind", "--peers"):
         parser.add_argument(name, required=True)
-    parser.add_argument("--end-with-parent", type=int, help="taken from the local cluster's command line")
+    parser.add_argument("--end-with-parent", type=int, help="ignored; LocalCluster passes it to every node")
     return uvloop.run(run(parser.parse_args()))
 
 

@@ -1,11 +1,11 @@
-"""What each step of a lifecycle costs a leader's processor, without sockets, disk and other processes.
+"""Measures the leader's time for each step of an item's lifecycle, without sockets, disks or other processes.
 
     python -m bench.steps                     items in batches of 100
     python -m bench.steps --items 1 --repeat 200
 
-One process takes calls as ``/work/stream`` does, makes entries of them, applies them and answers. The
-figure of a step is the best of ``--repeat`` runs, so that a busy machine hardly shows: what to compare
-before and after a cut.
+One process decodes requests as ``/work/stream`` does, builds log entries, applies them and encodes the responses. A
+step's figure is the best of ``--repeat`` runs, so machine load has little effect. Use it to compare the cost before and
+after an optimization.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from ringraft.state.model import Command, Done, Entry, Epoch, Limits
 T = TypeVar("T")
 
 LIFECYCLES = 500
-"""Of one run: enough that what is done once, such as the first item's shape, does not show."""
+"""The lifecycles per run. They are enough to make one-time costs, such as indexing the first item, negligible."""
 DEPTH_MAX = 32
 WHO = Principal("bench", Role.ADMIN, None)
 NOT_THE_LEADER = ("decode (follower)",)
@@ -53,7 +53,7 @@ class Run:
         return result
 
     def call(self, name: str, sent: dict[str, Any]) -> Any:
-        """One call from its frame to its answer's frame."""
+        """Process one request from its frame to the response's frame, and time each step."""
         timed, machine = self.timed, self._machine
         frame = msgpack.packb([[1, name, sent]])
         calls, is_strict = timed("unpack", lambda: strictjson.unpack_frame(frame, depth_max=DEPTH_MAX))
@@ -61,16 +61,16 @@ class Run:
         body = calls[0][2]
         key = body.pop("idempotency_key", None)
         verb = self._submission.verbs[name]
-        timed("check", lambda: verb.check(body))
+        timed("validate", lambda: verb.check(body))
         op = timed("build", lambda: verb.build(body, WHO))
-        command = Command(op, timed("key", lambda: verb.key(WHO, key, body)))
+        command = Command(op, timed("idempotency key", lambda: verb.key(WHO, key, body)))
         index = machine.index + 1
         entry = Entry(index, index, Epoch(0, 1), (command,))
         encoded = timed("encode", lambda: encode_entry(entry))
         timed("decode (follower)", lambda: decode_entry(encoded))
         [outcome] = timed(f"apply {name}", lambda: machine.apply(index, entry)).outcomes
         assert isinstance(outcome, Done), outcome
-        answer = timed("answer", lambda: verb.answer(outcome.value, machine, body))
+        answer = timed("build response", lambda: verb.answer(outcome.value, machine, body))
         timed("pack", lambda: strictjson.pack([(1, 200, answer)]))
         return answer
 
@@ -84,16 +84,16 @@ class Run:
         done = [{"work_id": i["work_id"], "token": i["lease"]["token"], "result": {"ok": 1}} for i in held]
         self.call("complete_batch", {"items": done})
         final = [self._machine.tables.items[one["work_id"]] for one in done]
-        self.timed("archive's rows", lambda: [seal(item, self._machine.pack(item)) for item in final])
+        self.timed("build archive rows", lambda: [seal(item, self._machine.pack(item)) for item in final])
 
     def hash_the_rest(self) -> None:
         self.timed("digest", self._machine.digest)
 
 
 def best_us(items: int, repeat: int) -> dict[str, float]:
-    """Microseconds a lifecycle, by step."""
+    """Return each step's best time, in microseconds per lifecycle."""
     submission = Submission(Limits())
-    # When it collects is chance here; ``bench.million`` shows what that costs.
+    # Garbage collection would add noise. ``bench.million`` measures its cost.
     gc.disable()
     best: dict[str, float] = {}
     for _ in range(repeat):
@@ -111,14 +111,14 @@ def best_us(items: int, repeat: int) -> dict[str, float]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--items", type=int, default=100, help="items per call (100)")
-    parser.add_argument("--repeat", type=int, default=40, help="runs, of which the best counts (40)")
+    parser.add_argument("--repeat", type=int, default=40, help="number of runs; the fastest counts (40)")
     options = parser.parse_args()
     best = best_us(options.items, options.repeat)
     print(machine_line())
     print("| step | µs per lifecycle |\n|---|---|")
     for step, us in sorted(best.items(), key=lambda row: -row[1]):
         print(f"| {step} | {us:.2f} |")
-    print(f"| all of the leader's | {sum(us for step, us in best.items() if step not in NOT_THE_LEADER):.2f} |")
+    print(f"| total on the leader | {sum(us for step, us in best.items() if step not in NOT_THE_LEADER):.2f} |")
 
 
 if __name__ == "__main__":

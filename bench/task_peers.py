@@ -1,4 +1,4 @@
-"""The rows of ``bench.tasks`` on Dask or Ray: ``python bench/task_peers.py dask|ray SLOTS ITEMS ROUNDS SINGLES``.
+"""Runs ``bench.tasks`` on Dask or Ray: ``python bench/task_peers.py dask|ray SLOTS ITEMS ROUNDS SINGLES``.
 
 It imports nothing of ringraft, so it can run in another virtual environment. It prints one JSON object.
 
@@ -29,11 +29,11 @@ from typing import Any
 PROGRAM = "/bin/true"
 WARM_UP_ITEMS = 200
 PAUSE_S = 0.02
-"""The pause before each single item, so that it meets an idle system."""
+"""The pause before each timed run, so that the run starts on an idle system."""
 CLONE_NEWNET, CLONE_NEWUSER, SIOCSIFFLAGS, IFF_UP = 0x40000000, 0x10000000, 0x8914, 1
 
 RunItems = Callable[[str, int], object]
-"""Runs a number of items of the kind "program" or "function", and returns when all results are there."""
+"""Runs a number of items of the kind "program" or "function", and returns when all have finished."""
 
 
 def program(_: object = None) -> None:

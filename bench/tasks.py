@@ -1,4 +1,4 @@
-"""Items that do nothing, through one worker, beside xargs, Dask and Ray on the same machine.
+"""Measures the overhead per item: no-op items on one worker, compared with xargs, Dask and Ray on the same machine.
 
     python -m bench.tasks                                  with the peers of the extra ``bench-tasks``
     python -m bench.tasks --peers-python VENV/bin/python   with the peers of another virtual environment
@@ -53,7 +53,7 @@ class Driver:
         self._groups = itertools.count()
 
     async def single(self, kind: str) -> float:
-        """The seconds from adding one item until its result is there."""
+        """Return the seconds from adding one item until its result arrives."""
         await asyncio.sleep(PAUSE_S)
         begun_s = time.perf_counter()
         added = await self._client.post("/work/add", {"work_type": kind})
@@ -61,7 +61,7 @@ class Driver:
         return time.perf_counter() - begun_s
 
     async def many(self, kind: str, count: int) -> float:
-        """The seconds from adding ``count`` items until all their results are there."""
+        """Return the seconds from adding ``count`` items until all their results have arrived."""
         begun_s, group, last = time.perf_counter(), f"g{next(self._groups)}", ""
         for first in range(0, count, BATCH_ITEMS):
             items = [{"work_type": kind, "group": group}] * min(BATCH_ITEMS, count - first)
@@ -146,7 +146,7 @@ def measure_peer(peer: str, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def medians(found: dict[str, dict[str, Any]]) -> dict[str, dict[str, float]]:
-    """The table: for each row, the median of each system that has it."""
+    """Return the table's rows, each with the median of every system that was measured for it."""
     rows = {}
     for figure, label, scale in (("per_s", "{}s a second", 1), ("single_s", "one {} alone, ms", 1000)):
         for kind in KINDS:

@@ -1,11 +1,12 @@
-"""A thousand workers against three real nodes: is a lease ever lost because there are so many?
+"""Checks that no lease is lost when a thousand simulated workers use three real voters.
 
     python -m bench.workers                             1,000 workers for ten minutes
     python -m bench.workers --workers 100 --minutes 0.5
 
-Each simulated worker claims an item of one of twelve campaigns, renews its lease at a third of its length as real ones
-do, completes it after a minute or so and claims the next. What counts is how much of a lease has passed when the next
-renewal is acknowledged: at 1 it is lost. Ends with code 1 when one was. Heartbeats are not simulated.
+Each worker claims an item from one of twelve campaigns, completes it after about a minute, and claims the next. Like a
+real worker, it renews the lease after a third of its duration. The main figure is the fraction of the lease that has
+elapsed when a renewal is acknowledged; at 1 the lease expires. The exit code is 1 if a lease expired or was lost.
+Heartbeats are not simulated.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from ringraft.client import ApiError, Client, ClientError
 
 RENEWALS_PER_LEASE: Final = 3
 WORKERS_PER_CLIENT: Final = 100
-"""They share connections, of which a client has 256."""
+"""The number of workers that share one client and its 256 connections."""
 WAIT_S: Final = 20.0
 LOST: Final = ("stale_token", "not_found")
 EXPIRED: Final = re.compile(r"^ringraft_leases_expired_total (\S+)$", re.MULTILINE)
@@ -39,18 +40,18 @@ EXPIRED: Final = re.compile(r"^ringraft_leases_expired_total (\S+)$", re.MULTILI
 
 @dataclass(slots=True)
 class Fleet:
-    """What the workers do, and what became of it."""
+    """The simulated workers, with their request latencies and error counts."""
 
     lease_s: float
     run_s: float
     rng: random.Random = field(default_factory=lambda: random.Random(1))
     times_s: dict[str, list[float]] = field(default_factory=lambda: {"claim": [], "renew": [], "complete": []})
     used: list[float] = field(default_factory=list)
-    """Of each lease that was renewed: the part of it that had passed when that was acknowledged."""
+    """For each renewal, the fraction of the lease that had elapsed when the response arrived."""
     counts: Counter[str] = field(default_factory=Counter)
 
     async def timed(self, name: str, call: Awaitable[Any]) -> Any:
-        """The answer, or None when there was none; that counts."""
+        """Time a request and return its response. A failed request is counted, and returns None."""
         began_s = time.monotonic()
         try:
             answer = await call
@@ -64,8 +65,8 @@ class Fleet:
         return None
 
     async def work(self, client: Client, node_id: str) -> None:
-        """One worker, until it is cancelled."""
-        # Real ones do not start in the same instant either.
+        """Run one worker until cancelled."""
+        # Stagger the starts, as with real workers.
         await asyncio.sleep(self.rng.uniform(0, self.lease_s / RENEWALS_PER_LEASE))
         wanted = {"node_id": node_id, "lease_s": self.lease_s, "wait_s": WAIT_S}
         while True:
@@ -80,7 +81,7 @@ class Fleet:
                 await self.timed("complete", client.post("/work/complete", {**token, "result": {"ok": 1}}))
 
     async def hold(self, client: Client, node_id: str, token: dict[str, Any], since_s: float) -> bool:
-        """Renew a lease for as long as its item runs; whether it is still there."""
+        """Renew a lease while its item runs. Returns False if the lease was lost."""
         every_s = self.lease_s / RENEWALS_PER_LEASE
         done_s = time.monotonic() + self.run_s * self.rng.uniform(0.5, 1.5)
         while (left_s := done_s - time.monotonic()) > every_s:
@@ -99,11 +100,11 @@ class Fleet:
 
 
 async def measure(workers: int, seconds: float, lease_s: float, run_s: float) -> dict[str, Any]:
-    """All figures of one run on a cluster of its own."""
+    """Run the workers against a new cluster, and return the results."""
     async with Cluster(voters=3) as cluster, AsyncExitStack() as stack:
         leader = await cluster.wait_leader()
         urls = [cluster.url(name) for name in cluster.voters]
-        # Each client begins with another node and knows the others.
+        # Spread the clients over the voters. Each client can fail over to the other voters.
         starts = [number % len(urls) for number in range(-(-workers // WORKERS_PER_CLIENT))]
         clients = [await stack.enter_async_context(Client(urls[at:] + urls[:at])) for at in starts]
         for config in CONFIGS:
@@ -118,7 +119,7 @@ async def measure(workers: int, seconds: float, lease_s: float, run_s: float) ->
                     group.create_task(fleet.work(clients[number // WORKERS_PER_CLIENT], f"w{number}"))
         took_s, cpu_s = time.monotonic() - began_s, cluster.cpu_s() - before_s
         found = EXPIRED.search(await clients[0].get("/metrics", address=cluster.url(leader)))
-        assert found is not None, "the leader's metrics say nothing of leases that expired"
+        assert found is not None, "the leader's metrics lack ringraft_leases_expired_total"
         return {
             "workers": workers,
             "seconds": round(took_s, 1),
@@ -132,7 +133,7 @@ async def measure(workers: int, seconds: float, lease_s: float, run_s: float) ->
 
 
 def _spread(values: list[float], factor: float, digits: int) -> dict[str, float]:
-    """Median, 99th percentile and the most; nothing of nothing."""
+    """Return the median, 99th percentile and maximum, multiplied by ``factor``, or {} if there are no values."""
     if not values:
         return {}
     ordered = sorted(values)
@@ -142,10 +143,10 @@ def _spread(values: list[float], factor: float, digits: int) -> dict[str, float]
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--workers", type=int, default=1000, help="how many (1000)")
-    parser.add_argument("--minutes", type=float, default=10.0, help="how long (10)")
-    parser.add_argument("--lease-s", type=float, default=30.0, help="length of a lease, as real workers ask for (30)")
-    parser.add_argument("--run-s", type=float, default=60.0, help="how long an item runs on average (60)")
+    parser.add_argument("--workers", type=int, default=1000, help="number of workers (1000)")
+    parser.add_argument("--minutes", type=float, default=10.0, help="duration of the run (10)")
+    parser.add_argument("--lease-s", type=float, default=30.0, help="lease duration, as on real workers (30)")
+    parser.add_argument("--run-s", type=float, default=60.0, help="mean run time of an item (60)")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     found = asyncio.run(measure(options.workers, options.minutes * 60, options.lease_s, options.run_s))

@@ -1,4 +1,4 @@
-"""The machine and commit on which a run is recorded."""
+"""Describes the machine and the commit for recorded results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import psutil
 
 
 def commit() -> str:
-    """The checkout's commit, marked when the work tree differs from it in more than results."""
+    """Return the checkout's commit, with ``-dirty`` if tracked files other than results have changed."""
     root = Path(__file__).parent.parent
 
     def git(*words: str) -> str:
@@ -23,7 +23,7 @@ def commit() -> str:
 
 
 def machine_line() -> str:
-    """Cores, memory, kernel, interpreter, commit."""
+    """Return one line with the machine's cores, memory and kernel, the Python version and the commit."""
     memory_gib = psutil.virtual_memory().total / 2**30
     ours, all_of_them = len(os.sched_getaffinity(0)), os.cpu_count()
     cores = f"{ours} cores" if ours == all_of_them else f"{ours} of {all_of_them} cores"

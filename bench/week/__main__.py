@@ -1,12 +1,12 @@
-"""A week of a cluster of 50 machines on a virtual clock, under our policy and under an older formula.
+"""Simulates a week of 50 machines, and compares ringraft's scheduler with the earlier orchestrator's priority formula.
 
-    python -m bench.week --html week.html              about two minutes of one core
+    python -m bench.week --html week.html              about two minutes on one core
     python -m bench.week --json --seed 7
     python -m bench.week --hours 12 --share 0.2        a few seconds
-    python -m bench.week --weight gauntlet=50 --weight tournament=50   as an operator may say
+    python -m bench.week --weight gauntlet=50 --weight tournament=50   with fair-share weights for work types
 
-Ours is the real state machine with the real populator beside it; the other is ``bench.week.formula``. The same seed
-gives the same week and the same figures.
+ringraft is represented by its real state machine and populator, and the formula by ``bench.week.formula``. The clock is
+virtual, so the same seed gives the same week and the same results.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from ringraft.cli.support.output import stderr_console
 
 
 def play(week: Week, weights: dict[str, int]) -> Report:
-    """The week under both, ours with an operator's weights of work types."""
+    """Simulate the week under both schedulers. ``weights`` are ringraft's fair-share weights by work type."""
     columns = (TextColumn("{task.description}"), BarColumn(40), TimeRemainingColumn())
     console = stderr_console()
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
@@ -47,7 +47,7 @@ def _advance(progress: Progress, bar: TaskID, at_s: float) -> None:
 
 
 def weight(text: str) -> tuple[str, int]:
-    """``TYPE=N``."""
+    """Parse a ``--weight`` value of the form ``TYPE=N``."""
     name, _, value = text.partition("=")
     if not name or not value.isdecimal():
         raise argparse.ArgumentTypeError(f"{text!r} is not TYPE=N, such as gauntlet=50")
@@ -56,11 +56,18 @@ def weight(text: str) -> tuple[str, int]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seed", type=int, default=1, help="draws the week (1)")
-    parser.add_argument("--hours", type=float, default=7 * DAY_S / HOUR_S, help="how much of it (168)")
-    parser.add_argument("--share", type=float, default=1.0, help="of the machines and of the work (1)")
-    parser.add_argument("--html", type=Path, metavar="FILE", help="write the report there")
-    parser.add_argument("--weight", type=weight, action="append", default=[], metavar="TYPE=N", help="of a work type")
+    parser.add_argument("--seed", type=int, default=1, help="random seed for the machines and the work (1)")
+    parser.add_argument("--hours", type=float, default=7 * DAY_S / HOUR_S, help="simulated time in hours (168)")
+    parser.add_argument("--share", type=float, default=1.0, help="scale factor for the machines and the work (1)")
+    parser.add_argument("--html", type=Path, metavar="FILE", help="write an HTML report to this file")
+    parser.add_argument(
+        "--weight",
+        type=weight,
+        action="append",
+        default=[],
+        metavar="TYPE=N",
+        help="fair-share weight of a work type; may be repeated",
+    )
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     week = draw(options.seed, length_s=options.hours * HOUR_S, share=options.share)

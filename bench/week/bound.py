@@ -15,7 +15,7 @@ from ringraft.state.scheduling.policy import cost_of, cost_of_submitter
 from ringraft.state.tables import Tables
 
 Who = str | ClassKey
-"""A submitter or a class."""
+"""A party to fair-share scheduling: a submitter or a class of work."""
 
 
 class Bound:
@@ -25,14 +25,14 @@ class Bound:
         self._tables = tables
         self._vram_gb: dict[bytes, int] = {}
         self._passed: dict[Who, dict[Who, tuple[int, int]]] = {}
-        """waiting party -> party granted since -> (number of grants, lowest cost of a grant)."""
+        """For each waiting party, the parties served since its last grant: (number of grants, lowest cost of one)."""
         self.grants = 0
         self.broken = 0
         self.worst = ""
         """A description of the first violation."""
 
     def waiting(self, vram_gb: int) -> list[ClassKey]:
-        """The classes with work for a free GPU of this size."""
+        """Return the classes that have work for a free GPU with this much memory."""
         tables, found = self._tables, dict[ClassKey, None]()
         for key, of_class in tables.indexes.classes.items():
             if any(self._needs_gb(shape[2]) <= vram_gb for shape in of_class.shapes):
@@ -75,4 +75,4 @@ class Bound:
         allowed = cost // least + 1
         if count > allowed:
             self.broken += 1
-            self.worst = self.worst or f"{by} had {count} turns before {who}, {allowed} at most are its due"
+            self.worst = self.worst or f"{by} got {count} grants while {who} waited; the bound is {allowed}"

@@ -52,7 +52,7 @@ class Known:
 
 
 def score(known: Known, at_s: float) -> float:
-    """The priority of a config; unbounded."""
+    """Return a config's priority score, which has no upper bound."""
     config, games, age_s = known.config, known.games, at_s - known.newest_s
     gap = max(0.0, ELO_WANTED - config.elo)
     factors = {
@@ -89,7 +89,7 @@ def _step(steps: Iterable[tuple[int, float]], games: int) -> float:
 
 
 class Formula:
-    """One queue by priority, and the formula when it is empty."""
+    """A scheduler that runs queued jobs by priority, and uses the formula to choose self-play when none is queued."""
 
     name = "formula"
 
@@ -97,7 +97,7 @@ class Formula:
         self._rng = random.Random(week.seed)
         self._known = {config.name: Known(config, config.games) for config in week.configs}
         self._queues: dict[int, dict[int, deque[Job]]] = {}
-        """By priority, the highest first, and by the GPU memory that is needed."""
+        """The queued jobs by priority, highest first, and then by required GPU memory."""
         self._order: dict[str, int] = {}
         """Each job's arrival number."""
         self._jobs: dict[str, Job] = {}
@@ -159,4 +159,4 @@ class Formula:
             del self._jobs[grant.item]
 
     def tend(self, held: Sequence[tuple[Machine, Sequence[Grant]]], at_s: float) -> None:
-        """Leases are never renewed, and scores are computed as they are needed."""
+        """Do nothing: this scheduler has no leases to renew, and computes scores on demand."""

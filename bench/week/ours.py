@@ -136,7 +136,7 @@ class Ours:
 
 
 class _Rated:
-    """Ratings of each config: its first model, and one that is better by what the config gains in a day."""
+    """Stands in for the Elo results. Each config has two models, which differ by the config's daily Elo gain."""
 
     def __init__(self, configs: Sequence[Config], clock: ManualClock) -> None:
         self._configs = {config.name: config for config in configs}
@@ -158,7 +158,7 @@ def _finish(coroutine: Coroutine[Any, Any, None]) -> None:
         coroutine.send(None)
     except StopIteration:
         return
-    raise AssertionError("the populator waits for something that a virtual clock does not turn")
+    raise AssertionError("the populator suspended, but the simulation has no event loop to resume it")
 
 
 def _needs(vram_gb: int) -> bytes:

@@ -13,7 +13,7 @@ from typing import Final
 HOUR_S: Final = 3600.0
 DAY_S: Final = 24 * HOUR_S
 ITEM_S: Final = 600.0
-"""How long an item should take its worker; trainings take longer."""
+"""The target run time of an item on its worker. Trainings take longer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """A board and a number of players. All games of one take the same time on the same GPU."""
+    """A game configuration: a board and a number of players. All its games take equally long on a given GPU."""
 
     name: str
     players: int
@@ -61,7 +61,7 @@ class Config:
 
     @property
     def selfplay_gb(self) -> int:
-        """GPU memory that its self-play needs."""
+        """The GPU memory that this config's self-play needs, in GiB."""
         return 40 if self.is_big else 8
 
 
@@ -91,7 +91,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Week:
-    """The whole input. Self-play is always wanted for every config, and is not part of the batches."""
+    """The simulation's input. Self-play never runs out for any config, and is not part of ``batches``."""
 
     seed: int
     length_s: float
@@ -110,7 +110,7 @@ FLEET: Final = (
     (Model("GH200", 96, 4.2), 2, 1),
     (Model("H200", 141, 4.6), 2, 2),
 )
-"""(model, machines, GPUs of each): 50 machines."""
+"""The 50 machines, as (GPU model, number of machines, GPUs per machine)."""
 OWNED_SHARE: Final = 0.3
 """The share of machines that never leave."""
 STAY_S: Final = 36 * HOUR_S
@@ -122,7 +122,7 @@ BOARDS: Final = (("hex8", False, 20.0), ("square8", False, 25.0), ("square19", T
 """(name, whether it needs a large GPU, seconds per two-player game)."""
 PLAYERS: Final = (2, 3, 4)
 GAMES_BEFORE: Final = (200_000, 60_000, 20_000, 7_000, 2_000, 0)
-"""Configs are of different ages; the youngest is new."""
+"""The numbers of games that configs have at the start of the week. Each number is used for two configs."""
 
 TRAINING_EVERY_S: Final = 4 * HOUR_S
 GAUNTLET_JOBS: Final = 20
@@ -195,7 +195,7 @@ def _of(count: int, share: float) -> int:
 
 
 def _trainings(rng: random.Random, config: Config, length_s: float, share: float) -> Iterator[Batch]:
-    """A training every few hours, and the gauntlet of its model."""
+    """Generate a config's trainings, one every few hours, each followed by a gauntlet for its model."""
     every_s = TRAINING_EVERY_S / share
     at_s, number = rng.uniform(0, every_s), 0
     while at_s < length_s:

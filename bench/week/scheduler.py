@@ -11,7 +11,7 @@ from bench.week.plan import Job, Machine
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Grant:
-    """One item on one machine."""
+    """The assignment of one item to one machine."""
 
     item: str
     token: int
@@ -40,7 +40,7 @@ class Scheduler(Protocol):
     def add(self, jobs: Sequence[Job], at_s: float) -> None: ...
 
     def claim(self, machine: Machine, at_s: float) -> Grant | None:
-        """The next item for one free GPU of a machine."""
+        """Return the next item for one free GPU of a machine, or None."""
         ...
 
     def done(self, machine: Machine, grant: Grant, at_s: float) -> None: ...

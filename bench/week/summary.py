@@ -11,22 +11,22 @@ from bench.week.plan import HOUR_S, Week
 from bench.week.world import Course
 
 KINDS: Final = {
-    "selfplay": "self-play of a config",
+    "selfplay": "self-play per config",
     "training": "trainings",
     "gauntlet": "gauntlets",
     "tournament": "tournaments",
-    "people": "what two people ask for",
-    "flood": "the flood of a third",
+    "people": "two users' requests",
+    "flood": "a third user's flood",
 }
 WORSE: Final = 2.0
-"""Times as long a wait as the other's is worth a sentence."""
+"""The ratio between the two schedulers' waits above which the report lists a finding."""
 WORTH_S: Final = 300.0
-"""Shorter waits are no weakness."""
+"""The shortest median wait that the report lists as a weakness."""
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Two courses of one week: ours first."""
+    """The results of one week under both schedulers, ringraft's first."""
 
     week: Week
     courses: tuple[Course, Course]
@@ -34,7 +34,7 @@ class Report:
     machine: str
 
     def facts(self) -> list[tuple[str, str]]:
-        """(what, how much) about the week itself and the use that was made of it."""
+        """Return (label, value) pairs that describe the week and each scheduler's GPU utilization."""
         week = self.week
         jobs = sum(len(batch.jobs) for batch in week.batches)
         gpus = sum(machine.gpus for machine in week.machines)
@@ -43,14 +43,15 @@ class Report:
                 "Machines",
                 f"{len(week.machines)} with {gpus} GPUs of {len({m.model.name for m in week.machines})} models",
             ),
-            ("Comings of machines", f"{sum(len(machine.stays) for machine in week.machines):,}"),
-            ("Asked for", f"{jobs:,} items, and self-play of {len(week.configs)} configs all the time"),
+            ("Machine joins", f"{sum(len(machine.stays) for machine in week.machines):,}"),
+            ("Submitted", f"{jobs:,} items, and continuous self-play for {len(week.configs)} configs"),
             ("Seed", str(week.seed)),
         ]
         for course in self.courses:
             used, lost = course.busy_s / course.up_s, course.lost_s / course.busy_s
             told = (
-                f"{course.leases:,} leases, GPUs busy {used:.1%} of their time, {lost:.1%} of that lost with machines"
+                f"{course.leases:,} leases, GPUs busy {used:.1%} of the time, "
+                f"{lost:.1%} of that lost when machines left"
             )
             facts.append((course.scheduler, told))
         return [*facts, ("Computed on", self.machine)]
@@ -62,12 +63,12 @@ class Report:
     def _promise(self) -> str:
         bound = self.bound
         told = (
-            "While a class of work has something that a claiming machine could run, another one gets at most "
-            "v / w + 1 turns before its next, v and w being what a turn costs the two; so do submitters"
+            "Starvation bound: while a class of work or a submitter has runnable items, any other gets at most "
+            "v / w + 1 grants ahead of it, where v and w are the fair-share costs of a grant to each"
         )
         if bound.broken:
-            return f"{told}. BROKEN by {bound.broken:,} of {bound.grants:,} grants: {bound.worst}."
-        return f"{told}. Nothing starved: all of {bound.grants:,} grants kept to it."
+            return f"{told}. VIOLATED by {bound.broken:,} of {bound.grants:,} grants: {bound.worst}."
+        return f"{told}. Nothing starved: all {bound.grants:,} grants were within the bound."
 
     def _better(self) -> Iterator[str]:
         ours, other = self.courses
@@ -85,15 +86,15 @@ class Report:
             own, theirs = ours.wait(kind), other.wait(kind)
             if own and own["p50"] > WORSE * theirs["p50"] and own["p50"] > WORTH_S:
                 yield (
-                    f"Weakness: half of {told} wait longer than {_time(own['p50'])} under {ours.scheduler}, and than "
-                    f"{_time(theirs['p50'])} under the {other.scheduler}, which lets them go before all self-play. "
-                    "A larger weight of their type shortens it (ringraft weights --type)."
+                    f"Weakness: the median wait of {told} is {_time(own['p50'])} under {ours.scheduler} and "
+                    f"{_time(theirs['p50'])} under the {other.scheduler}, which runs them before all self-play. "
+                    "A larger weight for their work type shortens the wait (ringraft weights --type)."
                     if kind != "flood"
-                    else f"The price: {told} is through later, for everybody else has a share beside it."
+                    else f"Trade-off: {told} finishes later, because other work keeps its share."
                 )
 
     def as_json(self) -> dict[str, Any]:
-        """All figures."""
+        """Return all results as JSON values."""
         return {
             "machine": self.machine,
             "seed": self.week.seed,

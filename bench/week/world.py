@@ -39,15 +39,15 @@ class Course:
     left: Counter[str] = field(default_factory=Counter)
     """By kind, the items never started. ``waits_s`` includes their waits up to the end of the week."""
     busy_by_hour_s: dict[str, dict[int, float]] = field(default_factory=lambda: defaultdict(_floats))
-    """By work type."""
+    """Busy GPU time by work type and hour."""
     up_by_hour_s: dict[int, float] = field(default_factory=_floats)
     oldest_s: dict[str, list[tuple[float, float]]] = field(default_factory=lambda: defaultdict(list))
     """By kind: (time, age of the oldest waiting item)."""
     selfplay_s: dict[str, float] = field(default_factory=lambda: defaultdict(float))
-    """By config."""
+    """GPU time spent on self-play, by config."""
 
     def wait(self, kind: str) -> dict[str, float]:
-        """p50, p99 and max of the seconds that a kind waited; empty when there was none."""
+        """Return the p50, p99 and maximum wait of a job kind in seconds, or {} if there were no such jobs."""
         ordered = sorted(self.waits_s[kind])
         if not ordered:
             return {}
@@ -66,7 +66,7 @@ class _Place:
 
 
 class World:
-    """One week under one scheduler."""
+    """The discrete-event simulation of one week under one scheduler."""
 
     def __init__(self, week: Week, scheduler: Scheduler, told: Callable[[float], None] = lambda at_s: None) -> None:
         """``told`` is called periodically with the simulated time."""
@@ -200,7 +200,7 @@ class World:
 
 
 def _spread(hours: dict[int, float], begin_s: float, end_s: float, weight: float) -> None:
-    """Add the time from ``begin_s`` to ``end_s`` to the hours that it was in."""
+    """Add the interval from ``begin_s`` to ``end_s``, times ``weight``, to the hourly buckets that it overlaps."""
     for hour in range(int(begin_s // HOUR_S), int(end_s // HOUR_S) + 1):
         within_s = min(end_s, (hour + 1) * HOUR_S) - max(begin_s, hour * HOUR_S)
         hours[hour] += weight * max(0.0, within_s)

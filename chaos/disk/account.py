@@ -24,10 +24,10 @@ class Lost(Exception):
 
 @dataclass(slots=True)
 class Account:
-    """A model of the directory, built from a walk's output. ``judge`` compares it with the real directory.
+    """A model of a WAL directory, built from the operations that a ``Walk`` reports.
 
     When an fsync returns, all writes before its start are durable. Any prefix of the later writes may be present, and a
-    vote may be ahead of earlier entries.
+    vote may be ahead of earlier entries. ``judge`` compares the model with the real directory.
     """
 
     terms: Terms = field(default_factory=dict)
@@ -47,7 +47,7 @@ class Account:
     _sync_from: int = 0
 
     def read(self, lines: bytes) -> None:
-        """Process the output of one process. An incomplete last line is ignored."""
+        """Apply the operations that one WAL process reported. An incomplete last line is ignored."""
         for line in lines.split(b"\n")[:-1]:
             self._take(json.loads(line))
 
@@ -70,11 +70,11 @@ class Account:
                 self.acknowledged += sum(step[0] in ("add", "vote") for step in kept)
                 self.covered = max(self.covered, self._sync_from)
             case _:
-                raise AssertionError(f"a walk says {words}")
+                raise AssertionError(f"unknown line in the WAL process's output: {words}")
 
     @classmethod
     def of(cls, directory: Path) -> Account:
-        """Return an account that starts from the directory's current content."""
+        """Return a model that starts from the directory's current content."""
         account = cls()
         journal, snapshot = open_log(directory)
         account._go_on_from(journal, snapshot)
@@ -99,33 +99,33 @@ class Account:
             if step[0] == "vote":
                 votes = [*(votes if number >= self.covered else []), (step[1], step[2])]
         if found not in votes:
-            raise Lost(f"vote {votes[0]} was kept, {votes[1:]} came later, but {found} is there")
+            raise Lost(f"the vote on disk is {found}; expected the durable {votes[0]} or one of the later {votes[1:]}")
 
     def _judge_snapshot(self, snapshot: Snapshot | None) -> None:
         found = (snapshot.index, snapshot.term) if snapshot is not None else (0, 0)
         if found not in (self.snapshot, self.asked_snapshot):
-            raise Lost(f"snapshot {self.snapshot} was kept and {self.asked_snapshot} asked for, but {found} is there")
+            raise Lost(f"the snapshot on disk is {found}; expected {self.snapshot} (durable) or {self.asked_snapshot}")
         if snapshot is not None and list(snapshot.chunks()) != state_chunks(*found):
-            raise Lost(f"the snapshot at {found} holds something else than was written")
+            raise Lost(f"the snapshot at {found} differs from what was written")
 
     def _judge_log(self, journal: WriteAheadLog, snapshot: Snapshot | None) -> None:
         index = snapshot.index if snapshot is not None else 0
         if journal.first_index > max(1, index - 1):
-            raise Lost(f"the log begins at {journal.first_index}, after the snapshot at {index}")
+            raise Lost(f"entries are missing between the snapshot at {index} and the log at {journal.first_index}")
         for command, at, term in journal[:]:
             is_stand_in = at == index - 1 and command == PLACEHOLDER
             if command != payload(at, term) and not is_stand_in:
-                raise Lost(f"entry {at} of term {term} holds something else than was written")
+                raise Lost(f"entry {at} of term {term} differs from what was written")
         found = {at: term for _command, at, term in journal[:]}
         possible = self.possible()
         if not any(agrees(found, terms, index) for terms in possible):
             raise Lost(
-                f"the log {_summary(found)} is none that was: kept {_summary(possible[0])}, "
-                f"written {_summary(possible[-1])}, snapshot {index}, asked {self.asked}"
+                f"the log {_summary(found)} matches no state that was written: durable {_summary(possible[0])}, "
+                f"written {_summary(possible[-1])}, snapshot {index}, in progress {self.asked}"
             )
 
     def possible(self) -> list[Terms]:
-        """Return every valid log: one per step since the last durable step."""
+        """Return every log that a crash may leave: one for each operation since the last durable one."""
         terms = dict(self.terms)
         found = [dict(terms)] if self.covered == 0 else []
         for number, step in enumerate(self._all_steps(), 1):

@@ -82,7 +82,7 @@ class Cluster:
 
     def report(self, faults: list[str]) -> None:
         """Record these violations, if there are any."""
-        self.figures.violations += [f"strike {self.figures.strikes}: {fault}" for fault in faults]
+        self.figures.violations += [f"fault {self.figures.strikes}: {fault}" for fault in faults]
 
     async def _run(self, client: Client, load: Load, disaster: ClusterFault, strikes: int, show: Show) -> None:
         await self.voters.ready()
@@ -103,7 +103,9 @@ class Cluster:
         try:
             await load.hold(SETTLE_S)
         except TimeoutError:
-            raise NotReady(f"calls are not answered in {SETTLE_S:g} s: {await self._views(client)}") from None
+            raise NotReady(
+                f"client requests got no response within {SETTLE_S:g} s: {await self._views(client)}"
+            ) from None
         statuses = await self._settled(client)
         for status in statuses:
             self.report(self.votes.hear(status["node_id"], status["term"]))
@@ -118,7 +120,7 @@ class Cluster:
         completed = sum(item["state"] == "COMPLETED" for item in held)
         counted = (await client.get("/work/status", address=url))["by_status"].get("COMPLETED", 0)
         if counted != completed:
-            self.report([f"{completed} items are completed and {counted} are counted so"])
+            self.report([f"{completed} items are listed as completed, but /work/status counts {counted}"])
 
     async def _settled(self, client: Client) -> list[dict[str, Any]]:
         """Return the voters' statuses once all have the same index and leader. Raises NotReady."""
@@ -134,7 +136,7 @@ class Cluster:
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             views = await self._views(client)
-            raise NotReady(f"the voters did not come to stand together in {SETTLE_S:g} s: {views}") from None
+            raise NotReady(f"the voters did not agree on a leader and index within {SETTLE_S:g} s: {views}") from None
 
     async def _digests(self, client: Client) -> list[dict[str, Any]]:
         """Return the voters' digests at one index, which may still advance. Raises TimeoutError."""

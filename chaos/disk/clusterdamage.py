@@ -47,7 +47,7 @@ class Target:
     flips_below: int
     cuts_below: int
     may_go: bool = True
-    """True if the file's existence is known to be durable."""
+    """True if the file's existence is known to be durable, so that its deletion must be detected."""
 
 
 def targets(directory: Path) -> list[Target]:
@@ -135,7 +135,7 @@ class Damage:
         place = node.aside / "tried"
         whole = seen(copied(node.directory, place))
         if whole is None:
-            cluster.report([f"{node.node_id} refuses what it kept, undamaged"])
+            cluster.report([f"{node.node_id} would refuse to start from an undamaged copy of its data directory"])
             return
         for _ in range(self._tries):
             copied(node.directory, place)
@@ -143,7 +143,7 @@ class Damage:
             found = seen(place)
             cluster.figures.count(f"tried: {'read' if found is not None else 'refused'}")
             if found is not None and (faults := whole.faults(found)):
-                cluster.report([f"{node.node_id} would start after {target.path.name}: {done}: {faults}"])
+                cluster.report([f"{node.node_id} would start with wrong data ({target.path.name}: {done}): {faults}"])
 
     async def _refuses(self, cluster: Cluster, node: NodeProcess, said: str) -> bool:
         """Return whether the node refused to start. An unexpected exit code is a violation."""
@@ -154,7 +154,9 @@ class Damage:
                 raise
             code = await node.wait()
             if code != REFUSED:
-                cluster.report([f"{node.node_id} ended with {code} after {said}: {fault}"])
+                cluster.report(
+                    [f"{node.node_id} exited with code {code}, not {REFUSED}, after damage ({said}): {fault}"]
+                )
             return True
         return False
 
@@ -163,7 +165,7 @@ class Damage:
         end_s = time.monotonic() + SETTLE_S
         while cluster.ledger.acknowledged == before:
             if time.monotonic() > end_s:
-                raise NotReady(f"the others acknowledge nothing in {SETTLE_S:g} s")
+                raise NotReady(f"the running voters acknowledged no write within {SETTLE_S:g} s")
             await asyncio.sleep(POLL_S)
 
     async def _readmitted(self, cluster: Cluster, client: Client, name: str, said: str) -> None:
@@ -178,7 +180,7 @@ class Damage:
                             return
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
-            raise NotReady(f"{name} does not vote again in {READMITTED_S:g} s after {said}") from None
+            raise NotReady(f"{name} was not a voter again within {READMITTED_S:g} s of damage ({said})") from None
 
 
 def strike_one(
@@ -191,7 +193,7 @@ def strike_one(
         elder = {there.path: older[target.path]} if target.path in older else {}
         if done := damage(there, how if turn < TURNS else "flip", rng, elder):
             return there, done
-    raise AssertionError("something can always be flipped")
+    raise AssertionError("unreachable: a bit flip applies to every file")
 
 
 def copies(directory: Path) -> dict[Path, bytes]:

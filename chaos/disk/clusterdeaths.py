@@ -24,12 +24,12 @@ WHEN_MEAN = {
 }  # fmt: skip
 """The approximate rate of each call per second. It is the mean of the call number at which a fault hits."""
 REACH_S = 1.0
-"""The time that a voter has to reach the call. After that it is killed anyway."""
+"""The time that a voter has to make the chosen system call. After that it is killed anyway."""
 END_S = 10.0
 """The time that a voter has to exit after a WAL call has failed."""
 FULL_SHARE = 0.1
 STOPS = ("action=consensus_failed", "this node is stopping: free up space or repair the disk")
-"""What a voter logs when its disk fails while it runs, and while it starts."""
+"""The messages that a voter logs when its disk fails: while running, and during start-up."""
 LOG_PLACES = ("/data/log", "/data/snapshot")
 
 
@@ -120,19 +120,24 @@ class SystemCalls:
         """Check that a voter logs its failed write and exits."""
         await ended(node, END_S)
         if node.is_running:
-            cluster.report([f"{node.node_id} goes on after {what}: {calls}"])
+            cluster.report([f"{node.node_id} is still running after {what}: {calls}"])
             return
         code = await node.wait()
         logged = node.log.read_text("utf-8", "replace")[said_before:]
         if code not in (1, 2) or not any(message in logged for message in STOPS):
-            cluster.report([f"{node.node_id} ended with {code} after {what}: {node.log_tail()}: {calls}"])
+            cluster.report(
+                [
+                    f"{node.node_id} did not log a disk failure and exit with 1 or 2 after {what} "
+                    f"(exit code {code}): {node.log_tail()}: {calls}"
+                ]
+            )
 
     async def _others_go_on(self, cluster: Cluster) -> None:
         before = cluster.ledger.acknowledged
         end_s = asyncio.get_running_loop().time() + SETTLE_S
         while cluster.ledger.acknowledged == before:
             if asyncio.get_running_loop().time() > end_s:
-                cluster.report([f"the others acknowledge nothing in {SETTLE_S:g} s"])
+                cluster.report([f"the running voters acknowledged no write within {SETTLE_S:g} s"])
                 return
             await asyncio.sleep(POLL_S)
 
@@ -140,7 +145,7 @@ class SystemCalls:
 async def stopped(pid: int) -> None:
     """Wait until a process has stopped itself with SIGSTOP."""
     async with asyncio.timeout(SETTLE_S):
-        while not tracer.is_stopped(pid):  # noqa: ASYNC110 - nobody tells of it
+        while not tracer.is_stopped(pid):  # noqa: ASYNC110  # strace and the kernel send no notification
             await asyncio.sleep(POLL_S)
 
 

@@ -27,11 +27,11 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.damage", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--strikes", type=int, default=100, help="how often a voter's disk is damaged (100)")
-    parser.add_argument("--tries", type=int, default=20, help="tries on copies of its directory before each (20)")
-    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="voters (3)")
+    parser.add_argument("--strikes", type=int, default=100, help="number of faults to inject (100)")
+    parser.add_argument("--tries", type=int, default=20, help="directory copies to corrupt before each fault (20)")
+    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3, help="number of voters (3)")
     parser.add_argument("--seed", type=int, default=None, help="random seed; timing is not reproducible (random)")
-    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
+    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append the result as a JSON line")
     return parser.parse_args()
 
 

@@ -30,11 +30,11 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.deaths", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--nodes", type=int, default=0, help="voters; 0 takes only a log, without a node (0)")
-    parser.add_argument("--every", type=int, default=1, help="without nodes: use only every Nth call (1)")
-    parser.add_argument("--strikes", type=int, default=100, help="with nodes: how many deaths and refusals (100)")
+    parser.add_argument("--nodes", type=int, default=0, help="number of voters; 0 tests a WAL without a node (0)")
+    parser.add_argument("--every", type=int, default=1, help="with --nodes 0: test only every Nth system call (1)")
+    parser.add_argument("--strikes", type=int, default=100, help="with voters: number of faults to inject (100)")
     parser.add_argument("--seed", type=int, default=None, help="random seed (random)")
-    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
+    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append the result as a JSON line")
     return parser.parse_args()
 
 

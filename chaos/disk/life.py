@@ -17,15 +17,15 @@ from chaos.disk.walk import Walk, tell_to
 from ringraft.consensus.storage.disk import LOCAL_DISK, Disk, DiskFailed
 
 STEPS = 1_000
-"""More steps than a walk takes before it is killed."""
+"""The default number of operations, which is more than a process performs before it is killed."""
 EXIT_DISK_FAILED = 3
-"""The walk exited after a disk error."""
+"""The exit code after a disk error."""
 EXIT_BROKEN = 4
-"""The walk raised an unexpected exception. The traceback is on stderr."""
+"""The exit code after an unexpected exception. The traceback is on stderr."""
 
 
 class Life:
-    """A walk that runs until it is killed or its steps are done."""
+    """A child process that runs random WAL operations until it is killed or has done ``steps`` of them."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Life:
     def _live(
         directory: Path, seed: int, steps: int, writes: int, disk: Disk, prepare: Callable[[], object] | None
     ) -> None:
-        """Run the walk in the child process. Never returns."""
+        """Run the operations in the child process. Never returns."""
         code = EXIT_BROKEN
         walk = None
         try:

@@ -27,13 +27,13 @@ class Ledger:
     """The operations that clients sent. A number identifies each add independently of its work_id."""
 
     added: dict[int, str] = field(default_factory=dict)
-    """number: work_id, acknowledged."""
+    """The work_id of each acknowledged add, by its number."""
     asked: int = 0
     """Adds with numbers below this were sent."""
     completed: dict[str, str] = field(default_factory=dict)
-    """work_id: result, acknowledged."""
+    """The result of each acknowledged completion, by work_id."""
     results: dict[str, set[str]] = field(default_factory=dict)
-    """work_id: every result that was submitted."""
+    """Every result that was submitted, by work_id."""
     refusals: list[str] = field(default_factory=list)
     """Unexpected rejections, such as ``not_found``."""
 
@@ -48,9 +48,9 @@ class Ledger:
         wrong += [f"acknowledged add {work_id} ({number}) is lost" for number, work_id in self.added.items()
                  if work_id not in items]  # fmt: skip
         numbers = Counter(item["config"]["number"] for item in items.values())
-        wrong += [f"add {number} is there {count} times" for number, count in numbers.items() if count > 1]
-        wrong += [f"item {number} was never asked for" for number in numbers if not 0 <= number < self.asked]
-        wrong += [f"add {number} was acknowledged as {work_id} and is not" for number, work_id in self.added.items()
+        wrong += [f"add {number} created {count} items" for number, count in numbers.items() if count > 1]
+        wrong += [f"item {number} exists but was never submitted" for number in numbers if not 0 <= number < self.asked]
+        wrong += [f"add {number} got {work_id}, which is another add" for number, work_id in self.added.items()
                   if work_id in items and items[work_id]["config"]["number"] != number]  # fmt: skip
         for work_id, item in items.items():
             wrong += self._completion_faults(work_id, item)
@@ -63,9 +63,9 @@ class Ledger:
         completions = sum(grant["outcome"] == "completed" for grant in item["history"])
         wrong = [f"{work_id} was completed {completions} times"] if completions != 1 else []
         if result not in self.results.get(work_id, ()):
-            wrong.append(f"{work_id} holds result {result}, which nobody handed in")
+            wrong.append(f"{work_id} has result {result}, which no worker submitted")
         if self.completed.get(work_id, result) != result:
-            wrong.append(f"{work_id} holds result {result} and {self.completed[work_id]} was acknowledged")
+            wrong.append(f"{work_id} has result {result}, but {self.completed[work_id]} was acknowledged")
         return wrong
 
 

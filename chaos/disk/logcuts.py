@@ -21,7 +21,7 @@ CUTS_PER_VOLUME = 50
 
 
 def cut_log(folder: Path, *, cuts: int, seed: int, show: Callable[[Figures], None]) -> Figures:
-    """Cut the power ``cuts`` times during random walks. A directory with a violation is discarded."""
+    """Cut the power ``cuts`` times during random WAL operations. A directory with a violation is discarded."""
     done = Figures()
     rng = random.Random(seed)
     volume = Volume(folder, "log")
@@ -59,5 +59,5 @@ def _cut_once(volume: Volume, account: Account, seed: int, life_s: float) -> Non
     volume.unmount()
     volume.mount()
     if code == EXIT_BROKEN:
-        raise Lost("the walk ended by an exception; see above")
+        raise Lost("the WAL process raised an exception; its traceback is on stderr")
     account.judge(volume.path / "data")

@@ -1,4 +1,4 @@
-"""Kills a ``Walk``, or fails its call, at each of its system calls in turn."""
+"""Injects a crash or an I/O error at each system call of a ``Walk`` in turn."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ KILLED = -9
 
 
 def origin(path: Path, seed: int, lives: int) -> Path:
-    """Prepare a starting directory by running ``lives`` walks to a clean end."""
+    """Prepare a starting directory by running ``lives`` WAL processes without faults, one after the other."""
     path.mkdir()
     account = Account()
     for number in range(lives):
         life = Life(path / "data", seed + number, steps=STEPS)
         life.listen(time.monotonic() + LIFE_S_MAX)
-        assert life.wait() == 0, "a life without faults ends well"
+        assert life.wait() == 0, "the WAL process failed although no fault was injected"
         account.read(bytes(life.said))
         account.judge(path / "data")
     return path
 
 
 def copy(origin: Path, target: Path) -> Account:
-    """Copy the starting directory, and return an account of its content."""
+    """Copy the starting directory, and return a model of its content."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(origin, target)
     return Account.of(target / "data") if (target / "data").exists() else Account()
@@ -83,7 +83,7 @@ def die_everywhere(
 
 
 def _end(folder: Path, begins: Path, disk: Disk, seed: int, injection: str, expected: int, done: Figures) -> bool:
-    """Run one walk with an injected fault. Returns False if the walk ended before the fault."""
+    """Run one WAL process with an injected fault. Returns False if the process finished before the fault."""
     place = folder / "life"
     account = copy(begins, place)
     held, go = os.pipe()
@@ -111,7 +111,7 @@ def _wait_for(held: int, go: int) -> None:
 
 
 def _cut_short(folder: Path, begins: Path, disk: Disk, seed: int, limit: int, done: Figures) -> bool:
-    """Run one walk with a file size limit, which causes a short write and then an error."""
+    """Run one WAL process with a file size limit, which causes a short write and then an error."""
     place = folder / "life"
     account = copy(begins, place)
     life = Life(
@@ -126,7 +126,7 @@ def _cut_short(folder: Path, begins: Path, disk: Disk, seed: int, limit: int, do
     if code == 0:
         return False
     _judge(
-        account, life, place, code, EXIT_DISK_FAILED, f"writes end at {limit} ({errno.errorcode[errno.EFBIG]})", done
+        account, life, place, code, EXIT_DISK_FAILED, f"file size limit {limit} ({errno.errorcode[errno.EFBIG]})", done
     )
     return True
 
@@ -136,7 +136,7 @@ def _judge(account: Account, life: Life, place: Path, code: int, expected: int, 
     account.read(bytes(life.said))
     try:
         if code == EXIT_BROKEN or code != expected:
-            raise Lost(f"it ended with {code}, not {expected}")
+            raise Lost(f"the WAL process exited with code {code}, expected {expected}")
         account.judge(place / "data")
     except (Lost, WalDamaged, SnapshotDamaged, DiskFailed) as fault:
         done.violations.append(f"{what}: {type(fault).__name__}: {fault}")

@@ -1,7 +1,7 @@
-"""Cut the power of real file systems under a running log, and count what was lost.
+"""Cut the power of real file systems while a WAL is being written, and count the lost writes.
 
 python -m chaos.disk.power --cuts 100 --nodes 3     # real voters under load
-python -m chaos.disk.power --cuts 1000 --nodes 0    # only a log, thousands of cuts in minutes
+python -m chaos.disk.power --cuts 1000 --nodes 0    # a WAL alone: thousands of cuts in minutes
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m chaos.disk.power", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--cuts", type=int, default=100, help="how many power cuts (100)")
-    parser.add_argument("--nodes", type=int, default=3, help="voters; 0 drives only a log, without a node (3)")
-    parser.add_argument("--all-share", type=float, default=0.5, help="share of cuts that take all disks at once (0.5)")
+    parser.add_argument("--cuts", type=int, default=100, help="number of power cuts (100)")
+    parser.add_argument("--nodes", type=int, default=3, help="number of voters; 0 tests a WAL without a node (3)")
+    parser.add_argument("--all-share", type=float, default=0.5, help="fraction of cuts that hit every disk (0.5)")
     parser.add_argument("--seed", type=int, default=None, help="random seed; timing is not reproducible (random)")
-    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append a line with the figures")
-    parser.add_argument("--mutant", choices=sorted(MUTANTS), default=None, help="plant a bug; it must be noticed")
+    parser.add_argument("--record", type=Path, default=None, metavar="FILE", help="append the result as a JSON line")
+    parser.add_argument("--mutant", choices=sorted(MUTANTS), default=None, help="plant a bug; the run should fail")
     return parser.parse_args()
 
 

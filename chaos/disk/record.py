@@ -16,7 +16,7 @@ VIOLATIONS_KEPT = 3
 
 @dataclass(slots=True)
 class Figures:
-    """The figures of a run."""
+    """The counters and violations of one disk test."""
 
     strikes: int = 0
     """The number of injected faults."""
@@ -27,14 +27,14 @@ class Figures:
     violations: list[str] = field(default_factory=list)
 
     def count(self, kind: str) -> None:
-        """Increment the counter of this kind."""
+        """Count one event of this kind, such as ``killed at fsync``."""
         self.kinds[kind] = self.kinds.get(kind, 0) + 1
 
     def verdict(self, took_s: float) -> str:
         """Return a one-line summary."""
         kinds = ", ".join(f"{kind} {count}" for kind, count in sorted(self.kinds.items()))
         return (
-            f"{'FAILED' if self.violations else 'passed'}: {self.strikes} strikes ({kinds}), acknowledged "
+            f"{'FAILED' if self.violations else 'passed'}: {self.strikes} faults ({kinds}), acknowledged "
             f"{self.acknowledged}, lost {self.lost}, violations {len(self.violations)}, took {took_s:.0f} s"
         )
 

@@ -8,21 +8,21 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-SUBJECTS = {0: "a log alone", 1: "one voter", 3: "three voters", 5: "five voters"}
+SUBJECTS = {0: "a WAL alone", 1: "one voter", 3: "three voters", 5: "five voters"}
 PARTS = {
     "chaos.disk.power": "power cuts",
-    "chaos.disk.deaths": "deaths and refusals",
-    "chaos.disk.damage": "damage",
-    "chaos.live.torture": "troubles",
+    "chaos.disk.deaths": "crashes and I/O errors",
+    "chaos.disk.damage": "file corruption",
+    "chaos.live.torture": "mixed faults",
 }
 
 
 def table(lines: list[dict[str, Any]]) -> str:
-    """One row for each thing that was run, its runs summed up."""
+    """Return a Markdown table with the totals for each test and cluster size."""
     runs: dict[tuple[str, int], list[dict[str, Any]]] = defaultdict(list)
     for line in lines:
         runs[line["what"], line["nodes"]].append(line)
-    rows = ["| what | of | runs | strikes | acknowledged | lost | violations |", "|---|---|--:|--:|--:|--:|--:|"]
+    rows = ["| test | target | runs | faults | acknowledged | lost | violations |", "|---|---|--:|--:|--:|--:|--:|"]
     for (what, nodes), found in sorted(runs.items()):
         sums = [sum(line[name] for line in found) for name in ("strikes", "acknowledged", "lost", "violations")]
         cells = [PARTS[what], SUBJECTS[nodes], len(found), *sums]

@@ -23,26 +23,26 @@ class Seen:
     seat: PersistedStatus
     vote: Vote
     entries: dict[int, tuple[int, bytes]]
-    """index: (term, command)"""
+    """The term and command of each log entry, by index."""
     snapshot_index: int
 
     def faults(self, damaged: Seen) -> list[str]:
         """Return what ``damaged``, which opened without an error, has lost or gained compared with this state."""
         wrong = []
         if damaged.vote != self.vote:
-            wrong.append(f"the vote is {damaged.vote} and was {self.vote}")
+            wrong.append(f"the vote is {damaged.vote} but was {self.vote}")
         # The log corrects a stale voter status, but the status must not grant voting rights that the node lacked.
         if damaged.seat.standing is VoterState.MEMBER and self.seat.standing is not VoterState.MEMBER:
-            wrong.append(f"the seat is {damaged.seat} and was {self.seat}")
+            wrong.append(f"the voter status is {damaged.seat} but was {self.seat}")
         if damaged.seat.formation_id not in ("", self.seat.formation_id):
-            wrong.append(f"the seat is of {damaged.seat.formation_id} and was of {self.seat.formation_id}")
+            wrong.append(f"the bootstrap id is {damaged.seat.formation_id} but was {self.seat.formation_id}")
         last, was_last = max(damaged.entries, default=0), max(self.entries, default=0)
         if last != was_last:
-            wrong.append(f"the log ends at {last} and ended at {was_last}")
+            wrong.append(f"the log ends at {last} but ended at {was_last}")
         differ = [index for index in self.entries.keys() & damaged.entries.keys()
                   if self.entries[index] != damaged.entries[index]]  # fmt: skip
         if differ:
-            wrong.append(f"entries {differ[:5]} are others")
+            wrong.append(f"entries {differ[:5]} have changed")
         return wrong
 
 

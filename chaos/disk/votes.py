@@ -37,7 +37,7 @@ class Votes:
         """Record a term that a voter reported, and check that it did not decrease."""
         before = self.told.get(name, 0)
         self.told[name] = max(before, term)
-        return [f"{name} was in term {before} and then in {term}"] if term < before else []
+        return [f"{name} went back from term {before} to term {term}"] if term < before else []
 
     def found(self, name: str, vote: Vote) -> list[str]:
         """Check the vote on a disk after a power cut, before its voter restarts."""
@@ -45,7 +45,9 @@ class Votes:
         before = self.kept.get(name, Vote(0, None))
         self.kept[name] = vote
         if vote.term < max(before.term, self.told.get(name, 0)):
-            wrong.append(f"{name} was in term {max(before.term, self.told.get(name, 0))} and kept only {vote.term}")
+            wrong.append(
+                f"{name} reached term {max(before.term, self.told.get(name, 0))}, but its disk has {vote.term}"
+            )
         if vote.term == before.term and before.voted_for not in (None, vote.voted_for):
             wrong.append(f"{name} voted for {before.voted_for} and for {vote.voted_for} in term {vote.term}")
         return wrong
@@ -56,7 +58,9 @@ class Votes:
         for term, leader in self.leaders.items():
             for_it = [name for name in names if self._may_have_voted(name, term, leader)]
             if len(for_it) <= len(names) // 2:
-                wrong.append(f"{leader} led term {term} and only {for_it} of {names} kept that or a newer vote")
+                wrong.append(
+                    f"{leader} led term {term} but only {for_it} of {names} stored a vote for it or a later term"
+                )
         return wrong
 
     def _may_have_voted(self, name: str, term: int, leader: str) -> bool:

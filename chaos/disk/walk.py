@@ -64,7 +64,7 @@ def _write_line(descriptor: int, words: list[Any]) -> None:
 
 
 class Walk:
-    """Random steps on one directory."""
+    """A random sequence of WAL and snapshot operations on one directory."""
 
     def __init__(self, directory: Path, rng: random.Random, tell: Tell, disk: Disk = LOCAL_DISK) -> None:
         self._rng = rng
@@ -101,7 +101,7 @@ class Walk:
                 act()
             except DiskFailed:
                 continue
-            raise AssertionError("the journal goes on after its disk failed")
+            raise AssertionError("the WAL accepted a call after a disk error")
 
     def _do(self, *words: Any, act: Callable[[], object]) -> None:
         self._tell(["ask", *words])
@@ -131,7 +131,7 @@ class Walk:
         def sync() -> None:
             try:
                 self._journal.sync()
-            except Exception as error:  # noqa: BLE001 - the thread's top; raised again below
+            except Exception as error:  # noqa: BLE001  # re-raised in the calling thread below
                 failures.append(error)
 
         thread = threading.Thread(target=sync)

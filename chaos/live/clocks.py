@@ -26,7 +26,7 @@ def library() -> str | None:
 
 def missing() -> str:
     """Return the reason that this machine cannot fake clocks, or ""."""
-    return "" if library() else "clocks need libfaketime (package faketime)"
+    return "" if library() else "clock faults need libfaketime (package faketime)"
 
 
 def runs_at_rates(name: str) -> bool:

@@ -58,7 +58,7 @@ class LoadAwareTimeout:
     def told(self) -> str:
         """Describe the time-out and the excluded time."""
         took_s = self._asked_s - self._began_s
-        return f"{self.seconds:g} s with a core ({took_s:.1f} s, of which {self.starved_s:.1f} s without one)"
+        return f"{self.seconds:g} s ({took_s:.1f} s elapsed, including {self.starved_s:.1f} s of waiting for a CPU)"
 
     def _waits(self) -> dict[int, float]:
         found = {pid: self._waited_s(pid) for pid in {*self._pids(), os.getpid()}}

@@ -1,4 +1,4 @@
-"""Deleting a node's data directory, as an operator would after a disk failure."""
+"""Deletes a node's data directory, as an operator would after a disk failure."""
 
 from __future__ import annotations
 
@@ -16,6 +16,6 @@ def wipe(directory: Path) -> bool:
             else:
                 path.unlink()
     except OSError:
-        # Its disk has no power.
+        # A power cut has made the disk unreadable.
         return False
     return bool(found)

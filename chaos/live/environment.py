@@ -24,13 +24,13 @@ class Ability(StrEnum):
     """A kind of fault injection that an environment may support."""
 
     SIGNAL = "signal"
-    """Kill, pause, stop a process."""
+    """Kill, pause or stop a process with a signal."""
     FREEZE = "freeze"
     """Freeze a process with the cgroup freezer, without a signal."""
     CUT = "cut"
     """Drop all packets from one node to another, per direction."""
     LINK = "link"
-    """Delay, jitter, loss, duplicates and reordering on links."""
+    """Add delay, jitter, packet loss, duplicates and reordering to links."""
     SHAPE = "shape"
     """Limit bandwidth."""
     RESET = "reset"
@@ -59,7 +59,7 @@ class CannotDo(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The cluster to start."""
+    """The size and settings of the cluster to start."""
 
     voters: int = 3
     workers: int = 0

@@ -32,7 +32,7 @@ def missing(controller: str) -> str:
     if os.geteuid() != 0:
         return "control groups need root"
     if not (ROOT / controller / "cgroup.procs").exists():
-        return f"there is no control group hierarchy of version 1 at {ROOT / controller}"
+        return f"no cgroup v1 hierarchy is mounted at {ROOT / controller}"
     return ""
 
 
@@ -73,17 +73,17 @@ class Groups:
         state = self.path("freezer", name) / "freezer.state"
         state.write_text("FROZEN")
         async with asyncio.timeout(FROZEN_S):
-            while state.read_text().strip() != "FROZEN":  # noqa: ASYNC110 - nobody tells of it
+            while state.read_text().strip() != "FROZEN":  # noqa: ASYNC110  # cgroup v1 sends no notification
                 await asyncio.sleep(POLL_S)
         return bool((self.path("freezer", name) / "cgroup.procs").read_text().split())
 
     def thaw(self, name: str) -> None:
         (self.path("freezer", name) / "freezer.state").write_text("THAWED")
 
-    # Processor
+    # CPU
 
     def limit_cpu(self, name: str, share: float) -> None:
-        """At most this share of one processor."""
+        """Limit the node to this fraction of one CPU."""
         group = self.path("cpu", name)
         (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
         (group / "cpu.cfs_quota_us").write_text(str(int(share * PERIOD_US)))
@@ -133,5 +133,5 @@ def _end(group: Path) -> None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
         if time.monotonic() > end_s:
-            raise CannotHaveGroups(f"{group} still holds processes {', '.join(pids)} {EMPTY_S:g} s after kill -9")
+            raise CannotHaveGroups(f"processes {', '.join(pids)} are still in {group} {EMPTY_S:g} s after SIGKILL")
         time.sleep(POLL_S)

@@ -21,21 +21,21 @@ from chaos.live.volume import folder as temporary_folder
 STAND_STILL_S = 5.0
 POLL_S = 0.002
 
-SHARED = "all nodes share one network on loopback; use the environment netns"
+SHARED = "all nodes share one network on loopback; use --env netns"
 NOT_HERE: Mapping[Ability, str] = {
-    Ability.FREEZE: "needs control groups of its own; use the environment netns",
+    Ability.FREEZE: "needs a control group per node; use --env netns",
     Ability.CUT: SHARED,
     Ability.LINK: SHARED,
     Ability.SHAPE: SHARED,
     Ability.RESET: SHARED,
-    Ability.CPU: "needs control groups of its own; use the environment netns",
-    Ability.MEMORY: "needs control groups of its own; use the environment netns",
-    Ability.VOLUME: "needs mounts of its own; use the environment netns",
+    Ability.CPU: "needs a control group per node; use --env netns",
+    Ability.MEMORY: "needs a control group per node; use --env netns",
+    Ability.VOLUME: "needs a file system per node; use --env netns",
 }
 
 
 class Loopback:
-    """The environment that works on any machine."""
+    """Runs all nodes on 127.0.0.1, which works on any machine."""
 
     name = "loopback"
     headers: Mapping[str, str] = {}
@@ -75,7 +75,7 @@ class Loopback:
     @property
     def clocks(self) -> Mapping[str, Clock]:
         if not self._clocks:
-            raise CannotDo(Ability.CLOCK, clocks.missing() or "not prepared at the start")
+            raise CannotDo(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
         return self._clocks
 
     def abilities(self) -> Mapping[Ability, str]:
@@ -134,6 +134,7 @@ async def pause(node: NodeProcess, is_frozen: Callable[[], bool]) -> bool:
         return False
     async with asyncio.timeout(STAND_STILL_S):
         # A frozen process handles the signal only after it is thawed.
-        while node.is_running and not node.is_stopped and not is_frozen():  # noqa: ASYNC110 - nobody tells of it
+        # a stop sends no notification
+        while node.is_running and not node.is_stopped and not is_frozen():  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
     return node.is_running

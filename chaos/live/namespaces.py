@@ -49,7 +49,7 @@ class Namespace:
         thread.start()
         thread.join()
         if not made:
-            raise CannotHaveNetwork("this process may not make network namespaces (unshare was refused)")
+            raise CannotHaveNetwork("cannot create a network namespace: unshare failed; it needs CAP_SYS_ADMIN")
         self._descriptor = made[0]
 
     @property

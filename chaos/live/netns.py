@@ -68,25 +68,25 @@ class Netns:
     @property
     def network(self) -> Network:
         if self._network is None:
-            raise CannotDo(Ability.CUT, namespaces.missing() or "not started")
+            raise CannotDo(Ability.CUT, namespaces.missing() or "the environment was not started")
         return self._network
 
     @property
     def groups(self) -> Groups:
         if self._groups is None:
-            raise CannotDo(Ability.FREEZE, control_groups.missing("freezer") or "not started")
+            raise CannotDo(Ability.FREEZE, control_groups.missing("freezer") or "the environment was not started")
         return self._groups
 
     @property
     def volumes(self) -> Mapping[str, Volume]:
         if not self._volumes:
-            raise CannotDo(Ability.VOLUME, "not prepared at the start")
+            raise CannotDo(Ability.VOLUME, "not requested in Setup.prepare")
         return self._volumes
 
     @property
     def clocks(self) -> Mapping[str, Clock]:
         if not self._clocks:
-            raise CannotDo(Ability.CLOCK, clocks.missing() or "not prepared at the start")
+            raise CannotDo(Ability.CLOCK, clocks.missing() or "not requested in Setup.prepare")
         return self._clocks
 
     def abilities(self) -> Mapping[Ability, str]:

@@ -1,7 +1,7 @@
 """A private network of hosts on a bridge, with partitions, resets, bandwidth limits and link failures.
 
 Each host is a network namespace with one interface, ``eth0``. The bridge has its own namespace, so the machine's
-network is untouched. The driver and its clients are on another host, which partitions never separate from the nodes.
+network is untouched. The harness and its clients are on another host, which partitions never separate from the nodes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CLIENT_NUMBER = 250
 FIRST_NUMBER = 11
 DISCARD_PORT = 9
 Direction = tuple[str, str]
-"""(source host, target host)."""
+"""One direction of a link: (source host, target host)."""
 TABLE = """\
 table bridge chaos {
   set cut {
@@ -73,7 +73,7 @@ class Network:
         self._bridge: Namespace
         self.held: Counter[Direction] = Counter()
         self._dropped: Counter[Direction] = Counter()
-        """The packets dropped by cuts that have healed."""
+        """The number of packets dropped by partitions that have healed."""
         self._one = asyncio.Lock()
         self._shaping = asyncio.Lock()
         """Serializes changes to the bandwidth limits."""
@@ -82,7 +82,7 @@ class Network:
         return f"{SUBNET}.{self.numbers[host]}"
 
     def make(self) -> None:
-        """Raises CannotHaveNetwork."""
+        """Create the namespaces and connect them to the bridge. Raises CannotHaveNetwork."""
         self._bridge = Namespace()
         if not self._has_weather:
             self._bridge.ip(["link add br0 type bridge", "link set br0 up"])
@@ -113,7 +113,7 @@ class Network:
             namespace.close()
         self._bridge.close()
 
-    # Cuts
+    # Partitions
 
     async def cut(self, directions: Iterable[Direction]) -> None:
         """Atomically start dropping packets in these directions. Each cut needs its own ``heal``."""
@@ -135,7 +135,7 @@ class Network:
             await self._change("delete", gone)
 
     async def dropped(self) -> Mapping[Direction, int]:
-        """Packets dropped by cuts so far, by direction."""
+        """Return the number of packets that partitions have dropped so far, by direction."""
         async with self._one:
             return self._dropped + Counter(await self._counted())
 
@@ -163,7 +163,7 @@ class Network:
             await self._tell_switch()
 
     async def befallen(self, directions: Iterable[Direction]) -> Counter[str]:
-        """How many frames were lost, delayed, duplicated, reordered in these directions so far."""
+        """Return the numbers of frames lost, delayed, duplicated and reordered in these directions so far."""
         assert self._switch is not None
         async with self._one:
             counts = await asyncio.to_thread(self._switch.tell, None)

@@ -107,13 +107,13 @@ class ForkServer:
                 self._process.stdin.write(json.dumps(order).encode() + b"\n")
             pid = await self._started.get()
         if pid is None:
-            raise NotReady("the process that forks nodes has ended; see what it said above")
+            raise NotReady("the fork server has exited; see its output on stderr")
         return pid, self._ends[pid]
 
 
 @dataclass(slots=True)
 class NodeProcess:
-    """One voter or worker; ``directory`` may lie on a disk of its own."""
+    """The process of one voter or worker. ``directory`` is its data directory, possibly on its own volume."""
 
     node_id: str
     kind: str
@@ -125,7 +125,7 @@ class NodeProcess:
     arguments: list[str]
     fork_server: ForkServer
     groups: list[Path] = field(default_factory=list)
-    """Control groups that it runs in."""
+    """The control groups that the process joins."""
     pid: int = 0
     starts: int = 0
     ended: asyncio.Future[int] | None = None
@@ -157,7 +157,7 @@ class NodeProcess:
         return False
 
     async def start(self, *, is_held: bool = False, fork_server: ForkServer | None = None) -> None:
-        """Fork the node; use ``ready`` to wait until it listens. A held node stops itself at once.
+        """Fork the node; use ``ready`` to wait until it listens. With ``is_held`` it waits for SIGCONT first.
 
         ``fork_server`` overrides the default for this start, for example to run another build. Cancellation waits for
         the fork, because an untracked process would otherwise hold the node's port and disk.
@@ -170,7 +170,7 @@ class NodeProcess:
             raise
 
     async def _start(self, is_held: bool, fork_server: ForkServer) -> None:
-        assert not self.is_running, f"{self.node_id} runs"
+        assert not self.is_running, f"{self.node_id} is already running"
         self.out.unlink(missing_ok=True)
         self.pid, self.ended = await fork_server.start(
             self.arguments, kind=self.kind, out=self.out, log=self.log, groups=self.groups, is_held=is_held
@@ -186,7 +186,7 @@ class NodeProcess:
                 return
             await asyncio.sleep(POLL_S)
         code = self.ended.result() if self.ended is not None and self.ended.done() else None
-        raise NotReady(f"{self.node_id} was not ready, exit code {code}: {self.log_tail()}")
+        raise NotReady(f"{self.node_id} did not become ready (exit code {code}): {self.log_tail()}")
 
     @property
     def is_ready(self) -> bool:

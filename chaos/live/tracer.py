@@ -26,9 +26,9 @@ class CannotTrace(Exception):
 def missing() -> str | None:
     """Return the reason that strace is unavailable, or None."""
     if shutil.which("strace") is None:
-        return "death at chosen system calls needs the command strace"
+        return "system call faults need the command strace (package strace)"
     if os.geteuid() != 0:
-        return "death at chosen system calls needs root, to attach strace to a running process"
+        return "system call faults need root, to attach strace to a running process"
     return None
 
 
@@ -69,7 +69,7 @@ def tracer_of(pid: int) -> int:
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
-        raise CannotTrace(f"process {pid} is gone") from None
+        raise CannotTrace(f"process {pid} has exited") from None
     return int(next(line.split()[1] for line in status.splitlines() if line.startswith("TracerPid:")))
 
 

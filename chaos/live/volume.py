@@ -26,7 +26,7 @@ NO_LOG_FLUSH = struct.pack("I", 2)
 CLONE_NEWNS = 0x00020000
 FOLDER_PREFIX = "ringraft-disk-"
 VOLUME_BYTES = 64 * 1024 * 1024
-"""Large enough for a few minutes of load, small enough that making one takes 40 ms."""
+"""The size of a volume. It holds a few minutes of load, and takes 40 ms to create."""
 COMMAND_S = 30.0
 
 
@@ -121,7 +121,7 @@ class Volume:
         """
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            assert os.fstat(descriptor).st_dev != os.stat(self.path.parent).st_dev, "nothing is mounted here"
+            assert os.fstat(descriptor).st_dev != os.stat(self.path.parent).st_dev, "the volume is not mounted"
             fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH)
         finally:
             os.close(descriptor)

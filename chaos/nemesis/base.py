@@ -59,7 +59,7 @@ class Harm(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """How often a fault had an effect. A fault without effect and without an excuse can fail the run."""
+    """The measured effect of a fault. A fault with no effect and no reason for that can fail the run."""
 
     count: int
     what: str
@@ -77,7 +77,7 @@ class Effect:
 
 @dataclass(slots=True)
 class ExpectedFailure:
-    """An interval, on the driver's clock, in which a fault explains a node's exit or error messages."""
+    """An interval, on the harness's clock, in which a fault explains a node's exit or error messages."""
 
     node: str
     kind: Family
@@ -87,7 +87,7 @@ class ExpectedFailure:
 
 
 class Nemesis(Protocol):
-    """One fault. Implementations are dataclasses whose fields are JSON-serializable parameters."""
+    """One fault, called a nemesis as in Jepsen. Implementations are dataclasses with JSON-serializable fields."""
 
     name: ClassVar[str]
     number: ClassVar[str]
@@ -130,7 +130,7 @@ class Scene:
         return cls(voters, setup.worker_names, sorted(rng.sample(voters, minority)))
 
     def target(self, rng: random.Random) -> tuple[str, ...]:
-        """The leader, one, a minority, a majority, or all."""
+        """Choose random targets: the leader, one voter, a minority, a majority, or all voters."""
         if rng.random() < 0.4:
             return (LEADER,)
         count = len(self.voters)
@@ -258,7 +258,8 @@ class Arena:
 
     async def until_ready(self, name: str) -> None:
         """Wait until a node listens or exits. There is no time-out, because other faults may pause it."""
-        while self.nodes[name].is_running and not self.nodes[name].is_ready:  # noqa: ASYNC110 - nobody tells of it
+        # polls the node's stdout file
+        while self.nodes[name].is_running and not self.nodes[name].is_ready:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
 
     # Expected exits
@@ -268,7 +269,7 @@ class Arena:
         self.excuses.append(ExpectedFailure(name, kind, now_s()))
 
     def must_run(self, name: str, kind: Family) -> None:
-        """The counterpart of ``may_end``."""
+        """End the interval that ``may_end`` began, after a grace period of ``END_S``."""
         open_ones = (one for one in self.excuses if (one.node, one.kind, one.end_s) == (name, kind, math.inf))
         next(open_ones).end_s = now_s() + END_S
 
@@ -299,7 +300,7 @@ class Arena:
                     code = node.ended.result()
                     is_ours = node.was_killed and code == -signal.SIGKILL
                     if not is_ours and now_s() > excused_s:
-                        self.faults.append(f"{name} ended by itself with {code}: {node.log_tail()}")
+                        self.faults.append(f"{name} exited unexpectedly with code {code}: {node.log_tail()}")
                     await self._start(name)
 
     async def keep_alive(self) -> None:
@@ -456,5 +457,5 @@ class EffectCounter:
 
 
 def now_s() -> float:
-    """Return the driver's monotonic time in seconds, which histories and events use."""
+    """Return the harness's monotonic time in seconds, which histories and events use."""
     return time.monotonic()

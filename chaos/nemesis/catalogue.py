@@ -1,4 +1,4 @@
-"""Every fault by its name and by its family."""
+"""The list of all faults, with look-up by name and by family."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ CATALOGUE: Mapping[str, type[Nemesis]] = {nemesis.name: nemesis for nemesis in A
 
 
 def of_families(families: Iterable[Family]) -> list[type[Nemesis]]:
-    """All faults of these families."""
+    """Return all faults of these families."""
     chosen = set(families)
     return [nemesis for nemesis in ALL if nemesis.family in chosen]
 
@@ -53,7 +53,7 @@ def possible(
 
 
 def parameters(nemesis: Nemesis) -> dict[str, Any]:
-    """A fault's parameters as JSON values."""
+    """Return a fault's parameters as JSON values."""
     found = {}
     for field in fields(nemesis):  # type: ignore[arg-type]
         if field.init:
@@ -65,7 +65,7 @@ def parameters(nemesis: Nemesis) -> dict[str, Any]:
 def build(name: str, given: Mapping[str, Any]) -> Nemesis:
     """Build a fault from its name and parameters. Raises ValueError if they are invalid."""
     if name not in CATALOGUE:
-        raise ValueError(f"no fault is called {name!r}; there are {', '.join(sorted(CATALOGUE))}")
+        raise ValueError(f"unknown fault {name!r}; the faults are {', '.join(sorted(CATALOGUE))}")
     values: dict[str, Any] = {key: tuple(value) if isinstance(value, list) else value for key, value in given.items()}
     try:
         return CATALOGUE[name](**values)

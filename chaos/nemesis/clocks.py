@@ -31,20 +31,20 @@ class Seen:
             # Another fault may change the clock between the response and the comparison.
             date_s = await arena.date_s(name)
             if date_s is None:
-                self.excuses.append(f"{name} did not answer")
+                self.excuses.append(f"{name} did not respond")
             elif abs(clock.now_s() - time.time()) <= SEEN_S:
-                self.excuses.append(f"{name} was not far enough from the right time to show")
+                self.excuses.append(f"the clock skew of {name} was too small to observe")
             elif abs(date_s - clock.now_s()) <= SEEN_S:
                 self.count += 1
                 return
 
     def effect(self) -> Effect:
-        return Effect(self.count, "clocks seen wrong by nodes' own answers", "; ".join(dict.fromkeys(self.excuses)))
+        return Effect(self.count, "skewed clocks observed in responses", "; ".join(dict.fromkeys(self.excuses)))
 
 
 @dataclass(slots=True)
 class ClockJump:
-    """The wall clock jumps, and jumps back when it heals."""
+    """Moves a node's wall clock forwards or backwards. Healing moves it back."""
 
     targets: tuple[str, ...]
     seconds: float
@@ -151,7 +151,7 @@ class ClockRate:
     async def start(self, arena: Arena) -> None:
         for name in self.targets:
             if not arena.environment.clocks[name].runs_at_rates:
-                self._seen.excuses.append(f"{name} has a clock that only jumps")
+                self._seen.excuses.append(f"{name} supports clock jumps but not drift")
                 continue
             self._held.append(name)
             arena.environment.clocks[name].run_at(self.rate)

@@ -58,13 +58,13 @@ class Damage:
             try:
                 damaged = damage(arena.nodes[name].directory, self.how, arena.rng)
             except OSError as refused:
-                self._excuses.append(f"{name} has a disk that lets nothing be written: {refused}")
+                self._excuses.append(f"the disk of {name} is not writable: {refused}")
                 continue
             if damaged:
                 self._count += 1
                 arena.say(f"  {name}: {damaged}")
             else:
-                self._excuses.append(f"{name} has no file old enough")
+                self._excuses.append(f"{name} has no file old enough to be known durable")
 
     async def heal(self, arena: Arena) -> None:
         while self._held:
@@ -106,7 +106,7 @@ class Wipe:
             await arena.let_go(self._held.pop())
 
     def effect(self) -> Effect:
-        return Effect(self._count, "data directories emptied", "" if self._count else "they were empty or unreachable")
+        return Effect(self._count, "data directories wiped", "" if self._count else "already empty or unreadable")
 
 
 async def empty_if_refused(arena: Arena, name: str) -> None:
@@ -120,7 +120,7 @@ async def empty_if_refused(arena: Arena, name: str) -> None:
         async with arena.starting:
             has_ended = not node.is_running and not arena.is_down(name)
             if has_ended and not node.was_killed:
-                arena.say(f"  {name} refuses: {node.log_tail(1)}")
+                arena.say(f"  {name} refused to start: {node.log_tail(1)}")
                 wipe(node.directory)
                 return
         if has_ended:

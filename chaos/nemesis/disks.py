@@ -44,9 +44,9 @@ class Tracing:
             tracing = self._tracers.pop()
             if tracing.poll() is None:
                 # strace ran to the end, but the node may never have made the call.
-                self.excuses.append("the call was watched for and may not have been made")
+                self.excuses.append("the node may not have made the traced system call")
             else:
-                self.excuses.append("its process ended meanwhile")
+                self.excuses.append("the traced process exited during the fault")
             await asyncio.to_thread(tracer.detach, tracing)
 
     def count(self) -> int:
@@ -117,7 +117,7 @@ class FailingCall:
             arena.must_run(self._names.pop(), self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._tracing.count(), "calls refused", f"may not have come to call {self.when}")
+        return Effect(self._tracing.count(), "system calls failed", f"call {self.when} may not have been reached")
 
 
 @dataclass(slots=True)
@@ -157,7 +157,7 @@ class DeathInCall:
         self._pids.clear()
 
     def effect(self) -> Effect:
-        return Effect(self._count, "processes died in a call", f"may not have come to call {self.when}")
+        return Effect(self._count, "processes killed at a system call", f"call {self.when} may not have been reached")
 
 
 @dataclass(slots=True)
@@ -188,7 +188,7 @@ class PowerCut:
             await arena.restore_power(self._held.pop())
 
     def effect(self) -> Effect:
-        return Effect(self._count, "disks without power", "" if self._count else "they were without power already")
+        return Effect(self._count, "disks without power", "" if self._count else "the power was already cut")
 
 
 @dataclass(slots=True)
@@ -222,7 +222,7 @@ class FullDisk:
             arena.must_run(name, self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "disks full", "" if self._count else "it was without power")
+        return Effect(self._count, "disks filled", "" if self._count else "the disk had no power or was read-only")
 
 
 @dataclass(slots=True)
@@ -259,4 +259,4 @@ class ReadOnlyDisk:
             arena.must_run(name, self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "disks turned read-only", "" if self._count else "it had no power, or had failed")
+        return Effect(self._count, "disks made read-only", "" if self._count else "the disk had no power or had failed")

@@ -54,5 +54,7 @@ class TransferStorm:
     def effect(self) -> Effect:
         # A transfer is correctly rejected without a majority, or if the target is already the leader.
         return Effect(
-            self._done, f"hand-overs done of {self._asked}", "all were refused" if self._asked else "too short"
+            self._done,
+            f"of {self._asked} leadership change requests accepted",
+            "requests may be rejected" if self._asked else "the fault ended before its first request",
         )

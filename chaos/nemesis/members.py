@@ -85,7 +85,7 @@ class Replace:
                 await arena.let_go(name)
                 arena.hold_down(name)
             await asyncio.sleep(AGAIN_S)
-        arena.faults.append(f"{name} does not vote again {patience.told()} after it was to join: {roles}")
+        arena.faults.append(f"{name} did not rejoin as a voter within {patience.told()}; roles: {roles}")
 
     async def _empty(self, arena: Arena, name: str, others: list[str]) -> None:
         self._is_empty = True
@@ -96,7 +96,7 @@ class Replace:
 
     def effect(self) -> Effect:
         # A removal is correctly rejected if too few reachable voters would remain.
-        return Effect(self._removed, "voters removed", "removing it may be refused")
+        return Effect(self._removed, "voters removed", "a removal may be rejected")
 
 
 def join(node: NodeProcess, addresses: list[str]) -> None:

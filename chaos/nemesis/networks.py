@@ -57,7 +57,7 @@ class Resets:
             await asyncio.gather(self._task, return_exceptions=True)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "connections ended", "" if self._was_up else "the node was down")
+        return Effect(self._count, "connections reset", "" if self._was_up else "the node was down")
 
 
 @dataclass(slots=True)
@@ -145,4 +145,5 @@ class Narrow:
             self._was_up &= held is not None
 
     def effect(self) -> Effect:
-        return Effect(self._count, "packets held back", "" if self._was_up else "down, or undone by another")
+        reason = "" if self._was_up else "the node was down, or another fault removed the limit"
+        return Effect(self._count, "packets delayed or dropped", reason)

@@ -61,7 +61,7 @@ class OlderFile:
             arena.may_end(name, self.family)
             await arena.take_down(name)
             try:
-                done = replaced(node.directory, older, self.how, arena.rng) if was_up else "it was down"
+                done = replaced(node.directory, older, self.how, arena.rng) if was_up else "the node was down"
             except (OSError, WalDamaged) as fault:
                 done = str(fault)
             if done:
@@ -72,14 +72,14 @@ class OlderFile:
             arena.must_run(name, self.family)
 
     def effect(self) -> Effect:
-        return Effect(self._count, "files replaced by older ones or taken away", "; ".join(self._excuses))
+        return Effect(self._count, "files reverted or deleted", "; ".join(self._excuses))
 
 
 def replaced(directory: Path, older: Mapping[Path, bytes], how: How, rng: random.Random) -> str:
     """Revert or delete one file. Returns "" on success, or else the reason. Raises OSError, WalDamaged."""
     found = [target for target in targets(directory) if target.kind in KINDS and _tells(target, older, how)]
     if not found:
-        return "no file of which anything else tells that it is newer" if how == "older" else "no file to miss"
+        return f"no file whose {'stale copy' if how == 'older' else 'deletion'} could be detected"
     target = rng.choice(found)
     if how == "gone":
         target.path.unlink()

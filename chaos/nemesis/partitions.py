@@ -35,7 +35,7 @@ class Cut:
         self.is_on = True
         # A link may be idle for seconds, so send a probe to prove that it is cut.
         if not await arena.environment.network.probe(self.ways):
-            self.excuses.append("no host could send, their cables were out")
+            self.excuses.append("no probe could be sent, because the interfaces were down")
 
     async def off(self, arena: Arena) -> None:
         if self.is_on:
@@ -53,7 +53,7 @@ class Cut:
 
 
 def both(ones: Iterable[str], others: Iterable[str]) -> list[Direction]:
-    """Every direction between the two groups."""
+    """Return both directions of every link between the two groups."""
     pairs = list(itertools.product(ones, others))
     return pairs + [(b, a) for a, b in pairs]
 
@@ -120,7 +120,7 @@ class Reject:
             others = [other for other in arena.nodes if other != name]
             self._tables[name] = await network.reject(name, others)
             if not arena.nodes[name].is_ready or arena.is_paused(name):
-                self._bites.excuses.append(f"{name} was down or stood still")
+                self._bites.excuses.append(f"{name} was down or paused")
             # Otherwise the peers would notice only at their next write.
             await asyncio.gather(*(network.reset(other, [name]) for other in others))
 

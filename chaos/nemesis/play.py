@@ -12,7 +12,7 @@ from chaos.nemesis.schedule import Schedule, Strike
 
 @dataclass(slots=True)
 class Played:
-    """The execution of one scheduled fault. Times are on the driver's clock, and None until they occur."""
+    """The execution of one scheduled fault. Times are on the harness's clock, and None until they occur."""
 
     number: int
     strike: Strike
@@ -23,7 +23,7 @@ class Played:
 
 @dataclass(slots=True)
 class Play:
-    """One run of a schedule; ``events`` is what happened so far, in the schedule's order."""
+    """Executes one schedule. ``events`` has the state of each fault, in the schedule's order."""
 
     schedule: Schedule
     arena: Arena

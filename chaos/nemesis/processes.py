@@ -19,7 +19,7 @@ DRAIN_S = 30.0
 
 @dataclass(slots=True)
 class Kill:
-    """kill -9; the node starts again when it heals."""
+    """Kills nodes with SIGKILL. Healing restarts them."""
 
     targets: tuple[str, ...]
     spread_s: float = 0.0
@@ -71,7 +71,7 @@ class Pause:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes seen standing still"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes paused"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -106,7 +106,7 @@ class Flap:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("pauses seen"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("pauses"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -149,7 +149,7 @@ class Stop:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _held: list[str] = field(default_factory=list, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped in order"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -182,7 +182,7 @@ class RollingRestart:
     needs: ClassVar[frozenset[Ability]] = SIGNAL
     harm: ClassVar[Harm] = Harm.NONE
     _task: asyncio.Task[None] | None = field(default=None, init=False)
-    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped in order"), init=False)
+    _bites: EffectCounter = field(default_factory=lambda: EffectCounter("processes stopped gracefully"), init=False)
 
     @classmethod
     def drawn(cls, rng: random.Random, scene: Scene) -> Self:
@@ -271,7 +271,7 @@ async def stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
     node = arena.nodes[name]
     if name in arena.stopping:
         # A second SIGTERM would make the node exit at once, with a different code.
-        bites.excuses.append(f"{name} was being stopped")
+        bites.excuses.append(f"{name} was already stopping")
         await node.wait()
         return
     arena.stopping.add(name)
@@ -284,18 +284,18 @@ async def stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
 async def _stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
     node = arena.nodes[name]
     if node.is_stopped or not node.signal(signal.SIGTERM):
-        bites.excuses.append(f"{name} was down or stood still")
+        bites.excuses.append(f"{name} was down or paused")
         node.kill()
         await node.wait()
         return
     patience = LoadAwareTimeout(DRAIN_S, lambda: [node.pid])
-    while node.is_running and not patience.is_over():  # noqa: ASYNC110 - others wait for the future itself
+    while node.is_running and not patience.is_over():  # noqa: ASYNC110  # polls the load-aware time-out
         await asyncio.sleep(0.01)
     if node.is_running:
         if node.is_stopped:
-            bites.excuses.append(f"{name} stood still")
+            bites.excuses.append(f"{name} was paused")
         else:
-            arena.faults.append(f"{name} did not end within {patience.told()} of SIGTERM: {node.log_tail()}")
+            arena.faults.append(f"{name} got SIGTERM but did not exit within {patience.told()}: {node.log_tail()}")
         node.kill()
     code = await node.wait()
     # A process without signal handlers yet dies of the SIGTERM. Another fault may also kill it meanwhile.
@@ -304,4 +304,4 @@ async def _stop_in_order(arena: Arena, name: str, bites: EffectCounter) -> None:
     elif code == -signal.SIGKILL:
         bites.excuses.append(f"{name} was killed")
     else:
-        arena.faults.append(f"{name} ended with {code} after SIGTERM: {node.log_tail()}")
+        arena.faults.append(f"{name} exited with code {code} after SIGTERM: {node.log_tail()}")

@@ -48,7 +48,7 @@ class SlowCpu:
         self._held.clear()
 
     def effect(self) -> Effect:
-        return Effect(self._count, "periods throttled", "" if self._was_up else "the node was down or stood still")
+        return Effect(self._count, "periods throttled", "" if self._was_up else "the node was down or paused")
 
 
 @dataclass(slots=True)
@@ -134,4 +134,4 @@ class OutOfMemory:
         self._held.clear()
 
     def effect(self) -> Effect:
-        return Effect(self._count, "pages refused", "" if self._was_up else "the node was down or stood still")
+        return Effect(self._count, "memory limit hits", "" if self._was_up else "the node was down or paused")

@@ -16,9 +16,9 @@ from chaos.nemesis.processes import RestartAll
 
 FORMAT = 1
 WARM_UP_S = 2.0
-"""No fault before the load has begun."""
+"""The delay before the first fault, which lets the load begin."""
 FAULT_EVERY_S = (1.5, 5.0)
-"""The mean time between faults is drawn from here."""
+"""The range from which a schedule's mean time between faults is drawn."""
 LASTS_S = (0.1, 0.3, 1.0, 2.5, 6.0, 12.0)
 """Fault durations, from about a heartbeat to longer than a lease."""
 DARK_S_MAX = 3.0
@@ -33,13 +33,13 @@ REPEAT_WITHIN_S = 1.5
 
 @dataclass(frozen=True, slots=True)
 class Strike:
-    """One fault from ``at_s`` for ``for_s`` seconds."""
+    """A fault that starts at ``at_s`` and heals ``for_s`` seconds later."""
 
     at_s: float
     for_s: float
     name: str
     given: Mapping[str, Any] = field(default_factory=dict)
-    """Its parameters, JSON values."""
+    """The fault's parameters, as JSON values."""
 
     def nemesis(self) -> Nemesis:
         """Build a new instance of the fault. Raises ValueError for an unknown name or parameter."""
@@ -70,7 +70,7 @@ class Schedule:
     notes: Mapping[str, Any] = field(default_factory=dict)
 
     def steps(self) -> list[Step]:
-        """Starts and heals in the order of their time; a heal goes before a start of the same instant."""
+        """Return all starts and heals in time order. At the same instant, a heal comes before a start."""
         steps = [Step(strike.at_s, "start", number) for number, strike in enumerate(self.strikes)]
         steps += [Step(strike.at_s + strike.for_s, "heal", number) for number, strike in enumerate(self.strikes)]
         return sorted(steps)
@@ -102,7 +102,7 @@ class Schedule:
         try:
             raw = json.loads(text)
             if raw["format"] != FORMAT:
-                raise ValueError(f"a schedule of format {raw['format']}; this is format {FORMAT}")
+                raise ValueError(f"the schedule has format {raw['format']}, but only format {FORMAT} is supported")
             strikes = tuple(
                 Strike(float(one["at_s"]), float(one["for_s"]), one["fault"], dict(one["given"]))
                 for one in raw["strikes"]
@@ -122,7 +122,7 @@ def fitting(nemeses: Iterable[type[Nemesis]], setup: Setup) -> tuple[list[type[N
         if setup.voters == 1 and nemesis.family in BETWEEN_VOTERS:
             unfit[nemesis.name] = "needs more than one voter"
         elif setup.voters < 3 and nemesis.harm is Harm.DISK:
-            unfit[nemesis.name] = "needs three voters: nobody else has what a disk loses"
+            unfit[nemesis.name] = "needs three voters, so that the lost data has other copies"
         elif setup.workers == 0 and nemesis.family is Family.WORKER:
             unfit[nemesis.name] = "needs workers"
         else:
@@ -143,7 +143,7 @@ def draw(
     Each seed has its own mix of faults. Faults that lose durable data hit only one fixed minority of the voters.
     """
     if not nemeses:
-        raise ValueError("no fault to draw from")
+        raise ValueError("cannot generate a schedule from an empty list of faults")
     nemeses = fitting(nemeses, setup)[0] or [RestartAll]
     rng = random.Random(f"schedule {seed}")
     scene = Scene.of(setup, rng)

@@ -84,7 +84,7 @@ class WorkerZombie:
 
     def effect(self) -> Effect:
         excuse = "; ".join(self._excuses) if self.targets else "there are no workers"
-        return Effect(self._count, "workers seen standing still", excuse)
+        return Effect(self._count, "workers paused", excuse)
 
 
 def some(rng: random.Random, scene: Scene) -> tuple[str, ...]:

@@ -44,6 +44,7 @@ RESULTS = Path(__file__).parent.parent / "results" / "live.jsonl"
 UNITS_S = {"s": 1, "m": 60, "h": 3600}
 VIOLATIONS_PRINTED = 5
 DURATION = re.compile(r"(\d+(?:\.\d+)?)([smh]?)")
+ENV_HELP = "Where the nodes run. Default: netns (network namespaces; needs root) if available, else loopback."
 
 console = Console(stderr=True)
 
@@ -51,7 +52,7 @@ console = Console(stderr=True)
 def _duration(_context: click.Context, _parameter: click.Parameter, value: str) -> float:
     match = DURATION.fullmatch(value)
     if match is None or float(match[1]) <= 0:
-        raise click.BadParameter(f"{value!r}: write a number above 0 and s, m or h, such as 90s or 5m")
+        raise click.BadParameter(f"{value!r} is not a positive number followed by s, m or h, such as 90s or 5m")
     return float(match[1]) * UNITS_S[match[2] or "s"]
 
 
@@ -60,7 +61,7 @@ def _names(known: tuple[str, ...]) -> Callable[[click.Context, click.Parameter, 
         names = tuple(dict.fromkeys(name for name in value.split(",") if name))
         unknown = [name for name in names if name not in known]
         if unknown or not names:
-            raise click.BadParameter(f"{value!r}: some of {', '.join(known)}, with commas between them")
+            raise click.BadParameter(f"{value!r}: expected a comma-separated list of {', '.join(known)}")
         return names
 
     return parse
@@ -71,21 +72,32 @@ def main() -> None:
     """Inject faults into a real cluster and check that nothing is lost."""
 
 
-report_option = click.option("--report", type=click.Path(path_type=Path), help="Where the HTML report goes.")
-json_option = click.option("--json", "as_json", is_flag=True, help="The figures as JSON on stdout.")
-record_option = click.option("--record", type=click.Path(path_type=Path), help="Append the figures as a line of JSON.")
+report_option = click.option("--report", type=click.Path(path_type=Path), help="Write the HTML report to this file.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+record_option = click.option("--record", type=click.Path(path_type=Path), help="Append the result as a JSON line.")
 
 
 @main.command()
 @click.option("--mode", type=click.Choice(MODES), default="raft", show_default=True, help="The consensus mode.")
-@click.option("--nodes", type=click.Choice(["1", "3", "5"]), default="3", show_default=True, help="Voters.")
-@click.option("--workers", type=click.IntRange(0, 16), default=0, show_default=True, help="Real workers.")
-@click.option("--faults", default=",".join(FAULTS), show_default=True, callback=_names(tuple(Family)), help="Families.")
+@click.option("--nodes", type=click.Choice(["1", "3", "5"]), default="3", show_default=True, help="Number of voters.")
+@click.option("--workers", type=click.IntRange(0, 16), default=0, show_default=True, help="Number of worker processes.")
 @click.option(
-    "--duration", "duration_s", default="60s", show_default=True, callback=_duration, help="Fault phase: 90s, 5m, 1h."
+    "--faults",
+    default=",".join(FAULTS),
+    show_default=True,
+    callback=_names(tuple(Family)),
+    help="Fault families, separated by commas.",
+)
+@click.option(
+    "--duration",
+    "duration_s",
+    default="60s",
+    show_default=True,
+    callback=_duration,
+    help="Length of the fault phase, such as 90s or 5m.",
 )
 @click.option("--seed", type=int, help="Random seed; by default a new one, printed with the result.")
-@click.option("--env", type=click.Choice(ENVIRONMENTS), help="netns where root allows it, else loopback.")
+@click.option("--env", type=click.Choice(ENVIRONMENTS), help=ENV_HELP)
 @click.option(
     "--workload", "workloads", default="queue,zombies", show_default=True, callback=_names(WORKLOADS),
     help="Client workloads, separated by commas.",
@@ -93,9 +105,9 @@ record_option = click.option("--record", type=click.Path(path_type=Path), help="
 @click.option(
     "--build",
     type=click.Path(exists=True, file_okay=False, resolve_path=True),
-    help="With --workload upgrade: a checkout of another release, from which the voters are rolled to this one.",
+    help="With --workload upgrade: a checkout of another release, which the voters run before the rolling upgrade.",
 )
-@click.option("--mutant", type=click.Choice(sorted(MUTANTS)), help="Plant a bug; the run has to fail.")
+@click.option("--mutant", type=click.Choice(sorted(MUTANTS)), help="Plant a bug; the run should fail.")
 @click.option(
     "--schedule",
     type=click.Path(exists=True, path_type=Path),
@@ -119,11 +131,11 @@ def run(schedule: Path | None, report: Path | None, as_json: bool, record: Path 
         said = {name: value for name, value in options.items() if source(name) is ParameterSource.COMMANDLINE}
         if said.keys() & {"faults", "duration_s"}:
             raise click.UsageError(
-                f"--schedule {schedule}: it says which faults, and when; leave --faults and --duration out"
+                f"--schedule {schedule} already sets the faults and their times; omit --faults and --duration"
             )
         plan = replace(read_plan(schedule), **said)
     if plan.nodes == 1 and "membership" in plan.workloads:
-        raise click.UsageError("--workload membership --nodes 1: a voter that is alone cannot be replaced; take 3 or 5")
+        raise click.UsageError("--workload membership cannot replace the only voter; use --nodes 3 or 5")
     if plan.build and not ("upgrade" in plan.workloads and Path(plan.build, "ringraft/__init__.py").is_file()):
         raise click.UsageError(
             f"--build {plan.build}: needs --workload upgrade, and a directory with a ringraft package"
@@ -178,7 +190,7 @@ def shrink(file: Path, runs: int, tries: int, save: Path | None) -> None:
     plan = read_plan(file)
     shortest = find_shortest(plan, lambda one: carry_out(one)[0], runs_max=runs, tries=tries, told=click.echo)
     if shortest is None:
-        click.echo("nothing broke")
+        click.echo("the schedule caused no violation")
         return
     for strike in shortest.schedule.strikes:
         click.echo(f"{strike.at_s:8.3f} s for {strike.for_s:g} s  {strike.told()}")
@@ -189,15 +201,25 @@ def shrink(file: Path, runs: int, tries: int, save: Path | None) -> None:
     sys.exit(EXIT_BROKEN)
 
 
-jobs_option = click.option("--jobs", type=click.IntRange(1, 16), default=2, show_default=True, help="Runs at a time.")
-env_option = click.option("--env", type=click.Choice(ENVIRONMENTS), help="netns where root allows it, else loopback.")
+jobs_option = click.option("--jobs", type=click.IntRange(1, 16), default=2, show_default=True, help="Concurrent runs.")
+env_option = click.option("--env", type=click.Choice(ENVIRONMENTS), help=ENV_HELP)
 reports_option = click.option(
-    "--reports", type=click.Path(path_type=Path), default=Path("chaos-reports"), show_default=True, help="A directory."
+    "--reports",
+    type=click.Path(path_type=Path),
+    default=Path("chaos-reports"),
+    show_default=True,
+    help="Directory for the HTML reports.",
 )
 
 
 @main.command()
-@click.option("--duration", default=f"{SUITE_S:g}s", show_default=True, callback=_duration, help="Of each: 90s, 5m.")
+@click.option(
+    "--duration",
+    default=f"{SUITE_S:g}s",
+    show_default=True,
+    callback=_duration,
+    help="Length of each run's fault phase.",
+)
 @jobs_option
 @env_option
 @reports_option
@@ -208,8 +230,10 @@ def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Pa
 
 
 @main.command()
-@click.option("--runs", type=click.IntRange(1), default=20, show_default=True, help="Over the modes and sizes.")
-@click.option("--duration", default="300s", show_default=True, callback=_duration, help="Of each: 90s, 5m, 1h.")
+@click.option("--runs", type=click.IntRange(1), default=20, show_default=True, help="Total number of runs.")
+@click.option(
+    "--duration", default="300s", show_default=True, callback=_duration, help="Length of each run's fault phase."
+)
 @click.option("--again", is_flag=True, help="Repeat runs that have already passed.")
 @jobs_option
 @env_option
@@ -218,10 +242,10 @@ def suite(duration: float, jobs: int, env: str | None, reports: Path, record: Pa
 def profile(
     runs: int, duration: float, again: bool, jobs: int, env: str | None, reports: Path, record: Path
 ) -> None:  # fmt: skip
-    """Do longer runs of the suite's kinds, skipping those that the results file records as passed."""
+    """Run longer versions of the suite's tests, skipping those that the results file records as passed."""
     wanted = list(plans(env or _best(), runs, duration))
     todo = wanted if again else left(wanted, record)
-    click.echo(f"{len(todo)} of {runs} runs to do, the others have passed and are in {record}")
+    click.echo(f"{len(todo)} of {runs} runs remain; {record} records the others as passed")
     sys.exit(_run_all(todo, jobs, reports, record))
 
 
@@ -264,7 +288,7 @@ def read_plan(file: Path) -> RunPlan:
 
 def carry_out(plan: RunPlan) -> tuple[Outcome, Schedule]:
     """Execute one run in a temporary directory. Raises CannotRun."""
-    # The driver's libraries would log many expected warnings about broken connections.
+    # The harness's libraries would log many expected warnings about broken connections.
     logging.disable(logging.WARNING)
     with tempfile.TemporaryDirectory(prefix="ringraft-chaos-") as folder, Screen(console) as screen:
         trial = Trial(plan, Path(folder), screen.show)

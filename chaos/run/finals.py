@@ -28,7 +28,7 @@ async def listening(nodes: Mapping[str, NodeProcess], patience: LoadAwareTimeout
     while left := [node for node in nodes.values() if not node.is_ready]:
         if patience.is_over():
             told = "; ".join(f"{node.node_id}: {node.log_tail()}" for node in left)
-            raise NotSettled(f"not every node listens after {patience.told()}: {told}")
+            raise NotSettled(f"some nodes were not listening after {patience.told()}: {told}")
         await asyncio.sleep(POLL_S)
 
 
@@ -42,7 +42,7 @@ async def serving(client: Client, patience: LoadAwareTimeout) -> None:
             return
         except ClientError as fault:
             if patience.is_over():
-                raise NotSettled(f"no write was answered within {patience.told()}: {fault}") from None
+                raise NotSettled(f"no write succeeded within {patience.told()}: {fault}") from None
         await asyncio.sleep(POLL_S)
 
 
@@ -61,7 +61,7 @@ async def drained(client: Client, patience: LoadAwareTimeout, told: Callable[[in
         if not left:
             return
         if patience.is_over():
-            raise NotSettled(f"{left} items are not finished after {patience.told()}")
+            raise NotSettled(f"the queue did not drain within {patience.told()}; remaining: {left}")
         await asyncio.sleep(POLL_S)
 
 
@@ -78,7 +78,7 @@ async def finals(client: Client, urls: Mapping[str, str], patience: LoadAwareTim
                     return found
         await asyncio.sleep(POLL_S)
     shown = [{key: view[key] for key in ("node_id", *STANDING)} for view in views]
-    raise NotSettled(f"the voters do not stand together {patience.told()} after the last call: {shown}")
+    raise NotSettled(f"the voters did not agree on a leader and index within {patience.told()}: {shown}")
 
 
 async def _final(client: Client, name: str, url: str) -> FinalState:
@@ -88,7 +88,7 @@ async def _final(client: Client, name: str, url: str) -> FinalState:
 
 
 async def held(client: Client, url: str) -> dict[str, dict[str, Any]]:
-    """Every item that a voter holds, by lower-case id."""
+    """Return every item that a voter stores, by lower-case work_id."""
     found: dict[str, dict[str, Any]] = {}
     cursor = None
     while True:

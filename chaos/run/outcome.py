@@ -33,7 +33,7 @@ class Outcome:
 
     plan: RunPlan
     began_s: float
-    """The start time on the driver's monotonic clock, which also times the operations."""
+    """The start time on the harness's monotonic clock, which also times the operations."""
     violations: list[Violation] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
     """The reason for each requested fault that this machine cannot inject."""
@@ -48,7 +48,7 @@ class Outcome:
     recovered: int = 0
     healed_s: float = 0.0
     watcher_starved_s: float = 0.0
-    """How long the driver itself waited for a core."""
+    """The time that the harness itself waited for a CPU."""
     took_s: float = 0.0
     entered: list[tuple[str, float]] = field(default_factory=lambda: [("start", 0.0)])
     """Each phase and its start, in seconds since the start of the run."""
@@ -81,14 +81,14 @@ class Outcome:
         return sum(look.at_s > at_s and look.starved_s > STARVED_S for look in self.looks)
 
     def starved_s(self) -> float:
-        """Return the longest total CPU starvation of any node or of the driver."""
+        """Return the longest total CPU starvation of any node or of the harness."""
         waits = {"": self.watcher_starved_s}
         for look in self.looks:
             waits[look.node] = waits.get(look.node, 0.0) + look.starved_s
         return max(waits.values())
 
     def phases_s(self) -> dict[str, float]:
-        """How long each phase took."""
+        """Return the duration of each phase."""
         ends = [*(at_s for _, at_s in self.entered[1:]), self.took_s]
         return {name: round(end_s - at_s, 1) for (name, at_s), end_s in zip(self.entered, ends, strict=True)}
 
@@ -160,7 +160,7 @@ class Outcome:
             f"{len(self.ops)} operations, {self.histories} histories ({self.undecided} undecided), "
             f"acknowledged {self.acknowledged}, lost {self.lost}, duplicated {self.doubled}, "
             f"recovered {self.recovered}, {self.terms} terms, longest write gap {self.gap_s():.2f} s, with a majority "
-            f"answering {self.served_gap_s():.2f} s, violations {len(self.violations)}, took {self.took_s:.0f} s, "
-            f"of which a process had no core for "
+            f"up {self.served_gap_s():.2f} s, violations {len(self.violations)}, took {self.took_s:.0f} s, "
+            f"longest total CPU starvation "
             f"{self.starved_s():.0f} s"
         )

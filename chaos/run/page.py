@@ -42,7 +42,7 @@ def html(outcome: Outcome, schedule: str, repeat: str) -> str:
         _violations(outcome),
         _faults_table(outcome),
         _list("Skipped", [f"{name}: {why}" for name, why in sorted(outcome.skipped.items())]),
-        _list("Seen", [f"{name}: {count}" for name, count in sorted(outcome.notes.items())]),
+        _list("Event counts", [f"{name}: {count}" for name, count in sorted(outcome.notes.items())]),
         _embedded(PLAN_ID, outcome.plan.as_json()),
         _embedded(SCHEDULE_ID, schedule),
     ]
@@ -56,7 +56,7 @@ def embedded(page: str, name: str) -> str:
     opening = f'<script type="application/json" id="{name}">'
     _, found, rest = page.partition(opening)
     if not found:
-        raise ValueError(f"no {name} in it: not a report of ringraft-chaos")
+        raise ValueError(f"not a ringraft-chaos report: the page has no element with the id {name}")
     return rest.partition("</script>")[0].replace("<\\/", "</")
 
 
@@ -76,8 +76,8 @@ def _violations(outcome: Outcome) -> str:
     shown = outcome.violations[:VIOLATIONS_SHOWN]
     more = len(outcome.violations) - len(shown)
     tail = f"<p>{more} more.</p>" if more else ""
-    note = f"<p>Times in histories are on the driver's clock; the run began at {outcome.began_s:.3f} s of it.</p>"
-    return '<h2 class="bad">Broken</h2>' + note + "".join(f"<pre>{escape(str(one))}</pre>" for one in shown) + tail
+    note = f"<p>Times in histories are on the harness's clock, where the run began at {outcome.began_s:.3f} s.</p>"
+    return '<h2 class="bad">Violations</h2>' + note + "".join(f"<pre>{escape(str(one))}</pre>" for one in shown) + tail
 
 
 def _faults_table(outcome: Outcome) -> str:
@@ -85,7 +85,7 @@ def _faults_table(outcome: Outcome) -> str:
         f"<tr><td>{one.begin_s:.2f}–{one.end_s:.2f} s</td><td>{escape(one.told)}</td><td>{escape(one.effect)}</td></tr>"
         for one in sorted(outcome.struck, key=lambda one: one.begin_s)
     )
-    return f"<h2>Faults</h2><table><tr><th>when</th><th>what</th><th>effect</th></tr>{rows}</table>"
+    return f"<h2>Faults</h2><table><tr><th>time</th><th>fault</th><th>effect</th></tr>{rows}</table>"
 
 
 def svg(outcome: Outcome) -> str:

@@ -16,7 +16,7 @@ DURATION_S = 60.0
 
 @dataclass(frozen=True, slots=True)
 class RunPlan:
-    """One run. ``schedule`` holds the faults when they are given; otherwise they are drawn from the seed."""
+    """The options of one run. If ``schedule`` is None, the faults are generated from the seed."""
 
     mode: str = "raft"
     nodes: int = 3
@@ -55,9 +55,9 @@ class RunPlan:
             lists = {name: tuple(found[name]) for name in ("faults", "workloads") if name in found}
             plan = cls(**{**found, **lists})
         except (TypeError, KeyError, AttributeError, json.JSONDecodeError) as fault:
-            raise ValueError(f"not the plan of a run: {fault}") from fault
+            raise ValueError(f"invalid run options: {fault}") from fault
         if plan.mode not in MODES:
-            raise ValueError(f"mode {plan.mode!r}: one of {', '.join(MODES)}")
+            raise ValueError(f"unknown mode {plan.mode!r}; use one of {', '.join(MODES)}")
         if plan.env not in ENVIRONMENTS:
-            raise ValueError(f"env {plan.env!r}: one of {', '.join(ENVIRONMENTS)}")
+            raise ValueError(f"unknown env {plan.env!r}; use one of {', '.join(ENVIRONMENTS)}")
         return plan

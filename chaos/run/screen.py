@@ -31,7 +31,7 @@ class Screen:
             self._live.stop()
 
     def show(self, phase: str, trial: Trial) -> None:
-        """Called at every change."""
+        """Update the display. Called whenever the phase or an observation changes."""
         if self._console.is_terminal:
             self._live.update(_panel(phase, trial))
         elif phase != self._phase:
@@ -45,7 +45,7 @@ def _panel(phase: str, trial: Trial) -> Table:
     watch, scene, outcome = trial.watch, trial.scene, trial.outcome
     at_s = watch.now_s() if watch is not None else 0.0
     seconds = trial.schedule.seconds if trial.schedule is not None else trial.plan.duration_s
-    table.add_row("phase", f"{phase}, {at_s:.0f} s of {seconds:.0f} s with faults")
+    table.add_row("phase", f"{phase}, {at_s:.0f} s elapsed; the fault phase lasts {seconds:.0f} s")
     if watch is not None:
         looks = sorted(watch.latest().values(), key=lambda look: look.node)
         table.add_row("nodes", "  ".join(f"{look.node} {look.role}" for look in looks))
@@ -54,8 +54,8 @@ def _panel(phase: str, trial: Trial) -> Table:
         ops = scene.record.ops
         done = sum(op.is_done for op in ops[-200:])
         table.add_row("operations", f"{len(ops)}, {done} of the last {min(200, len(ops))} done")
-    table.add_row("faults", f"{len(outcome.struck)} over; now {', '.join(trial.open.values()) or 'none'}")
+    table.add_row("faults", f"{len(outcome.struck)} healed; active: {', '.join(trial.open.values()) or 'none'}")
     if phase == "drain":
-        table.add_row("left", f"{trial.left} items")
+        table.add_row("unfinished", f"{trial.left} items")
     table.add_row("violations", str(len(outcome.violations)))
     return table

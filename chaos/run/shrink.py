@@ -34,7 +34,7 @@ def shrink(
     told: Callable[[str], None] = lambda _line: None,
 ) -> Shrunk | None:
     """Omit halves, quarters and finally single faults of ``plan.schedule``. Returns None without a violation."""
-    assert plan.schedule is not None, "a plan to shrink has a schedule"
+    assert plan.schedule is not None, "cannot shrink a plan that has no schedule"
     search = _Search(plan, carry_out, runs_max, tries)
     best = Schedule.from_json(json.dumps(plan.schedule))
     rule = search.broken(best, None)

@@ -59,7 +59,7 @@ def left(runs: Iterable[RunPlan], record: Path) -> list[RunPlan]:
 
 
 def rows(record: Path) -> list[dict[str, Any]]:
-    """The lines of a results file."""
+    """Return the rows of a results file, or none if the file does not exist."""
     return [json.loads(line) for line in record.read_text("utf-8").splitlines()] if record.exists() else []
 
 
@@ -75,7 +75,7 @@ def run_all(runs: list[RunPlan], *, jobs: int, folder: Path, record: Path | None
         try:
             done = subprocess.run(command, capture_output=True, text=True, timeout=limit_s, check=False)
         except subprocess.TimeoutExpired:
-            return plan, 1, f"did not end within {limit_s:g} s; {plan.command()}"
+            return plan, 1, f"the run did not finish within {limit_s:g} s; {plan.command()}"
         return plan, done.returncode, (done.stdout if done.returncode == 0 else done.stderr + done.stdout).strip()
 
     with ThreadPoolExecutor(jobs) as pool:

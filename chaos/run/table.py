@@ -1,4 +1,4 @@
-"""Summarise recorded runs, or the saved scenarios."""
+"""Formats recorded runs and saved scenarios as Markdown tables."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ COLUMNS: Mapping[str, Callable[[list[Row]], object]] = {
     "histories": lambda rows: total(rows, "histories"),
     "undecided": lambda rows: total(rows, "undecided"),
     "lost": lambda rows: total(rows, "lost"),
-    "twice": lambda rows: total(rows, "doubled"),
+    "duplicated": lambda rows: total(rows, "doubled"),
     "violations": lambda rows: total(rows, "violations"),
 }
 
 
 def total(rows: Iterable[Row], field: str) -> int:
-    """Of one field."""
+    """Return the sum of one field over the rows."""
     return sum(row[field] for row in rows)
 
 
 def render(rows: Iterable[Row]) -> str:
-    """By mode, size and length; runs with a planted bug are left out."""
+    """Return a table of totals by mode, cluster size, environment and duration. Runs with a mutant are omitted."""
     groups: dict[tuple[object, ...], list[Row]] = {}
     for row in rows:
         if row["mutant"] is None:
             key = row["mode"], row["nodes"], row["env"], row["duration_s"]
             groups.setdefault(key, []).append(row)
-    names = ["mode", "voters", "where", "each", *COLUMNS]
+    names = ["mode", "voters", "environment", "duration", *COLUMNS]
     lines = ["| " + " | ".join(names) + " |", "|---|--:|---|--:|" + "--:|" * len(COLUMNS)]
     for (mode, nodes, env, duration_s), found in sorted(groups.items()):
         values = [mode, nodes, env, f"{duration_s:g} s", *(column(found) for column in COLUMNS.values())]
@@ -47,8 +47,8 @@ def render(rows: Iterable[Row]) -> str:
 
 
 def bugs(scenarios: Path) -> str:
-    """What live runs have found, by the schedule that is kept for it: ``bugs`` in its file."""
-    lines = ["| `scenarios/` | found by | what | what became of it |", "|---|---|---|---|"]
+    """Return a table of the bugs that the scenario files describe in their ``bugs`` field."""
+    lines = ["| `scenarios/` | found by | bug | fix |", "|---|---|---|---|"]
     for file in sorted(scenarios.glob("*.json")):
         for bug in json.loads(file.read_text("utf-8")).get("bugs", ()):
             lines.append(f"| `{file.stem}` | {bug['found_by']} | {bug['what']} | {bug['became']} |")

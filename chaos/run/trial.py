@@ -50,7 +50,7 @@ retried quickly.
 RETENTION_S, KEY_GRACE_S = 3600.0, 120.0
 """The defaults of ``queue.retention_s`` and ``queue.key_grace_s``."""
 RATE_MAX = 1.001
-"""All processes run on one machine's clock, unless a fault makes one run faster."""
+"""The bound on a node's clock rate without clock faults, when all processes share the machine's clock."""
 RATE_MAX_CLOCKS = 2.2
 SERVE_S, DRAIN_S, SETTLE_S, REST_S = 30.0, 120.0, 30.0, 20.0
 FIRST_S = 30.0
@@ -193,14 +193,14 @@ class Trial:
             silent = [one for one in of_kind if one.effect is not None and one.effect.is_missing]
             if silent and len(silent) == len(of_kind) and sum(one.strike.for_s for one in silent) >= EFFECT_WITHIN_S:
                 told = "; ".join(f"{one.strike.told()} at {one.strike.at_s:g} s" for one in silent)
-                self._wrong("fault_without_effect", f"{name} had no effect in {len(silent)} strikes: {told}")
+                self._wrong("fault_without_effect", f"{name} had no effect in {len(silent)} injections: {told}")
             elif silent:
                 self.outcome.notes[f"{name} without effect"] = len(silent)
         if "membership" in self.plan.workloads:
             of_kind = [one for one in play.events if one.strike.name == Replace.name and one.effect is not None]
             self.outcome.notes["voters replaced"] = sum(one.effect.count for one in of_kind if one.effect is not None)
             if not self.outcome.notes["voters replaced"]:
-                self._wrong("fault_without_effect", f"{len(of_kind)} replacements, and no voter was removed")
+                self._wrong("fault_without_effect", f"none of {len(of_kind)} replacements removed a voter")
 
     async def _play(self, play: Play) -> None:
         """Execute the schedule, and keep the load running for its full duration."""
@@ -263,13 +263,13 @@ class Trial:
         for workload in self._workloads:
             outcome.violations += workload.judge(scene, found)
         if outcome.acknowledged < ACKNOWLEDGED_MIN:
-            told = f"only {outcome.acknowledged} items were acknowledged, of {ACKNOWLEDGED_MIN} at least"
-            self._wrong("nothing_shown", f"{told}: the faults left no time in which anything could have been lost")
+            told = f"only {outcome.acknowledged} items were acknowledged, fewer than {ACKNOWLEDGED_MIN}"
+            self._wrong("nothing_shown", f"{told}: too few to show that no write is lost")
         terms = outcome.terms_after(outcome.healed_s)
         starved = outcome.starved_after(outcome.healed_s)
         if terms > LIVELOCK_TERMS + starved:
-            told = f"{terms} terms had a leader after healing, {starved} of them may be the machine's"
-            self._wrong("livelock", f"{told}: elections do not come to rest")
+            told = f"{terms} terms had a leader after healing, and CPU starvation explains at most {starved}"
+            self._wrong("livelock", f"{told}: the cluster does not keep a stable leader")
 
     def _owned(self, args: Mapping[str, object]) -> bool:
         name = str(args.get("work_id") or "")

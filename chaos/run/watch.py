@@ -70,7 +70,7 @@ class Weight:
 
 @dataclass(slots=True)
 class Watch:
-    """Polls the nodes and stores the samples. Times are seconds since ``began_s`` on the driver's monotonic clock."""
+    """Polls the nodes and stores the samples. Times are seconds since ``began_s`` on the harness's monotonic clock."""
 
     nodes: Mapping[str, Watched]
     session: aiohttp.ClientSession

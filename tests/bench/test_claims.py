@@ -1,4 +1,4 @@
-"""The bench of claims, as far as chance has no part in it."""
+"""Tests the structure of ``bench.claims``'s results, not its timings."""
 
 from __future__ import annotations
 

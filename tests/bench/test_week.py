@@ -1,4 +1,4 @@
-"""Half a day of the simulated week: what it counts, and that its check of the promise can fail."""
+"""Tests ``bench.week`` on half a day: its accounting, and that its check of the starvation bound can fail."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def test_half_a_day_of_a_few_machines_is_the_same_each_time_and_nothing_starves(
     assert report.bound.broken == 0, report.bound.worst
     for course in (ours, other):
         up_s = sum(machine.gpus * (stay.end_s - stay.begin_s) for machine in SHORT.machines for stay in machine.stays)
-        assert course.up_s == pytest.approx(up_s), "the same machines were there for as long"
+        assert course.up_s == pytest.approx(up_s), "both schedulers get the same GPU time"
         assert 0 < course.busy_s <= course.up_s + 1e-3
         assert sum(sum(hours.values()) for hours in course.busy_by_hour_s.values()) == pytest.approx(course.busy_s)
-        # Everything that was asked for has a wait, begun or not.
+        # Every submitted job has a recorded wait, even if it never started.
         asked = sum(len(batch.jobs) for batch in SHORT.batches)
         assert sum(len(waits) for kind, waits in course.waits_s.items() if kind != "selfplay") == asked
-    # The flood takes its turns, and leaves others theirs.
+    # Fair-share scheduling keeps the flood from delaying other users.
     assert ours.wait("people")["max"] < other.wait("people")["max"]
     text = html(report, "python -m bench.week <&>")
     assert text.count("<svg") == 6 and "python -m bench.week &lt;&amp;&gt;" in text
@@ -43,9 +43,9 @@ def test_who_is_passed_over_too_often_is_seen() -> None:
     shape: ShapeKey = ("selfplay", "hex8_2p", b"", None, (), 0, "")
     for _ in range(2):
         bound.granted(shape, [often, seldom])
-    assert (bound.grants, bound.broken) == (2, 0), "twice is due to an equal"
+    assert (bound.grants, bound.broken) == (2, 0), "the bound allows two grants at equal cost"
     bound.granted(shape, [often, seldom])
-    assert bound.broken == 1 and "had 3 turns" in bound.worst
+    assert bound.broken == 1 and "got 3 grants" in bound.worst
 
 
 def test_the_command_says_figures(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The bench of many workers: what it counts as lost."""
+"""Tests how ``bench.workers`` counts lost leases."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ringraft.client import ApiError
 
 
 class Voter:
-    """Answers renewals as it was told to."""
+    """A fake client that returns or raises the given results, one per renewal."""
 
     def __init__(self, *answers: Any) -> None:
         self._answers = list(answers)
@@ -27,4 +27,4 @@ async def test_a_lease_that_is_lost_is_counted_once() -> None:
     voter = Voter(True, refused, True, False)
     assert not await fleet.hold(voter, "w1", {"work_id": "a", "token": 1}, 0.0)  # type: ignore[arg-type]
     assert dict(fleet.counts) == {"refused": 1, "lost": 1}
-    assert len(fleet.used) == 3, "whatever a renewal says, it tells how much of the lease was used"
+    assert len(fleet.used) == 3, "every renewal response records the elapsed fraction of the lease"

@@ -1,4 +1,4 @@
-"""Damage to one voter's files: what is struck, what counts as wrong, and a short run against real voters."""
+"""Tests file corruption on one voter: the choice of files, the checker, and a short run with real voters."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_damage_to_what_is_known_to_be_kept_is_refused_or_changes_nothing(direct
 def test_a_log_that_lost_or_made_up_something_is_found() -> None:
     whole = Seen(PersistedStatus(VoterState.MEMBER, 0, "f1"), Vote(3, "n2"), {1: (1, b"a"), 2: (3, b"b")}, 0)
     assert whole.faults(whole) == []
-    assert whole.faults(Seen(PersistedStatus(), whole.vote, whole.entries, 0)) == [], "without a seat it has no vote"
+    assert whole.faults(Seen(PersistedStatus(), whole.vote, whole.entries, 0)) == [], "losing the voter status is safe"
     for other in (
         Seen(PersistedStatus(VoterState.MEMBER, 0, "f2"), whole.vote, whole.entries, 0),
         Seen(whole.seat, Vote(3, None), whole.entries, 0),
@@ -81,11 +81,11 @@ def test_an_older_journal_is_put_back_only_where_the_mark_tells_of_it(tmp_path: 
     journal.add(b"second", 2, 3)
     journal.sync()
     rng = random.Random(1)
-    assert replaced(tmp_path, older, "older", rng) != "", "no mark tells of the second yet"
+    assert replaced(tmp_path, older, "older", rng) != "", "the mark file does not cover entry 2 yet"
     journal.close()
-    assert replaced(tmp_path, copies(tmp_path), "older", rng) != "", "a copy of the same"
+    assert replaced(tmp_path, copies(tmp_path), "older", rng) != "", "an identical copy is not stale"
     assert replaced(tmp_path, older, "older", rng) == ""
-    assert seen(tmp_path) is None, "the mark states that more was synced"
+    assert seen(tmp_path) is None, "the mark file proves that more was synced"
 
 
 async def test_a_disk_that_another_fault_has_is_left_alone(tmp_path: Path) -> None:

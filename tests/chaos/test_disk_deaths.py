@@ -1,4 +1,4 @@
-"""Death, refusal and short writes at system calls: what was acknowledged is there, and careless disks are found out."""
+"""Tests crashes, I/O errors and short writes at system calls. Acknowledged writes survive; buggy disks are detected."""
 
 from __future__ import annotations
 

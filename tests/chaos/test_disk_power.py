@@ -1,4 +1,4 @@
-"""Power cuts on real file systems: what was synced is there, and a log that does not sync is found out."""
+"""Tests power cuts on real file systems. Synced data survives, and a WAL that skips fsync is detected."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ needs_volumes = pytest.mark.skipif(missing() is not None, reason=f"{missing()}")
 
 
 def power(*arguments: str) -> tuple[int, str]:
-    """Exit code and output of ``python -m chaos.disk.power``."""
+    """Run ``python -m chaos.disk.power``, and return its exit code and output."""
     done = subprocess.run(
         [sys.executable, "-m", "chaos.disk.power", *arguments], capture_output=True, text=True, timeout=100, check=False
     )
@@ -30,10 +30,10 @@ def test_a_log_keeps_through_power_cuts_what_it_synced(tmp_path: Path) -> None:
     results = tmp_path / "power.jsonl"
     code, said = power("--nodes", "0", "--cuts", "60", "--seed", "5", "--record", str(results))
     assert code == 0, said
-    assert "passed: 60 strikes (cuts 60)" in said
+    assert "passed: 60 faults (cuts 60)" in said
     line = json.loads(results.read_text())
     assert (line["strikes"], line["lost"], line["violations"]) == (60, 0, 0)
-    assert line["acknowledged"] > 60, "more than one a cut"
+    assert line["acknowledged"] > 60, "more than one write per cut"
     assert line["command"].startswith("python -m chaos.disk.power --nodes 0 --cuts 60")
 
 
@@ -71,20 +71,20 @@ WHOLE = [item(0, "w0"), item(1, "w1", "COMPLETED", "7", 1)]
 
 def test_the_ledger_has_no_fault_with_what_was_acknowledged() -> None:
     assert ledger().faults(WHOLE) == []
-    assert ledger().faults([*WHOLE, item(2, "w2")]) == [], "asked for, and not answered"
+    assert ledger().faults([*WHOLE, item(2, "w2")]) == [], "an unacknowledged add may have been applied"
 
 
 @pytest.mark.parametrize(
     ("held", "fault"),
     [
         (WHOLE[1:], "acknowledged add w0 (0) is lost"),
-        ([*WHOLE, item(0, "w9")], "add 0 is there 2 times"),
-        ([*WHOLE, item(3, "w9")], "item 3 was never asked for"),
-        ([item(2, "w0"), WHOLE[1]], "add 0 was acknowledged as w0 and is not"),
+        ([*WHOLE, item(0, "w9")], "add 0 created 2 items"),
+        ([*WHOLE, item(3, "w9")], "item 3 exists but was never submitted"),
+        ([item(2, "w0"), WHOLE[1]], "add 0 got w0, which is another add"),
         ([WHOLE[0], item(1, "w1")], "acknowledged completion of w1 is lost"),
         ([WHOLE[0], item(1, "w1", "COMPLETED", "7", 2)], "w1 was completed 2 times"),
-        ([WHOLE[0], item(1, "w1", "COMPLETED", "8", 1)], "w1 holds result 8 and 7 was acknowledged"),
-        ([WHOLE[0], item(1, "w1", "COMPLETED", "9", 1)], "w1 holds result 9, which nobody handed in"),
+        ([WHOLE[0], item(1, "w1", "COMPLETED", "8", 1)], "w1 has result 8, but 7 was acknowledged"),
+        ([WHOLE[0], item(1, "w1", "COMPLETED", "9", 1)], "w1 has result 9, which no worker submitted"),
     ],
 )
 def test_the_ledger_finds(held: list[dict], fault: str) -> None:
@@ -97,8 +97,8 @@ def test_a_vote_that_changes_in_its_term_or_goes_back_is_found() -> None:
     assert votes.found("n1", Vote(3, "n2")) == []
     assert votes.found("n1", Vote(3, "n3")) == ["n1 voted for n2 and for n3 in term 3"]
     assert votes.hear("n1", 4) == []
-    assert votes.found("n1", Vote(3, "n3")) == ["n1 was in term 4 and kept only 3"]
-    assert votes.hear("n1", 3) == ["n1 was in term 4 and then in 3"]
+    assert votes.found("n1", Vote(3, "n3")) == ["n1 reached term 4, but its disk has 3"]
+    assert votes.hear("n1", 3) == ["n1 went back from term 4 to term 3"]
 
 
 def test_a_leader_that_no_majority_voted_for_is_found(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ def test_a_leader_that_no_majority_voted_for_is_found(tmp_path: Path) -> None:
     for name, vote in (("n1", Vote(5, "n1")), ("n2", Vote(5, None)), ("n3", Vote(4, "n1"))):
         votes.found(name, vote)
     assert votes.unelected(["n1", "n2", "n3"]) == [
-        "n1 led term 5 and only ['n1'] of ['n1', 'n2', 'n3'] kept that or a newer vote"
+        "n1 led term 5 but only ['n1'] of ['n1', 'n2', 'n3'] stored a vote for it or a later term"
     ]
     votes.found("n3", Vote(6, None))
     assert votes.unelected(["n1", "n2", "n3"]) == []
@@ -131,4 +131,4 @@ def test_voters_that_do_not_sync_are_found_out() -> None:
     code, said = power("--nodes", "1", "--cuts", "20", "--seed", "5", "--mutant", "sync_that_syncs_nothing")
     assert code == 1
     assert "FAILED" in said, said
-    assert "is lost" in said or "was not ready" in said or "was refused" in said, said
+    assert "is lost" in said or "did not become ready" in said or "was refused" in said, said

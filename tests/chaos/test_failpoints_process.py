@@ -1,4 +1,4 @@
-"""Named points in real processes: ``RINGRAFT_FAILPOINT`` ends a voter where it says, and it comes back."""
+"""Tests failpoints in real processes: ``RINGRAFT_FAILPOINT`` kills a voter at the named point, and it restarts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ READY_S = 60.0
 
 
 def run_voter(directory: Path, failpoint: str) -> tuple[int, str]:
-    """A voter alone with a failpoint, to its end: exit code and what it said on stderr."""
+    """Run a single voter with a failpoint until it exits, and return its exit code and stderr."""
     ended = forking.run(
         "ringraft.cli.voter", "--node-id", "n1", "--bind", "127.0.0.1:0", "--data-dir", str(directory / "n1"),
         environment=forking.clean_environment() | {"RINGRAFT_FAILPOINT": failpoint}, timeout_s=READY_S,

@@ -1,4 +1,4 @@
-"""The figures of a live run's verdict, and when a run has come to its end."""
+"""Tests the summary figures of a run with real processes, and the wait for the queue to drain."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_gap_while_no_majority_answers_is_not_one_that_the_cluster_could_have_
             second, "leader", *["silent" if is_dark else "follower", "down" if is_dark else "follower"]
         )
     assert outcome.gap_s() == 18.0
-    assert 3.0 <= outcome.served_gap_s() <= 4.0, "from the last look without a majority to the next write"
+    assert 3.0 <= outcome.served_gap_s() <= 4.0, "from the last sample without a majority to the next write"
     outcome.looks.clear()
     assert outcome.served_gap_s() == 18.0
 
@@ -74,7 +74,7 @@ def test_the_figures_say_how_long_each_phase_took() -> None:
 
 
 class OneBehind:
-    """A client of a node that holds nothing itself, in a cluster where an item waits."""
+    """A client of a lagging node whose local queue is empty, while the cluster has a pending item."""
 
     async def get(self, _path: str, *, params: dict[str, str] | None = None, deadline_s: float) -> dict[str, Any]:
         is_fresh = (params or {}).get("consistency") == "linearizable"

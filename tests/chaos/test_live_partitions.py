@@ -1,4 +1,4 @@
-"""When a partition is over, nothing of it is left."""
+"""Tests that healing a partition leaves no link cut."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.nemesis.partitions import FlappingLink
 
 
 class SlowNetwork(Network):
-    """Without hosts; every change takes a few turns of the loop."""
+    """A network without hosts, in which every change takes a few iterations of the event loop."""
 
     async def _change(self, verb: str, directions: Sequence[Direction]) -> None:
         for _ in range(3):
@@ -39,4 +39,4 @@ async def test_a_link_that_flaps_is_whole_in_the_end_whenever_that_is() -> None:
         for _ in range(turns):
             await asyncio.sleep(0)
         await fault.heal(arena)
-        assert +network.held == Counter(), f"healed after {turns} turns of the loop"
+        assert +network.held == Counter(), f"healed after {turns} loop iterations"

@@ -1,4 +1,4 @@
-"""``ringraft-chaos`` on real processes: a run passes, its report repeats it, a planted bug fails it."""
+"""Tests ``ringraft-chaos`` on real processes: a run passes, its report can be replayed, and a planted bug fails it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SHORT = ("--env", "loopback", "--duration", "6s", "--faults", "kill,pause")
 
 
 def ran(*arguments: str) -> tuple[int, str, str]:
-    """Exit code, stdout and stderr of ``ringraft-chaos``."""
+    """Run ``ringraft-chaos``, and return its exit code, stdout and stderr."""
     done = subprocess.run(
         [sys.executable, "-m", "chaos.run", *arguments], capture_output=True, text=True, timeout=220, check=False
     )
@@ -57,7 +57,7 @@ def test_what_a_machine_cannot_do_is_said_and_is_exit_2() -> None:
 
 
 def planned(monkeypatch: pytest.MonkeyPatch, *arguments: str) -> RunPlan:
-    """The run that ``ringraft-chaos`` would make."""
+    """Return the plan that ``ringraft-chaos run`` builds from these arguments, without executing it."""
     plans: list[RunPlan] = []
     monkeypatch.setattr(command, "_carry_out", lambda plan, _report, **_: plans.append(plan))
     done = CliRunner().invoke(command.main, ["run", *arguments])
@@ -79,7 +79,7 @@ def test_a_schedule_is_run_as_its_notes_say_unless_the_command_says_otherwise(
     assert [strike["fault"] for strike in plan.schedule["strikes"]] == ["clock_jump"]
     assert planned(monkeypatch, "--schedule", str(file), "--mode", "raft") == replace(noted, mode="raft")
     plan = planned(monkeypatch, "--schedule", str(bare), "--env", "loopback")
-    assert plan == RunPlan(faults=("clock",), duration_s=7.0, seed=11), "how clocks are judged follows from the faults"
+    assert plan == RunPlan(faults=("clock",), duration_s=7.0, seed=11), "the families come from the schedule"
 
 
 def test_a_schedule_and_faults_to_draw_are_refused_together(tmp_path: Path) -> None:
@@ -87,13 +87,13 @@ def test_a_schedule_and_faults_to_draw_are_refused_together(tmp_path: Path) -> N
     file.write_text(Schedule(1, 2.0).as_json(), "utf-8")
     done = CliRunner().invoke(command.main, ["run", "--schedule", str(file), "--faults", "kill"])
     assert done.exit_code == 2
-    assert "leave --faults and --duration out" in " ".join(done.output.replace("│", " ").split())
+    assert "omit --faults and --duration" in " ".join(done.output.replace("│", " ").split())
 
 
 def test_a_voter_that_is_alone_cannot_be_replaced() -> None:
     code, _, log = ran("run", "--nodes", "1", "--workload", "membership")
     assert code == 2
-    assert "take 3 or 5" in log
+    assert "use --nodes 3 or 5" in log
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""The suite and the profile: which runs are left to do, and what a results file comes to."""
+"""Tests the suite and the profile: which runs remain, and the table of a results file."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COUNTS = ("strikes", "acknowledged", "histories", "undecided", "lost", "doubled"
 
 
 def row(plan: RunPlan, **fields: Any) -> dict[str, Any]:
-    """What a run of this plan leaves in a results file."""
+    """Return the row that a run of this plan would append to a results file."""
     of_plan = {"mode": plan.mode, "nodes": plan.nodes, "env": plan.env, "duration_s": plan.duration_s, "mutant": None}
     counts = dict.fromkeys(COUNTS, 0)
     return {"command": plan.command(), **of_plan, **counts, "kinds": {}, "operations": {}, **fields}
@@ -61,7 +61,7 @@ def test_what_passed_is_left_out_and_what_broke_last_is_not(tmp_path: Path) -> N
     assert left(runs, tmp_path / "none") == runs
     found = [row(runs[0]), row(runs[1]), row(runs[1], violations=1), row(runs[2], violations=2), row(runs[2])]
     assert left(runs, kept(tmp_path / "live.jsonl", found)) == [runs[1]]
-    assert left(plans("netns", 3, 60.0), tmp_path / "live.jsonl") == list(plans("netns", 3, 60.0)), "of another length"
+    assert left(plans("netns", 3, 60.0), tmp_path / "live.jsonl") == list(plans("netns", 3, 60.0)), "other duration"
 
 
 def test_a_table_adds_up_runs_of_one_kind_and_leaves_planted_bugs_out(tmp_path: Path) -> None:

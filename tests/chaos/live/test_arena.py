@@ -1,4 +1,4 @@
-"""What two faults on one node mean for each other: nobody takes the harness's own kill for the node's end."""
+"""Tests overlapping faults on one node. A kill by the harness must never count as an unexpected exit."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from chaos.nemesis.base import Arena
 
 
 class SlowForkServer:
-    """Forks when it is let, and tells of an end when it is asked to: as on a machine without a free core."""
+    """A fork server that forks and reports exits only when the test allows it, as on an overloaded machine."""
 
     def __init__(self) -> None:
         self.may_fork = asyncio.Event()
@@ -28,13 +28,13 @@ class SlowForkServer:
 
     async def start(self, _arguments: list[str], **_: object) -> tuple[int, asyncio.Future[int]]:
         await self.may_fork.wait()
-        process = subprocess.Popen(["sleep", "600"])  # noqa: ASYNC220 - nobody talks to it
+        process = subprocess.Popen(["sleep", "600"])  # noqa: ASYNC220  # never blocks on the process
         self.processes.append(process)
         self.ends.append(asyncio.get_running_loop().create_future())
         return process.pid, self.ends[-1]
 
     def tell(self) -> None:
-        """The end of its newest process."""
+        """Report the exit of the newest process."""
         self.ends[-1].set_result(self.processes[-1].wait(10))
 
 
@@ -64,13 +64,13 @@ async def place(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
 
 
 async def test_a_pause_does_not_wait_for_what_the_freezer_holds() -> None:
-    # Its signal is taken once it is thawed; until then it is never seen as stopped.
+    # A frozen process handles SIGSTOP only after it is thawed, so it never appears stopped.
     frozen = SimpleNamespace(signal=lambda _number: True, is_running=True, is_stopped=False)
     assert await pause(cast(NodeProcess, frozen), lambda: True)
 
 
 async def turns() -> None:
-    """Let everything go as far as it can."""
+    """Let all ready tasks run until they block."""
     for _ in range(20):
         await asyncio.sleep(0)
 
@@ -105,7 +105,7 @@ async def test_an_end_that_was_told_late_is_still_of_the_harness(place: SimpleNa
     node.signal(signal.SIGKILL)
     fork_server.tell()
     await arena.revive()
-    assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 ended by itself with -9"]
+    assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 exited unexpectedly with code -9"]
 
 
 async def test_a_start_is_whole_though_nobody_waits_for_it_any_more(place: SimpleNamespace) -> None:
@@ -124,4 +124,4 @@ async def test_a_start_is_whole_though_nobody_waits_for_it_any_more(place: Simpl
     assert node.is_running
     assert node.pid == fork_server.processes[-1].pid
     await arena.revive()
-    assert len(fork_server.processes) == 2, "the one that was killed, and one more"
+    assert len(fork_server.processes) == 2, "the killed process and one replacement"

@@ -1,4 +1,4 @@
-"""A bound leaves out what the machine did not give, and no more than that."""
+"""Tests that ``LoadAwareTimeout`` excludes CPU starvation, and nothing else."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from chaos.live.cores import STRETCH_MAX, LoadAwareTimeout, waited_s
 
 
 class Machine:
-    """A clock and what two processes have waited for a core so far."""
+    """A fake clock, and the time that two processes have waited for a CPU."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
@@ -46,7 +46,7 @@ def test_what_a_process_waited_for_a_core_does_not_count() -> None:
         machine.passes(0.9)
         over = patience.is_over()
     assert over
-    assert patience.told() == "10 s with a core (16.8 s, of which 6.0 s without one)"
+    assert patience.told() == "10 s (16.8 s elapsed, including 6.0 s of waiting for a CPU)"
 
 
 def test_a_process_that_came_between_two_questions_is_not_charged_with_its_life() -> None:
@@ -78,7 +78,7 @@ def test_the_kernel_counts_who_waits_for_a_core() -> None:
         patience = LoadAwareTimeout(60.0, lambda: [one.pid for one in spinning])
         while patience.starved_s < 0.05 and time.monotonic() < before_s + 20:
             assert not patience.is_over()
-            time.sleep(0.02)  # the kernel counts meanwhile, and tells nobody
+            time.sleep(0.02)  # The kernel's counter can only be polled.
         assert patience.starved_s >= 0.05
     finally:
         for one in spinning:

@@ -1,4 +1,4 @@
-"""Real processes on loopback: what is done to them is done, and is counted."""
+"""Tests that faults on loopback affect real processes, and that their effects are counted."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ async def test_a_schedule_is_played_and_every_fault_is_seen_to_bite(tmp_path: Pa
             assert play.faultless() == []
             counts = [played.effect.count for played in play.events if played.effect]
             assert counts[:4] == [1, 2, 0, 1]
-            # Twice all three; on a busy machine one may still be down from what came before.
+            # All three voters are killed twice. On a busy machine, one may still be down from an earlier fault.
             assert 3 <= counts[4] <= 6
             assert play.events[2].effect is not None
             assert play.events[2].effect.excuse == "n1 was down"
             assert all(node.is_running for node in loopback.nodes.values())
             starts = {name: node.starts for name, node in loopback.nodes.items()}
             assert starts == {"n1": 5, "n2": 3, "n3": 4, "w1": 1} or counts[4] < 6, starts
-            assert starts["w1"] == 1, "no fault was aimed at it"
+            assert starts["w1"] == 1, "no fault targeted the worker"
             async with asyncio.timeout(20):
                 while (leader := await arena.leader()) is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
@@ -79,12 +79,12 @@ async def test_clocks_jump_and_run_at_rates_as_a_nodes_own_answers_show(tmp_path
             await play.run()
             assert play.faultless() == []
             effects = [played.effect for played in play.events if played.effect]
-            # A node that does not answer in time shows nothing, and says so.
+            # A node that does not respond in time counts no effect, and the effect gives that reason.
             assert sum(effect.count for effect in effects) >= 2, effects
             async with asyncio.timeout(20):
                 while await arena.leader() is None:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
-            assert abs(loopback.clocks["n1"].now_s() - time.time()) < 0.1, "jumped back"
+            assert abs(loopback.clocks["n1"].now_s() - time.time()) < 0.1, "healing restores the clock"
 
 
 SPINNING = """
@@ -111,7 +111,7 @@ def test_threads_with_a_clock_of_their_own_wait_for_each_other_as_they_do_withou
     if seconds:
         clock.jump(seconds)
     done = subprocess.run([sys.executable, "-c", SPINNING], env=variables, capture_output=True, text=True, check=True)
-    assert float(done.stdout) < 1.0, "waiting takes no time of the system's"
+    assert float(done.stdout) < 1.0, "threads must not spin in the kernel while they wait"
 
 
 async def test_an_end_that_no_fault_explains_is_a_fault(tmp_path: Path) -> None:
@@ -121,7 +121,7 @@ async def test_an_end_that_no_fault_explains_is_a_fault(tmp_path: Path) -> None:
             loopback.nodes["n1"].signal(signal.SIGKILL)
             await loopback.nodes["n1"].wait()
             await arena.revive()
-            assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 ended by itself with -9"]
+            assert [fault.partition(":")[0] for fault in arena.faults] == ["n1 exited unexpectedly with code -9"]
             assert loopback.nodes["n1"].starts == 2
 
 
@@ -163,7 +163,7 @@ async def test_damage_wipes_transfers_and_workers_are_seen_to_bite_and_all_come_
             await play.run()
             assert play.faultless() == []
             counts = [played.effect.count for played in play.events if played.effect]
-            assert counts[1:] == [1, 1, 1, 1, 1], "hand-overs may all be refused, the rest may not"
+            assert counts[1:] == [1, 1, 1, 1, 1], "only leadership transfers may have no effect"
             async with asyncio.timeout(20):
                 while await applied(arena) == 0:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
@@ -189,7 +189,7 @@ async def test_a_replaced_voter_leaves_comes_back_with_nothing_and_votes(tmp_pat
 
 
 async def applied(arena: Arena) -> int:
-    """The index that all voters have applied, 0 while they differ."""
+    """Return the index that all voters have applied, or 0 while they differ."""
     statuses = [await arena.get(name, "/raft/status") for name in arena.voters]
     indexes = {status["applied_index"] if status is not None else 0 for status in statuses}
     return int(indexes.pop()) if len(indexes) == 1 else 0

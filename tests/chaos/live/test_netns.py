@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own: each fault bites, is undone, and nothing of it stays on the machine."""
+"""Tests faults in network namespaces: each has an effect, heals, and leaves nothing behind on the machine."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ STRIKES = (
 
 
 async def add_items(arena: Arena) -> None:
-    """So much that a node needs memory for it."""
+    """Keep adding large items, so that the nodes must allocate memory."""
     while True:
         for name in arena.voters:
             await arena.ask(name, "POST", "/work/add", {"work_type": "test", "config": {"x": "x" * 50_000}})

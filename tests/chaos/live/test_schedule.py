@@ -1,4 +1,4 @@
-"""Schedules: drawn alike from one seed, saved and read again, never more damage than the promise allows."""
+"""Tests fault schedules: determinism, serialization, and the limit of data loss to a minority of the voters."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_disks_come_to_harm_only_on_a_minority(voters: int) -> None:
             if CATALOGUE[strike.name].harm is Harm.DISK:
                 harmed |= set(strike.given["targets"])
         assert len(harmed) <= (voters - 1) // 2
-        assert harmed <= set(Setup(voters=voters).voter_names), "named ones: a leader may be anybody"
+        assert harmed <= set(Setup(voters=voters).voter_names), "targets are fixed names, not roles"
 
 
 def test_every_fault_comes_back_from_its_parameters() -> None:
